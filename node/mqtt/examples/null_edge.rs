@@ -70,7 +70,7 @@ impl SessionDriver for NullSession {
         reason = "the benchmark sends no other packets"
     )]
     fn handle(&mut self, packet: Packet, _now: Tick, out: &mut Outgoing) -> Result<(), Close> {
-        let answer = match packet {
+        let response = match packet {
             Packet::Publish(publish) => match publish.packet_id {
                 Some(id) => Packet::PubAck(Ack::new(id, ReasonCode::Success)),
                 None => return Ok(()),
@@ -78,7 +78,7 @@ impl SessionDriver for NullSession {
             Packet::PingReq => Packet::PingResp,
             _ => return Err(Close::protocol_error()),
         };
-        out.push(&answer)
+        out.push(&response)
             .map_err(|_too_large| Close::protocol_error())
     }
 
@@ -117,7 +117,7 @@ async fn serve() -> io::Result<()> {
         connections_max: 19_000,
         ..Limits::default()
     };
-    let edge = ServerContext::new(Arc::new(Null), Arc::new(Monotonic(Instant::now())), limits);
+    let context = ServerContext::new(Arc::new(Null), Arc::new(Monotonic(Instant::now())), limits);
     let config = ListenerConfig {
         id: ListenerId::new("tcp"),
         bind: SocketAddr::from(([127, 0, 0, 1], 0)),
@@ -125,7 +125,8 @@ async fn serve() -> io::Result<()> {
         proxy_protocol: false,
         tls_record_bytes_max: None,
     };
-    let listeners = Listeners::start(vec![config], &edge).map_err(io::Error::other)?;
+
+    let listeners = Listeners::start(vec![config], &context).map_err(io::Error::other)?;
     for (_, address) in listeners.addresses() {
         println!("{address} {}", std::process::id());
     }
@@ -160,6 +161,7 @@ async fn publish(address: SocketAddr, clients: usize, messages: usize) -> io::Re
     ]
     .concat();
     let packet: Arc<[u8]> = packet.into();
+
     let mut tasks = JoinSet::new();
     for index in 0..clients {
         let mut stream = connect(address, index).await?;
@@ -172,9 +174,10 @@ async fn publish(address: SocketAddr, clients: usize, messages: usize) -> io::Re
             io::Result::Ok(())
         });
     }
+
     let start = Instant::now();
-    while let Some(done) = tasks.join_next().await {
-        done.map_err(io::Error::other)??;
+    while let Some(result) = tasks.join_next().await {
+        result.map_err(io::Error::other)??;
     }
     println!(
         "{messages} messages in {:.1} s",
@@ -202,6 +205,7 @@ fn cost(pid: &str) -> io::Result<()> {
         .take(2)
         .filter_map(|f| f.parse::<u64>().ok())
         .sum();
+
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let resident = status
         .lines()
@@ -213,17 +217,18 @@ fn cost(pid: &str) -> io::Result<()> {
 
 #[tokio::main]
 async fn main() -> io::Result<()> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let address = |text: &str| text.parse::<SocketAddr>().map_err(io::Error::other);
     let number = |text: &str| text.parse::<usize>().map_err(io::Error::other);
-    match words.as_slice() {
+
+    match args.as_slice() {
         ["serve"] => serve().await,
-        ["publish", to, clients, messages] => {
-            publish(address(to)?, number(clients)?.max(1), number(messages)?).await
+        ["publish", server, clients, messages] => {
+            publish(address(server)?, number(clients)?.max(1), number(messages)?).await
         },
-        ["idle", to, clients, seconds] => {
-            idle(address(to)?, number(clients)?, number(seconds)?).await
+        ["idle", server, clients, seconds] => {
+            idle(address(server)?, number(clients)?, number(seconds)?).await
         },
         ["cost", pid] => cost(pid),
         _ => Err(io::Error::other(

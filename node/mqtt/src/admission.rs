@@ -53,16 +53,20 @@ impl BrokerAdmission {
         connect: Connect,
         peer: Peer,
     ) -> Result<(Session, ConnAck), ConnectRejection> {
-        let (tracer, claimed) = (self.broker.tracer(), connect.client_id.clone());
-        let (address, listener) = (peer.address, peer.listener.clone());
-        tracer.record(&claimed, || {
+        let tracer = self.broker.tracer();
+        let client_id = connect.client_id.clone();
+        let address = peer.address;
+        let listener = peer.listener.clone();
+        tracer.record(&client_id, || {
             let session = if connect.clean_start { "clean" } else { "persistent" };
-            let (level, keep_alive) = (connect.version.level(), connect.keep_alive);
+            let level = connect.version.level();
+            let keep_alive = connect.keep_alive;
             let detail = format!("from {address} at listener {listener}, protocol level {level}, {session} session, keep-alive {keep_alive} s");
             TraceInput::new(TraceEvent::Connect, "", detail)
         });
-        let answer = self.admit(connect, peer).await;
-        match &answer {
+
+        let result = self.admit(connect, peer).await;
+        match &result {
             // The certificate may have changed the client ID.
             Ok((session, ack)) => tracer.record(session.client().as_str(), || {
                 let session = if ack.session_present {
@@ -72,18 +76,18 @@ impl BrokerAdmission {
                 };
                 TraceInput::new(TraceEvent::Connected, "", format!("{session} session"))
             }),
-            Err(rejection) => tracer.record(&claimed, || {
-                let words = rejection
+            Err(rejection) => tracer.record(&client_id, || {
+                let cause = rejection
                     .cause()
-                    .map_or_else(String::new, |words| format!(": {words}"));
+                    .map_or_else(String::new, |cause| format!(": {cause}"));
                 TraceInput::new(
                     TraceEvent::Refused,
                     "",
-                    format!("connect: {}{words}", rejection.ack.reason.label()),
+                    format!("connect: {}{cause}", rejection.ack.reason.label()),
                 )
             }),
         }
-        answer
+        result
     }
 
     async fn admit(
@@ -96,30 +100,32 @@ impl BrokerAdmission {
             connect.client_id = Broker::assign_client_id();
         } else if connect.client_id.starts_with(RESERVED_PREFIX) {
             // Such a client could impersonate the HTTP API, which publishes as `$http`.
-            let words = "client ids that begin with `$` are reserved for the server";
-            return Err(reject_with(ReasonCode::ClientIdentifierNotValid, words).into());
+            let message = "client ids that begin with `$` are reserved for the server";
+            return Err(reject_with(ReasonCode::ClientIdentifierNotValid, message).into());
         }
+
         let change_count = self.authenticator.change_count();
-        let shown = credentials(&connect, &peer, is_assigned);
-        let identified = self.authenticator.identify(shown).await;
+        let presented = credentials(&connect, &peer, is_assigned);
+        let identified = self.authenticator.identify(presented).await;
         if let Err(AuthError::Denied(denied)) = &identified
-            && let Some(device) = self.authenticator.rejected_device(shown, denied).await
+            && let Some(device) = self.authenticator.rejected_device(presented, denied).await
         {
             self.broker.connect_rejected(&device.into(), &denied.why);
         }
+
         let identity = identified.map_err(|error| {
             if let AuthError::Denied(denied) | AuthError::Pending(denied) = &error {
                 self.broker.deny(denied, &peer);
             }
             let is_silent = matches!(error, AuthError::Pending(_));
             // The other errors add nothing to their reason code.
-            let is_told = is_silent
+            let has_reason_string = is_silent
                 || matches!(
                     error,
                     AuthError::Denied(_) | AuthError::Throttled(_) | AuthError::ClientId
                 );
             let ack = ConnAck {
-                reason_string: is_told.then(|| error.to_string()),
+                reason_string: has_reason_string.then(|| error.to_string()),
                 ..ConnAck::refused(error.reason())
             };
             ConnectRejection {
@@ -128,6 +134,7 @@ impl BrokerAdmission {
                 explanation: error.explanation().map(Box::from),
             }
         })?;
+
         let is_renamed = identity.client.as_str() != connect.client_id;
         if is_renamed && identity.kind == Kind::App {
             // The new ID is internal, because MQTT 5 clients disconnect if the server assigns an ID
@@ -141,6 +148,7 @@ impl BrokerAdmission {
             // An empty ID makes the broker return the assigned ID in CONNACK.
             connect.client_id = String::new();
         }
+
         self.open_session(connect, identity, peer, change_count)
             .await
     }
@@ -155,8 +163,8 @@ impl BrokerAdmission {
     ) -> Result<(Session, ConnAck), ConnectRejection> {
         let principal = identity.principal.clone();
         let device = identity.device.clone();
-        let as_device = device.clone().filter(|_| identity.kind == Kind::Device);
-        let by_profile = as_device.clone().zip(identity.profile.clone());
+        let own_device = device.clone().filter(|_| identity.kind == Kind::Device);
+        let device_profile = own_device.clone().zip(identity.profile.clone());
         let client = identity.client.clone();
         let dependencies = self.authenticator.dependencies(ConnectedClient {
             listener: &peer.listener,
@@ -168,6 +176,7 @@ impl BrokerAdmission {
             address: peer.address.ip(),
             policy: &identity.policy,
         });
+
         let opened = self.broker.connect(connect, identity, peer).await;
         self.authenticator.on_connect_finished(&client, &principal);
         let mut opened = match opened {
@@ -175,7 +184,7 @@ impl BrokerAdmission {
             Err(mut ack) => {
                 // The shard owner has one reply for both causes.
                 if ack.reason_string.as_deref() == Some(CLIENT_ID_IN_USE)
-                    && let Some(device) = &as_device
+                    && let Some(device) = &own_device
                     && self.authenticator.is_unlisted(device).await
                 {
                     ack.reason_string = Some("the device is not listed".to_owned());
@@ -186,11 +195,13 @@ impl BrokerAdmission {
 
         // Revocation closes only open connections, so check again now that this one is open.
         if self.authenticator.is_revoked(&principal) {
-            let (reason, cause) = (ReasonCode::NotAuthorized, CloseCause::Refused);
+            let reason = ReasonCode::NotAuthorized;
+            let cause = CloseCause::Refused;
             opened.0.close(Close::with_reason(reason, cause)).await;
-            let words = "the client's credentials were revoked while it connected";
-            return Err(reject_with(reason, words).into());
+            let message = "the client's credentials were revoked while it connected";
+            return Err(reject_with(reason, message).into());
         }
+
         opened.0.set_dependencies(dependencies);
         let has_missed_change = self.authenticator.change_count() != change_count;
         if has_missed_change {
@@ -199,7 +210,8 @@ impl BrokerAdmission {
         if has_missed_change || self.authenticator.has_new_policies(&principal) {
             opened.0.request_reauthorization();
         }
-        if let Some((device, profile)) = &by_profile {
+
+        if let Some((device, profile)) = &device_profile {
             self.authenticator
                 .on_profile_connected(device, profile)
                 .await;
@@ -237,9 +249,9 @@ fn connected_client<'a>(peer: &'a Peer, connection: &'a OpenConnection) -> Conne
     }
 }
 
-fn reject_with(reason: ReasonCode, words: &str) -> ConnAck {
+fn reject_with(reason: ReasonCode, message: &str) -> ConnAck {
     ConnAck {
-        reason_string: Some(words.to_owned()),
+        reason_string: Some(message.to_owned()),
         ..ConnAck::refused(reason)
     }
 }
@@ -282,23 +294,23 @@ impl Admission for BrokerAdmission {
         let Some(connection) = session.open_connection() else {
             return true;
         };
-        let known = connected_client(peer, &connection);
+        let client = connected_client(peer, &connection);
         let change_count = self.authenticator.change_count();
-        session.set_dependencies(self.authenticator.dependencies(known));
+        session.set_dependencies(self.authenticator.dependencies(client));
         if self.authenticator.change_count() != change_count {
             // The dependencies may be outdated already.
             session.request_reauthorization();
         }
 
-        match self.authenticator.reauthorize(known) {
+        match self.authenticator.reauthorize(client) {
             Reauthorization::Unchanged => true,
             Reauthorization::NewPolicy(policy) => {
-                let may_stay = policy.may_connect(session.client());
-                if let Some(until) = self.authenticator.expires_at(known) {
-                    session.expire_by(until);
+                let may_connect = policy.may_connect(session.client());
+                if let Some(expires_at) = self.authenticator.expires_at(client) {
+                    session.expire_by(expires_at);
                 }
                 session.set_policy(policy);
-                may_stay
+                may_connect
             },
             Reauthorization::Revoked => false,
         }

@@ -82,18 +82,18 @@ pub trait Authenticator: Send + Sync + 'static {
     }
 
     /// Reauthorizes an open connection after trust or policies may have changed.
-    fn reauthorize(&self, known: ConnectedClient<'_>) -> Reauthorization {
-        let _ = known;
+    fn reauthorize(&self, client: ConnectedClient<'_>) -> Reauthorization {
+        let _ = client;
         Reauthorization::Unchanged
     }
 
     /// Returns a hash for each shared resource that [`Self::reauthorize`] reads. See [`Broker::invalidate`](crate::broker::Broker::invalidate).
-    fn dependencies(&self, _known: ConnectedClient<'_>) -> Vec<u64> {
+    fn dependencies(&self, _client: ConnectedClient<'_>) -> Vec<u64> {
         Vec::new()
     }
 
     /// Returns the current expiry time of a credential whose expiry can change.
-    fn expires_at(&self, _known: ConnectedClient<'_>) -> Option<Timestamp> {
+    fn expires_at(&self, _client: ConnectedClient<'_>) -> Option<Timestamp> {
         None
     }
 

@@ -92,9 +92,11 @@ impl<G: Admission> ServerContext<G> {
         if refusal == Refusal::Abandoned {
             return; // Load balancer health checks look like this.
         }
-        let (cause, detail) = (refusal.label(), detail.to_string());
-        if let Some(more) = self.log.allow((cause, address, &detail), self.now()) {
-            tracing::info!(cause, %address, detail, more, "connection refused");
+
+        let cause = refusal.label();
+        let detail = detail.to_string();
+        if let Some(suppressed) = self.log.allow((cause, address, &detail), self.now()) {
+            tracing::info!(cause, %address, detail, more = suppressed, "connection refused");
         }
     }
 
@@ -102,8 +104,8 @@ impl<G: Admission> ServerContext<G> {
     pub(crate) fn record_malformed(&self, malformed: Malformed, address: IpAddr, client: &str) {
         self.counters.malformed(malformed.cause);
         let cause = malformed.cause.label();
-        if let Some(more) = self.log.allow((cause, address, client), self.now()) {
-            tracing::info!(cause, client, %address, more, "malformed packet");
+        if let Some(suppressed) = self.log.allow((cause, address, client), self.now()) {
+            tracing::info!(cause, client, %address, more = suppressed, "malformed packet");
         }
     }
 
@@ -113,10 +115,12 @@ impl<G: Admission> ServerContext<G> {
         if !close.is_fault() && close.cause != CloseCause::Administrative {
             return;
         }
-        let (cause, reason) = (close.cause.label(), close.reason.label());
-        if let Some(more) = self.log.allow((cause, client), self.now()) {
-            let (address, listener) = (peer.address.ip(), &peer.listener);
-            tracing::info!(cause, reason, client, %address, %listener, more, "connection closed");
+        let cause = close.cause.label();
+        let reason = close.reason.label();
+        if let Some(suppressed) = self.log.allow((cause, client), self.now()) {
+            let address = peer.address.ip();
+            let listener = &peer.listener;
+            tracing::info!(cause, reason, client, %address, %listener, more = suppressed, "connection closed");
         }
     }
 }

@@ -40,12 +40,12 @@ struct Budget {
 
 impl EventLimiter {
     /// Allows one event per subject in `every`, and `most_per_second` in total.
-    pub(crate) fn new(every: Duration, most_per_second: u32) -> Self {
+    pub(crate) fn new(interval: Duration, max_per_second: u32) -> Self {
         Self {
             places: (0..BUCKET_COUNT).map(|_| Mutex::default()).collect(),
             hasher: RandomState::new(),
-            every,
-            most_per_second,
+            every: interval,
+            most_per_second: max_per_second,
             budget: Mutex::default(),
         }
     }
@@ -55,21 +55,23 @@ impl EventLimiter {
     pub(crate) fn allow(&self, subject: impl Hash, now: Tick) -> Option<u64> {
         let subject = self.hasher.hash_one(subject);
         let index = usize::try_from(subject % BUCKET_COUNT as u64).unwrap_or_default();
-        let mut place = self.places.get(index)?.lock();
-        let is_known = place.subject == subject;
-        if is_known && now < place.until || !self.has_budget(now) {
-            if is_known {
-                place.held_back += 1;
+        let mut bucket = self.places.get(index)?.lock();
+
+        let is_same_subject = bucket.subject == subject;
+        if is_same_subject && now < bucket.until || !self.has_budget(now) {
+            if is_same_subject {
+                bucket.held_back += 1;
             }
             return None;
         }
-        let held_back = if is_known { place.held_back } else { 0 };
-        *place = Bucket {
+
+        let suppressed = if is_same_subject { bucket.held_back } else { 0 };
+        *bucket = Bucket {
             subject,
             until: now + self.every,
             held_back: 0,
         };
-        Some(held_back)
+        Some(suppressed)
     }
 
     fn has_budget(&self, now: Tick) -> bool {

@@ -89,15 +89,18 @@ impl Counters {
     /// Resolves all handles in the currently installed recorder.
     pub fn new() -> Self {
         let state = |state: &'static str| {
-            Transport::ALL
-                .map(|one| gauge!(CONNECTIONS, "transport" => one.label(), "state" => state))
+            Transport::ALL.map(
+                |transport| gauge!(CONNECTIONS, "transport" => transport.label(), "state" => state),
+            )
         };
         let packets =
             |name: &'static str| PacketKind::ALL.map(|kind| counter!(name, "type" => kind.label()));
+
         Self {
             opening: state("opening"),
             open: state("open"),
-            opened: Transport::ALL.map(|one| counter!(OPENED, "transport" => one.label())),
+            opened: Transport::ALL
+                .map(|transport| counter!(OPENED, "transport" => transport.label())),
             closed: by_cause(CLOSED, CloseCause::ALL.iter().map(|cause| cause.label())),
             refused: by_cause(REFUSED, Refusal::ALL.iter().map(|cause| cause.label())),
             malformed: by_cause(

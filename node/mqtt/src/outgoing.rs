@@ -97,16 +97,17 @@ impl Outgoing {
 
     /// Appends a packet. Appends nothing if it exceeds the client's maximum size.
     pub fn push(&mut self, packet: &Packet) -> Result<(), TooLarge> {
-        let bare = if self.problem_information {
+        let stripped = if self.problem_information {
             None
         } else {
             strip_problem_information(packet)
         };
-        let packet = bare.as_ref().unwrap_or(packet);
+        let packet = stripped.as_ref().unwrap_or(packet);
         debug_assert!(
             !self.version.is_v5() || is_legal(packet),
             "MQTT 5 does not allow this reason code in this packet: {packet:?}"
         );
+
         encode(packet, self.version, self.limit, &mut self.buffer)?;
         self.count(packet.kind());
         Ok(())
@@ -132,6 +133,7 @@ impl Outgoing {
             subscription_ids: delivery.subscription_ids,
             properties: message.properties.as_deref(),
         };
+
         encode_publish(&parts, self.version, self.limit, &mut self.buffer)?;
         self.count(PacketKind::Publish);
         self.has_file_blocks |= umbel_core::artifacts::streams::is_data_topic(&message.topic);
@@ -171,14 +173,15 @@ impl Outgoing {
 /// Returns whether a server may send all of the packet's reason codes in this packet type.
 fn is_legal(packet: &Packet) -> bool {
     let kind = packet.kind();
-    let all = |reasons: &[ReasonCode]| reasons.iter().all(|reason| reason.is_allowed_in(kind));
+    let all_allowed =
+        |reasons: &[ReasonCode]| reasons.iter().all(|reason| reason.is_allowed_in(kind));
     match packet {
         Packet::PubAck(ack) | Packet::PubRec(ack) | Packet::PubRel(ack) | Packet::PubComp(ack) => {
-            all(&[ack.reason])
+            all_allowed(&[ack.reason])
         },
-        Packet::SubAck(ack) | Packet::UnsubAck(ack) => all(&ack.reasons),
-        Packet::Disconnect(disconnect) => all(&[disconnect.reason]),
-        Packet::Auth(auth) => all(&[auth.reason]),
+        Packet::SubAck(ack) | Packet::UnsubAck(ack) => all_allowed(&ack.reasons),
+        Packet::Disconnect(disconnect) => all_allowed(&[disconnect.reason]),
+        Packet::Auth(auth) => all_allowed(&[auth.reason]),
         // A code that CONNACK does not allow is encoded as "server unavailable".
         Packet::ConnAck(_)
         | Packet::Connect(_)
@@ -208,18 +211,18 @@ fn strip_problem_information(packet: &Packet) -> Option<Packet> {
             Some(Packet::PubComp(Ack::new(ack.packet_id, ack.reason)))
         },
         Packet::SubAck(ack) if ack.properties.is_some() => {
-            let bare = SubAck {
+            let stripped = SubAck {
                 properties: None,
                 ..ack.as_ref().clone()
             };
-            Some(Packet::SubAck(Box::new(bare)))
+            Some(Packet::SubAck(Box::new(stripped)))
         },
         Packet::UnsubAck(ack) if ack.properties.is_some() => {
-            let bare = SubAck {
+            let stripped = SubAck {
                 properties: None,
                 ..ack.as_ref().clone()
             };
-            Some(Packet::UnsubAck(Box::new(bare)))
+            Some(Packet::UnsubAck(Box::new(stripped)))
         },
         Packet::Connect(_)
         | Packet::ConnAck(_)

@@ -155,7 +155,7 @@ impl Admission for TestAdmission {
     ) -> BoxFuture<'static, Result<(TestSession, ConnAck), ConnectRejection>> {
         Box::pin(async move {
             let admission = self.as_ref().clone();
-            let refusal = self.change(|script| {
+            let reject_reason = self.change(|script| {
                 script.events.push(Event::Opened(connect));
                 script.peers.push(peer);
                 script.refusal
@@ -163,7 +163,8 @@ impl Admission for TestAdmission {
             if self.change(|script| script.waits_for_departure) {
                 umbel_actors::caller::departure().cancelled().await;
             }
-            if let Some(reason) = refusal {
+
+            if let Some(reason) = reject_reason {
                 let is_silent = self.change(|script| script.is_silent);
                 let ack = ConnAck::refused(reason);
                 return Err(ConnectRejection {
@@ -171,6 +172,7 @@ impl Admission for TestAdmission {
                     ..ack.into()
                 });
             }
+
             let server_keep_alive = self.change(|script| script.server_keep_alive);
             Ok((
                 TestSession { admission },
@@ -222,6 +224,7 @@ impl SessionDriver for TestSession {
             .lock()
             .events
             .push(Event::Packet(packet.kind()));
+
         match &packet {
             Packet::PingReq => {
                 out.push(&Packet::PingResp).expect("small");
@@ -243,7 +246,9 @@ impl SessionDriver for TestSession {
                 out.push(&Packet::SubAck(Box::new(ack))).expect("small");
                 Ok(())
             },
-            Packet::Disconnect(words) if words.reason == ReasonCode::NORMAL_DISCONNECTION => {
+            Packet::Disconnect(disconnect)
+                if disconnect.reason == ReasonCode::NORMAL_DISCONNECTION =>
+            {
                 Err(Close::silent(CloseCause::ClientDisconnect))
             },
             Packet::Disconnect(_) => Err(Close::silent(CloseCause::ClientDisconnectWithWill)),
@@ -262,6 +267,7 @@ impl SessionDriver for TestSession {
         if let Some(close) = script.end.take() {
             return Poll::Ready(Err(close));
         }
+
         if out.is_full() {
             return Poll::Ready(Ok(()));
         }
@@ -290,12 +296,12 @@ pub(crate) fn connect(version: ProtocolVersion, keep_alive: u16) -> Vec<u8> {
         ProtocolVersion::V311 => b"\x10\x0D\0\x04MQTT\x04\x02\0\0\0\x01c".to_vec(),
         ProtocolVersion::V5 => b"\x10\x0E\0\x04MQTT\x05\x02\0\0\0\0\x01c".to_vec(),
     };
-    let at = if version == ProtocolVersion::V31 {
+    let offset = if version == ProtocolVersion::V31 {
         12
     } else {
         10
     };
-    bytes[at..at + 2].copy_from_slice(&keep_alive.to_be_bytes());
+    bytes[offset..offset + 2].copy_from_slice(&keep_alive.to_be_bytes());
     bytes
 }
 
@@ -308,16 +314,17 @@ pub(crate) const fn accepted(version: ProtocolVersion) -> &'static [u8] {
 }
 
 /// A PUBLISH of QoS 1.
-pub(crate) fn publish(version: ProtocolVersion, id: u16, payload: usize) -> Vec<u8> {
+pub(crate) fn publish(version: ProtocolVersion, id: u16, payload_len: usize) -> Vec<u8> {
     let packet = crate::packet::Publish {
         dup: false,
         qos: Qos::AtLeastOnce,
         retain: false,
         topic: "t".to_owned(),
         packet_id: NonZeroU16::new(id),
-        payload: Bytes::from(vec![b'x'; payload]),
+        payload: Bytes::from(vec![b'x'; payload_len]),
         properties: None,
     };
+
     let mut bytes = BytesMut::new();
     encode(&Packet::Publish(packet), version, u32::MAX, &mut bytes).expect("fits");
     bytes.to_vec()
@@ -353,10 +360,10 @@ pub(crate) async fn mqtt_handshake<S: AsyncRead + AsyncWrite + Unpin>(
     expect(stream, accepted(version)).await;
 }
 
-pub(crate) async fn eventually(why: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_mins(1);
     while !condition() {
-        assert!(Instant::now() < deadline, "never: {why}");
+        assert!(Instant::now() < deadline, "never: {description}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

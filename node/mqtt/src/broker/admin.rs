@@ -116,8 +116,8 @@ impl Broker {
         let limit = limit.min(PAGE_MAX);
         let mut page = self.connections.connected.page(after, limit);
         page.append(&mut self.sessions.homes.page(after, limit));
-        page.sort_by(|one, other| one.client().cmp(other.client()));
-        page.dedup_by(|other, one| other.client() == one.client());
+        page.sort_by(|a, b| a.client().cmp(b.client()));
+        page.dedup_by(|b, a| b.client() == a.client());
         page.truncate(limit);
         page.iter().map(|mailbox| self.view(mailbox)).collect()
     }
@@ -139,6 +139,7 @@ impl Broker {
             .homes
             .get(client)
             .or_else(|| self.connections.connected.get(client))?;
+
         let state = mailbox.lock();
         let views = state
             .subscriptions
@@ -169,8 +170,8 @@ impl Broker {
     }
 
     /// Returns the local clients that authenticated as a matching principal. Scans all connections.
-    pub fn clients_of_principals(&self, is_one: &dyn Fn(&str) -> bool) -> Vec<ClientId> {
-        self.connections.clients_of_principals(is_one)
+    pub fn clients_of_principals(&self, predicate: &dyn Fn(&str) -> bool) -> Vec<ClientId> {
+        self.connections.clients_of_principals(predicate)
     }
 
     /// Publishes for an already authorized caller, like a client publish, including shadow
@@ -195,8 +196,8 @@ impl Broker {
     /// Like [`Self::publish_external`], but retries the failed parts, also through an outage.
     pub async fn publish_with_retries(&self, message: Message) -> Result<(), PublishError> {
         let author = Author::Trusted;
-        let accepted = self.accept_external(message.clone(), author, true).await?;
-        self.settle_with_retries(accepted.settled(), &message, author)
+        let pending = self.accept_external(message.clone(), author, true).await?;
+        self.settle_with_retries(pending.settled(), &message, author)
             .await
     }
 
@@ -207,24 +208,26 @@ impl Broker {
         message: &Message,
         author: Author<'_>,
     ) -> Result<(), PublishError> {
-        let began = tokio::time::Instant::now();
+        let started_at = tokio::time::Instant::now();
         let mut settled = attempt.await;
         let mut rejections = 0;
+
         for attempt in 0.. {
             rejections += u32::from(settled.outcome != Outcome::Unavailable);
             if !settled.has_retry()
                 || rejections > QUOTA_RETRIES
-                || began.elapsed() >= OUTAGE_TIMEOUT
+                || started_at.elapsed() >= OUTAGE_TIMEOUT
             {
                 break;
             }
+
             tokio::time::sleep(RETRY_BACKOFF.delay(attempt, 0)).await;
-            let retried = settled.retry(RetryContext {
+            let pending = settled.retry(RetryContext {
                 common: &self.common,
                 message,
                 author,
             });
-            settled = retried.settled().await;
+            settled = pending.settled().await;
         }
         settled.result()
     }
@@ -233,7 +236,7 @@ impl Broker {
         &self,
         message: Message,
         author: Author<'_>,
-        is_patient: bool,
+        with_retries: bool,
     ) -> Result<Pending, PublishError> {
         check_name(&message.topic, &self.common.config.topics).map_err(PublishError::Topic)?;
         if message.retain && message.topic.starts_with('$') {
@@ -244,9 +247,10 @@ impl Broker {
         {
             return Err(PublishError::Unavailable);
         }
+
         Ok(self
             .connections
-            .accept(message, author, is_patient, PublishAdmission::default()))
+            .accept(message, author, with_retries, PublishAdmission::default()))
     }
 
     /// Like [`Self::publish_as`], but routes the message before it returns.
@@ -256,10 +260,10 @@ impl Broker {
         message: Message,
         author: Author<'_>,
     ) -> impl Future<Output = Result<(), PublishError>> + use<> {
-        let accepted = self
+        let pending = self
             .connections
             .accept(message, author, false, PublishAdmission::default());
-        async { accepted.settled().await.result() }
+        async { pending.settled().await.result() }
     }
 
     /// Publishes the result of a rule. Routes it before returning, so that calls keep their order.
@@ -271,11 +275,11 @@ impl Broker {
     ) -> Result<BoxFuture<'static, Settled>, PublishError> {
         check_name(&message.topic, &self.common.config.topics).map_err(PublishError::Topic)?;
         let author = Author::Rule(publisher, provenance);
-        let accepted =
+        let pending =
             self.connections
                 .accept(message.clone(), author, false, PublishAdmission::default());
-        if matches!(accepted, Pending::Ready(_)) {
-            return Ok(Box::pin(accepted.settled()));
+        if matches!(pending, Pending::Ready(_)) {
+            return Ok(Box::pin(pending.settled()));
         }
 
         let result = RuleResult {
@@ -284,7 +288,7 @@ impl Broker {
             provenance: provenance.clone(),
         };
         Ok(Box::pin(
-            async move { result.bind(accepted.settled().await) },
+            async move { result.bind(pending.settled().await) },
         ))
     }
 
@@ -311,14 +315,15 @@ impl Broker {
     }
 
     fn view(&self, mailbox: &Mailbox) -> ClientView {
-        let home = (!mailbox.is_durable())
+        let durable_session = (!mailbox.is_durable())
             .then(|| self.sessions.homes.get(mailbox.client()))
             .flatten();
-        let lasting = home.as_deref().unwrap_or(mailbox);
+        let session_mailbox = durable_session.as_deref().unwrap_or(mailbox);
         let (subscriptions, (inflight, queued)) = {
-            let state = lasting.lock();
+            let state = session_mailbox.lock();
             (state.subscriptions.len(), state.backlog())
         };
+
         let state = mailbox.lock();
         let epoch = mailbox.epoch();
         let connection = state.connection.as_ref().map(|connection| ConnectionView {
@@ -334,6 +339,7 @@ impl Broker {
             target: connection.target,
             kind: Some(connection.kind),
         });
+
         ClientView {
             client: mailbox.client().clone(),
             connection,
@@ -358,12 +364,12 @@ impl RuleResult {
             return settled;
         }
         Settled::or_retry(settled.outcome, move |context| {
-            let retried = settled.retry(RetryContext {
+            let pending = settled.retry(RetryContext {
                 common: context.common,
                 message: &self.message,
                 author: Author::Rule(&self.publisher, &self.provenance),
             });
-            retried.map(move |settled| self.bind(settled))
+            pending.map(move |settled| self.bind(settled))
         })
     }
 }

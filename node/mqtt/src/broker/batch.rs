@@ -68,10 +68,10 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    pub(crate) const fn new(queues: Option<Arc<dyn Queues>>, policy: RetryPolicy) -> Self {
+    pub(crate) const fn new(queues: Option<Arc<dyn Queues>>, retry_policy: RetryPolicy) -> Self {
         Self {
             queues,
-            policy,
+            policy: retry_policy,
             origin: None,
             is_split: false,
             groups: Vec::new(),
@@ -96,24 +96,24 @@ impl Batch {
         let Some(queues) = &self.queues else {
             return EnqueueResult::Absent;
         };
-        let delivered = queues.offer(mailbox, &delivery);
-        self.record_offer(mailbox, &delivered, delivery);
-        delivered
+        let result = queues.offer(mailbox, &delivery);
+        self.record_offer(mailbox, &result, delivery);
+        result
     }
 
     /// Records the result of an offer, and adds the message's row if it needs one.
     pub(crate) fn record_offer(
         &mut self,
         mailbox: &Arc<Mailbox>,
-        delivered: &EnqueueResult,
+        result: &EnqueueResult,
         delivery: Delivery,
     ) {
-        match delivered {
+        match result {
             EnqueueResult::ToStore { sequence, cost } => {
                 self.add(mailbox, (*sequence, *cost), delivery);
             },
-            EnqueueResult::Duplicate(kept) if mailbox.is_durable() => {
-                self.proposed.push((mailbox.shard(), kept.clone()));
+            EnqueueResult::Duplicate(pending) if mailbox.is_durable() => {
+                self.proposed.push((mailbox.shard(), pending.clone()));
             },
             EnqueueResult::Duplicate(_)
             | EnqueueResult::Queued { .. }
@@ -138,7 +138,8 @@ impl Batch {
     }
 
     fn add(&mut self, mailbox: &Arc<Mailbox>, (sequence, cost): (u64, usize), delivery: Delivery) {
-        let (shard, term) = (mailbox.shard(), mailbox.term());
+        let shard = mailbox.shard();
+        let term = mailbox.term();
         let row = rows::encode_queued(&delivery);
         let bytes = row.len();
         let write = Write::put(
@@ -152,7 +153,8 @@ impl Batch {
             cost,
             shared: delivery.share.is_some().then(|| Box::new(delivery)),
         };
-        let known = self
+
+        let group_index = self
             .groups
             .iter()
             .position(|group| (group.shard, group.term) == (shard, term));
@@ -161,16 +163,17 @@ impl Batch {
                 .get(*index)
                 .is_some_and(|group| group.bytes + bytes > PROPOSAL_BYTES_MAX)
         };
-        if let Some(index) = known.filter(is_full) {
+        if let Some(index) = group_index.filter(is_full) {
             let group = self.groups.swap_remove(index);
             self.is_split = true;
             self.propose(group);
-        } else if let Some(group) = known.and_then(|index| self.groups.get_mut(index)) {
+        } else if let Some(group) = group_index.and_then(|index| self.groups.get_mut(index)) {
             group.bytes += bytes;
             group.writes.push(write);
             group.rows.push(row);
             return;
         }
+
         self.groups.push(Group {
             shard,
             term,
@@ -183,9 +186,9 @@ impl Batch {
     /// Proposes the remaining rows. Completes when all rows are committed and their sessions are
     /// notified.
     pub(crate) fn commit(self) -> Pending {
-        let each = self.commit_each().into_iter();
-        each.fold(Pending::Ready(Outcome::Done), |done, (_, next)| {
-            done.and(next)
+        let proposals = self.commit_each().into_iter();
+        proposals.fold(Pending::Ready(Outcome::Done), |combined, (_, next)| {
+            combined.and(next)
         })
     }
 
@@ -231,13 +234,14 @@ impl Batch {
             rows,
             ..
         } = group;
-        let again = self.policy.retries().then(|| writes.clone());
+
+        let retry_writes = self.policy.retries().then(|| writes.clone());
         let proposal = queues.propose(shard, term, writes);
         let committed = start(Box::pin(async move {
             let mut outcome = proposal.await;
-            if let Some(writes) = again {
-                let mut tries = RetryPolicy::attempts();
-                while outcome == Err(ProposeError::Busy) && tries.next().is_some() {
+            if let Some(writes) = retry_writes {
+                let mut attempts = RetryPolicy::attempts();
+                while outcome == Err(ProposeError::Busy) && attempts.next().is_some() {
                     RetryPolicy::pause().await;
                     outcome = queues.propose(shard, term, writes.clone()).await;
                 }

@@ -32,29 +32,41 @@ impl Connections {
         if let Some(topic) = ResponseTopic::parse(&message.topic) {
             let request = (topic.device.clone(), topic.read(&message.payload));
             let cause = message.cause.clone();
-            return Some(self.forward(message, request, move |this, answer| {
-                let answer = topic.acknowledgement(answer.as_ref().err(), this.common.now());
-                let answer = Message { cause, ..answer };
-                drop(this.routing.route(answer, RetryPolicy::WhileBusy));
+            return Some(self.forward(message, request, move |this, response| {
+                let response = topic.acknowledgement(response.as_ref().err(), this.common.now());
+                let response = Message { cause, ..response };
+                drop(this.routing.route(response, RetryPolicy::WhileBusy));
             }));
         }
-        let (device, (asked, request)) = jobs::from_mqtt(&message.topic, &message.payload)?;
-        let (client, topic) = (client.clone(), message.topic.clone());
+
+        let (device, (request_context, request)) =
+            jobs::from_mqtt(&message.topic, &message.payload)?;
+        let client = client.clone();
+        let topic = message.topic.clone();
         Some(self.forward(
             message,
             (device.clone().into(), request),
-            move |this, answer| {
+            move |this, response| {
                 let now = this.common.now();
                 let fill = |document: &str| this.common.extensions.fill_urls(document, &device);
-                let answer = answer.and_then(|reply| asked.fill_document(reply, fill));
-                let (word, payload) = match answer {
-                    Ok(reply) => ("accepted", asked.accepted(&reply, JobTransport::Mqtt, now)),
-                    Err(rejection) => ("rejected", asked.rejected(&rejection, now)),
+                let response =
+                    response.and_then(|reply| request_context.fill_document(reply, fill));
+                let (suffix, payload) = match response {
+                    Ok(reply) => (
+                        "accepted",
+                        request_context.accepted(&reply, JobTransport::Mqtt, now),
+                    ),
+                    Err(rejection) => ("rejected", request_context.rejected(&rejection, now)),
                 };
+
                 // As on AWS, only the requester gets the response, even without a subscription.
-                let answer =
-                    Message::from_cluster(format!("{topic}/{word}"), payload, Qos::AtMostOnce, now);
-                this.send_direct(&client, answer);
+                let response = Message::from_cluster(
+                    format!("{topic}/{suffix}"),
+                    payload,
+                    Qos::AtMostOnce,
+                    now,
+                );
+                this.send_direct(&client, response);
             },
         ))
     }
@@ -63,30 +75,32 @@ impl Connections {
         self: &Arc<Self>,
         message: &Message,
         (device, request): (ClientId, Result<Request, Rejection>),
-        answer: impl FnOnce(&Self, Result<Reply, Rejection>) + Send + 'static,
+        respond: impl FnOnce(&Self, Result<Reply, Rejection>) + Send + 'static,
     ) -> Pending {
         let request = match request {
             Ok(request) => request,
             Err(rejection) => {
                 self.report_malformed(message, &rejection);
-                answer(self, Err(rejection));
+                respond(self, Err(rejection));
                 return Pending::Ready(Outcome::Done);
             },
         };
+
         let this = Arc::clone(self);
         start_settled(Box::pin(async move {
-            let (told, outcome) = match this.send_to_owner(&device, request).await {
-                Ok(told) => (told, Outcome::Done),
-                Err(why @ Refused::Overloaded) => (
-                    Err(Code::RequestThrottled.with_message(why.to_string())),
+            let (result, outcome) = match this.send_to_owner(&device, request).await {
+                Ok(result) => (result, Outcome::Done),
+                Err(error @ Refused::Overloaded) => (
+                    Err(Code::RequestThrottled.with_message(error.to_string())),
                     Outcome::QuotaExceeded,
                 ),
-                Err(why) => (
-                    Err(Code::InternalError.with_message(why.to_string())),
+                Err(error) => (
+                    Err(Code::InternalError.with_message(error.to_string())),
                     Outcome::Unavailable,
                 ),
             };
-            answer(&this, told);
+
+            respond(&this, result);
             Settled::or_retry(outcome, move |context| {
                 this.handle_execution_message(context.message)
                     .unwrap_or(Pending::Ready(outcome))

@@ -198,7 +198,7 @@ pub trait FleetPort: Send + Sync + 'static {
         &self,
         device: DeviceId,
         request: shadow::Request,
-        is_patient: bool,
+        with_retries: bool,
     ) -> BoxFuture<'static, Result<(), FleetError>>;
 }
 
@@ -207,8 +207,8 @@ pub struct ActivityHook(Option<Box<dyn Fn(Tick) + Send + Sync>>);
 
 impl ActivityHook {
     /// Calls `beat` on each activity.
-    pub fn new(beat: impl Fn(Tick) + Send + Sync + 'static) -> Self {
-        Self(Some(Box::new(beat)))
+    pub fn new(callback: impl Fn(Tick) + Send + Sync + 'static) -> Self {
+        Self(Some(Box::new(callback)))
     }
 
     /// Creates a no-op handle.
@@ -217,8 +217,8 @@ impl ActivityHook {
     }
 
     pub(crate) fn touch(&self, now: Tick) {
-        if let Some(beat) = &self.0 {
-            beat(now);
+        if let Some(callback) = &self.0 {
+            callback(now);
         }
     }
 }
@@ -277,8 +277,8 @@ impl<T: FleetPort> FleetPort for Weak<T> {
     }
 
     fn tap(&self, message: &Message, author: Author<'_>) -> TapOutcome {
-        let tapped = self.upgrade().map(|fleet| fleet.tap(message, author));
-        tapped.unwrap_or_default()
+        let outcome = self.upgrade().map(|fleet| fleet.tap(message, author));
+        outcome.unwrap_or_default()
     }
 
     fn retry_history(&self, message: &Message, author: Author<'_>, receipt: &Receipt) {
@@ -336,10 +336,10 @@ impl<T: FleetPort> FleetPort for Weak<T> {
         &self,
         device: DeviceId,
         request: shadow::Request,
-        is_patient: bool,
+        with_retries: bool,
     ) -> BoxFuture<'static, Result<(), FleetError>> {
         match self.upgrade() {
-            Some(fleet) => FleetPort::shadow(fleet.as_ref(), device, request, is_patient),
+            Some(fleet) => FleetPort::shadow(fleet.as_ref(), device, request, with_retries),
             None => Box::pin(std::future::ready(Err(FleetError::Unavailable))),
         }
     }
@@ -351,20 +351,20 @@ pub(super) fn map_shadow_result(outcome: Result<shadow::Reply, Refused>) -> Resu
     match outcome {
         Ok(_) => Ok(()),
         Err(
-            refused @ (Refused::TooManyInFlight
+            error @ (Refused::TooManyInFlight
             | Refused::TooLarge
             | Refused::Overloaded
             | Refused::Quarantined
             | Refused::StorageFull
             | Refused::NotListed),
-        ) => Err(FleetError::Rejected(refused)),
+        ) => Err(FleetError::Rejected(error)),
         Err(other) => Err(other.into()),
     }
 }
 
 impl From<Refused> for FleetError {
-    fn from(refused: Refused) -> Self {
-        match refused {
+    fn from(error: Refused) -> Self {
+        match error {
             Refused::NotListed => Self::NotListed,
             Refused::SessionLimit => Self::SessionLimit,
             Refused::Superseded => Self::Superseded,

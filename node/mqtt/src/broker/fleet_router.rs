@@ -49,10 +49,10 @@ impl FleetPort for FleetRouter {
     ) -> BoxFuture<'static, ()> {
         let router = self.clone();
         Box::pin(async move {
-            let told = router
+            let result = router
                 .disconnect(&client, epoch, end.reason, end.expiry, end.with_will)
                 .await;
-            if let Err(error) = told {
+            if let Err(error) = result {
                 tracing::debug!(%client, %error, "cannot record a disconnect yet");
             }
         })
@@ -151,12 +151,12 @@ impl FleetPort for FleetRouter {
         &self,
         device: DeviceId,
         request: shadow::Request,
-        is_patient: bool,
+        with_retries: bool,
     ) -> BoxFuture<'static, Result<(), FleetError>> {
         let router = self.clone();
         // A retry runs on another task, and must keep the author of a publish over HTTP.
         Box::pin(RequestContext::current().scope(async move {
-            map_shadow_result(if is_patient {
+            map_shadow_result(if with_retries {
                 router.shadow_with_long_timeout(&device, request).await
             } else {
                 router.shadow(&device, request).await

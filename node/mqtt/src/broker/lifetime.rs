@@ -27,15 +27,15 @@ pub(crate) struct FurthestClock {
 impl FurthestClock {
     /// Combines readings of both clocks.
     pub(crate) fn moment(&self, wall: Timestamp, tick: Tick) -> Moment {
-        let ahead = wall.millis().saturating_sub(tick.millis());
+        let offset = wall.millis().saturating_sub(tick.millis());
         // Read first: the offset rarely grows, and this avoids writes to shared memory.
-        let known = self.ahead.load(Ordering::Relaxed);
-        if ahead > known {
-            self.ahead.fetch_max(ahead, Ordering::Relaxed);
+        let max_offset = self.ahead.load(Ordering::Relaxed);
+        if offset > max_offset {
+            self.ahead.fetch_max(offset, Ordering::Relaxed);
         }
         Moment {
             wall,
-            furthest: Timestamp::from_millis(tick.millis().saturating_add(ahead.max(known))),
+            furthest: Timestamp::from_millis(tick.millis().saturating_add(offset.max(max_offset))),
         }
     }
 }
@@ -51,13 +51,17 @@ pub(crate) struct Moment {
 impl Moment {
     /// Returns the remaining lifetime of a message, or `None` if it never expires.
     pub(crate) fn remaining_lifetime(self, message: &Message) -> Option<Duration> {
-        let end = message.expires_at?;
+        let expires_at = message.expires_at?;
         let now = if message.received_at > self.wall + CLOCK_SKEW_TOLERANCE {
             self.furthest
         } else {
             self.wall
         };
-        Some(end.since(now).min(end.since(message.received_at)))
+        Some(
+            expires_at
+                .since(now)
+                .min(expires_at.since(message.received_at)),
+        )
     }
 
     pub(crate) fn has_expired(self, message: &Message) -> bool {
@@ -74,10 +78,10 @@ mod tests {
 
     const HOUR: u64 = 3_600_000;
 
-    fn message(received_at: u64, life: u64) -> Message {
+    fn message(received_at: u64, ttl_ms: u64) -> Message {
         let received_at = Timestamp::from_millis(received_at);
         Message {
-            expires_at: Some(received_at + Duration::from_millis(life)),
+            expires_at: Some(received_at + Duration::from_millis(ttl_ms)),
             ..Message::from_cluster("t".to_owned(), Bytes::new(), Qos::AtLeastOnce, received_at)
         }
     }
@@ -90,16 +94,17 @@ mod tests {
     fn a_message_expires_on_time_after_the_clock_is_set_back() {
         let clock = FurthestClock::default();
         let at = |wall, tick| clock.moment(Timestamp::from_millis(wall), Tick::from_millis(tick));
-        let told = message(10 * HOUR, 3_000);
-        assert_eq!(left(at(10 * HOUR, 1_000), &told), 3_000);
-        assert_eq!(left(at(9 * HOUR + 1_000, 2_000), &told), 2_000);
-        assert!(at(9 * HOUR + 3_000, 4_000).has_expired(&told));
+        let earlier = message(10 * HOUR, 3_000);
+        assert_eq!(left(at(10 * HOUR, 1_000), &earlier), 3_000);
+        assert_eq!(left(at(9 * HOUR + 1_000, 2_000), &earlier), 2_000);
+        assert!(at(9 * HOUR + 3_000, 4_000).has_expired(&earlier));
+
         // Later messages use the current clock, even if they came through a node that is slightly
         // ahead.
         let later = message(9 * HOUR, 3_000);
         assert_eq!(left(at(9 * HOUR + 1_000, 2_000), &later), 2_000);
-        let from_elsewhere = message(9 * HOUR + 1_005, 3_000);
-        assert_eq!(left(at(9 * HOUR + 1_000, 2_000), &from_elsewhere), 3_000);
+        let remote = message(9 * HOUR + 1_005, 3_000);
+        assert_eq!(left(at(9 * HOUR + 1_000, 2_000), &remote), 3_000);
     }
 
     #[test]

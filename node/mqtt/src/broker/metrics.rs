@@ -68,12 +68,14 @@ pub fn describe() {
         let label: &'static str = cause.into();
         counter!(POSSIBLE_DUPLICATES, "cause" => label).increment(0);
     }
+
     describe_counter!(REFUSED, "Client requests denied by a policy, by action");
     describe_counter!(
         REJECTED,
         "Client requests rejected fully or in part, by request and reason"
     );
     describe_counter!(TAKEN_OVER, "Sessions taken over by a newer connection");
+
     describe_gauge!(SESSIONS, "Sessions, by state: connected or offline");
     describe_gauge!(SUBSCRIPTIONS, "Subscriptions of all sessions");
     describe_gauge!(
@@ -81,6 +83,7 @@ pub fn describe() {
         "Messages sent to clients and not yet acknowledged"
     );
     describe_gauge!(QUEUED, "Messages queued for clients, in memory and on disk");
+
     describe_gauge!(
         FILTERS,
         "Topic filters advertised between nodes, by the location of their sessions: here or elsewhere"
@@ -102,6 +105,7 @@ pub fn describe() {
         FORWARDED,
         "Messages forwarded to another node, by result: done, refused, lost or untold (no response requested)"
     );
+
     describe_gauge!(RETAINED, "Retained messages");
     describe_gauge!(RETAINED_BYTES, "Size of the retained messages");
 }
@@ -170,10 +174,10 @@ pub(crate) struct Meters {
 
 impl Meters {
     pub(crate) fn new() -> Self {
-        let each = [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce].map(qos_label);
+        let labels = [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce].map(qos_label);
         Self {
-            received: each.map(|qos| counter!(PUBLISHED, "qos" => qos)),
-            sent: each.map(|qos| counter!(DELIVERED, "qos" => qos)),
+            received: labels.map(|qos| counter!(PUBLISHED, "qos" => qos)),
+            sent: labels.map(|qos| counter!(DELIVERED, "qos" => qos)),
             shadows_rejected: rejection_counter("shadow", ReasonCode::QuotaExceeded),
         }
     }
@@ -272,11 +276,11 @@ pub(crate) struct RouteStats {
     clippy::cast_precision_loss,
     reason = "a gauge is a float; counts stay far below 2^52"
 )]
-pub(crate) fn record_routes(known: &RouteStats) {
-    gauge!(FILTERS, "where" => "here").set(known.here as f64);
-    gauge!(FILTERS, "where" => "elsewhere").set(known.elsewhere as f64);
-    gauge!(BLIND).set(known.blind as f64);
-    gauge!(WAITING).set(known.waiting as f64);
+pub(crate) fn record_routes(stats: &RouteStats) {
+    gauge!(FILTERS, "where" => "here").set(stats.here as f64);
+    gauge!(FILTERS, "where" => "elsewhere").set(stats.elsewhere as f64);
+    gauge!(BLIND).set(stats.blind as f64);
+    gauge!(WAITING).set(stats.waiting as f64);
 }
 
 /// The result of forwarding a message to another node.

@@ -164,8 +164,8 @@ impl Broker {
     }
 
     /// Sets the authorizer for stored wills. Later calls are ignored.
-    pub fn set_will_authorizer(&self, rights: Box<PolicyResolver>) {
-        self.sessions.set_will_authorizer(rights);
+    pub fn set_will_authorizer(&self, resolver: Box<PolicyResolver>) {
+        self.sessions.set_will_authorizer(resolver);
     }
 
     /// Starts background maintenance, which runs until the broker is dropped. Call once, after
@@ -204,8 +204,8 @@ impl Broker {
     }
 
     /// Stores the reason of a rejected connect in the `last_error` of a known device.
-    pub(crate) fn connect_rejected(&self, device: &ClientId, why: &str) {
-        self.common.connect_rejected(device, why);
+    pub(crate) fn connect_rejected(&self, device: &ClientId, reason: &str) {
+        self.common.connect_rejected(device, reason);
     }
 
     /// Sends a message to a connected client, at most once. Returns false if the client is not

@@ -27,12 +27,12 @@ use super::{
 
 impl Broker {
     /// Schedules a resend if the delivery of a message from `source` fails.
-    fn resend_on_failure(&self, routed: Pending, source: Option<(DeviceId, Missed)>) -> Pending {
+    fn resend_on_failure(&self, pending: Pending, source: Option<(DeviceId, Missed)>) -> Pending {
         let Some((device, missed)) = source else {
-            return routed;
+            return pending;
         };
         let common = Arc::clone(&self.common);
-        routed.then(move |outcome| {
+        pending.then(move |outcome| {
             if matches!(outcome, Outcome::Unavailable | Outcome::QuotaExceeded) {
                 common.resends.add(device, missed);
             }
@@ -49,10 +49,11 @@ impl Outbox for Broker {
         // Documents carry the local time of their owner.
         message.received_at = self.common.now();
         let source = source_of(&message);
-        let routed = self.routing.route(message, RetryPolicy::WhileBusy);
-        let routed = self.resend_on_failure(routed, source);
+        let pending = self.routing.route(message, RetryPolicy::WhileBusy);
+        let pending = self.resend_on_failure(pending, source);
+
         Box::pin(async move {
-            let outcome = routed.outcome().await;
+            let outcome = pending.outcome().await;
             if !outcome.is_done() {
                 tracing::debug!(
                     ?outcome,
@@ -76,15 +77,17 @@ impl Outbox for Broker {
         if self.sessions.is_forbidden_will(epoch, &will) {
             return Box::pin(std::future::ready(()));
         }
+
         let mut will = Arc::unwrap_or_clone(will);
         // The epoch stops a late will from replacing the client's newer messages.
         if self.common.nodes.oldest_release() >= Release::V0_2 {
             will.epoch = epoch;
         }
         will.received_at = self.common.now();
-        let routed = self.routing.route(will, RetryPolicy::Will);
+
+        let pending = self.routing.route(will, RetryPolicy::Will);
         Box::pin(async move {
-            if routed.outcome().await == Outcome::Unavailable {
+            if pending.outcome().await == Outcome::Unavailable {
                 metrics::dropped(DropReason::NodeUnreachable, 1);
             }
         })
@@ -110,7 +113,8 @@ impl Outbox for Broker {
         if Bug::NoEviction.is_planted() {
             return;
         }
-        let evict = words::RouteNotification::Evict {
+
+        let notification = words::RouteNotification::Evict {
             client: client.clone(),
             epoch,
             reason: reason.into(),
@@ -118,11 +122,15 @@ impl Outbox for Broker {
         match self
             .common
             .peers
-            .notify(gateway, PeerNotification::Routes(evict.clone()))
+            .notify(gateway, PeerNotification::Routes(notification.clone()))
         {
             Ok(()) => {},
             Err(PeerError::Busy(_)) => {
-                tokio::spawn(retry_eviction(Arc::downgrade(&self.common), gateway, evict));
+                tokio::spawn(retry_eviction(
+                    Arc::downgrade(&self.common),
+                    gateway,
+                    notification,
+                ));
             },
             Err(error) => {
                 tracing::debug!(%client, %error, "cannot notify the gateway of an older connection");
@@ -138,7 +146,7 @@ impl Outbox for Broker {
         let subscriptions = self.subscriptions(client);
         subscriptions.is_some_and(|all| {
             !all.iter()
-                .any(|one| umbel_core::topic::matches(&one.filter, topic))
+                .any(|subscription| umbel_core::topic::matches(&subscription.filter, topic))
         })
     }
 
@@ -157,16 +165,20 @@ impl Outbox for Broker {
 
 /// Retries an eviction while the link to the gateway is full. A broken link triggers a resync when
 /// it returns, but an intact link does not, so the loss would go unnoticed for long.
-async fn retry_eviction(common: Weak<Common>, gateway: NodeId, evict: words::RouteNotification) {
+async fn retry_eviction(
+    common: Weak<Common>,
+    gateway: NodeId,
+    notification: words::RouteNotification,
+) {
     for _ in RetryPolicy::attempts() {
         RetryPolicy::pause().await;
         let Some(common) = common.upgrade() else {
             return;
         };
-        let told = common
+        let result = common
             .peers
-            .notify(gateway, PeerNotification::Routes(evict.clone()));
-        if !matches!(told, Err(PeerError::Busy(_))) {
+            .notify(gateway, PeerNotification::Routes(notification.clone()));
+        if !matches!(result, Err(PeerError::Busy(_))) {
             return;
         }
     }

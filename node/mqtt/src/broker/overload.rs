@@ -33,10 +33,11 @@ impl Broker {
 
     /// Disconnects the subscribers that the current stage sheds. Call it periodically.
     pub fn shed_subscribers(&self, watch: &mut BacklogWatch) {
-        let before = std::mem::take(&mut watch.0);
+        let previous = std::mem::take(&mut watch.0);
         if !self.shedder().is_shedding(Load::StalledSubscribers) {
             return;
         }
+
         let now = self.common.clock.tick();
         let backlogged = self
             .common
@@ -50,9 +51,10 @@ impl Broker {
                 Some(Arc::downgrade(&head.message))
             });
             let Some(head) = head else { continue };
-            let unchanged = before
+
+            let unchanged = previous
                 .get(mailbox.client())
-                .filter(|(seen, _)| seen.ptr_eq(&head));
+                .filter(|(previous_head, _)| previous_head.ptr_eq(&head));
             let since = unchanged.map_or(now, |(_, since)| *since);
             let load = if now - since >= STALL_TIMEOUT {
                 Load::StalledSubscribers

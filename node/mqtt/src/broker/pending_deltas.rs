@@ -30,6 +30,7 @@ pub(super) async fn read(
         let page = router.list_named(&device, None, NAMED_MAX).await?;
         kinds.extend(page.names.into_iter().map(ShadowKind::Named));
     }
+
     let mut deltas = Vec::new();
     for shadow in kinds {
         let topic = ShadowTopic {
@@ -41,17 +42,19 @@ pub(super) async fn read(
         if !filters.iter().any(|filter| filter.matches(&topic)) {
             continue;
         }
+
         let omits_metadata = router.omits_metadata(&device, &shadow).await?;
         // This origin keeps the get from publishing a response.
-        let get = Request {
+        let request = Request {
             shadow,
             verb: Verb::Get,
             payload: Bytes::new(),
             origin: Origin::Http,
         };
-        if let Reply::Accepted(got) = router.shadow_with_long_timeout(&device, get).await? {
+        if let Reply::Accepted(document) = router.shadow_with_long_timeout(&device, request).await?
+        {
             deltas.extend(
-                shadow::pending_delta(&got, omits_metadata).map(|payload| (topic, payload)),
+                shadow::pending_delta(&document, omits_metadata).map(|payload| (topic, payload)),
             );
         }
     }

@@ -25,7 +25,7 @@ pub trait Provisioning: Send + Sync + 'static {
     /// Handles a provisioning request.
     fn provision(
         &self,
-        asker: Requester,
+        requester: Requester,
         topic: ProvisioningTopic,
         payload: Bytes,
     ) -> BoxFuture<'static, ProvisioningResponse>;
@@ -57,30 +57,35 @@ impl Connections {
         let done = Pending::Ready(Outcome::Done);
         // A request from the cluster itself or through an older node has no connection to respond
         // on.
-        let from = message.publisher_epoch().zip(message.publisher.as_ref());
-        let from = from.and_then(|(epoch, client)| {
+        let source = message.publisher_epoch().zip(message.publisher.as_ref());
+        let source = source.and_then(|(epoch, client)| {
             let mailbox = self.connected.get(client)?;
-            let asker = identify_requester(&mailbox, epoch)?;
-            Some((mailbox, epoch, asker))
+            let requester = identify_requester(&mailbox, epoch)?;
+            Some((mailbox, epoch, requester))
         });
-        let (Some((mailbox, epoch, asker)), Some(port)) = (from, self.common.provisioning()) else {
+        let (Some((mailbox, epoch, requester)), Some(provisioning)) =
+            (source, self.common.provisioning())
+        else {
             return Some(done);
         };
-        let answered = port.provision(asker, topic, message.payload.clone());
-        let (common, question) = (Arc::clone(&self.common), message.topic.clone());
+
+        let response = provisioning.provision(requester, topic, message.payload.clone());
+        let common = Arc::clone(&self.common);
+        let request_topic = message.topic.clone();
         Some(start(Box::pin(async move {
             let ProvisioningResponse {
                 is_accepted,
                 payload,
-            } = answered.await;
-            let word = if is_accepted { "accepted" } else { "rejected" };
-            let topic = format!("{question}/{word}");
-            let answer = Message::from_cluster(topic, payload, Qos::AtMostOnce, common.now());
+            } = response.await;
+            let suffix = if is_accepted { "accepted" } else { "rejected" };
+            let topic = format!("{request_topic}/{suffix}");
+            let reply = Message::from_cluster(topic, payload, Qos::AtMostOnce, common.now());
+
             // The response is not stored or sent to a later connection. A device that misses it
             // starts over.
             let delivery = Delivery {
                 sequence: 0,
-                message: Arc::new(answer),
+                message: Arc::new(reply),
                 qos: Qos::AtMostOnce,
                 retain: false,
                 subscription_ids: Vec::new(),

@@ -159,6 +159,7 @@ impl ShardReceipts {
             free: (0..SLOTS).filter(|slot| !used.contains(slot)).collect(),
             ..Self::default()
         };
+
         stored.sort_unstable_by_key(ReceiptRow::key);
         for row in stored {
             receipts.insert(&row);

@@ -110,27 +110,33 @@ impl Common {
                 TraceInput::new(TraceEvent::Refused, topic, detail)
             });
         }
+
         let now = self.clock.tick();
         let subject = (client, request, reason.value());
-        let shown = || topic.chars().take(TOPIC_CHARS_MAX).collect::<String>();
-        if let Some(more) = self.rejections.lines.allow(subject, now) {
-            let (client, topic, reason) =
-                (client.map_or("", ClientId::as_str), shown(), reason.label());
+        let truncated_topic = || topic.chars().take(TOPIC_CHARS_MAX).collect::<String>();
+        if let Some(suppressed) = self.rejections.lines.allow(subject, now) {
+            let client = client.map_or("", ClientId::as_str);
+            let topic = truncated_topic();
+            let reason = reason.label();
             tracing::info!(
                 client,
                 request,
                 topic,
                 reason,
                 detail,
-                more,
+                more = suppressed,
                 "request rejected"
             );
         }
+
         if let Some(client) = client
             && self.rejections.records.allow(subject, now).is_some()
         {
-            let about = if topic.is_empty() { "" } else { ": " };
-            let message = format!("{request} refused: {detail}{about}{}", shown());
+            let separator = if topic.is_empty() { "" } else { ": " };
+            let message = format!(
+                "{request} refused: {detail}{separator}{}",
+                truncated_topic()
+            );
             self.record_last_error(client, message);
         }
     }
@@ -148,10 +154,15 @@ impl Common {
         }
     }
 
-    pub(super) fn connect_rejected(&self, device: &ClientId, why: &str) {
+    pub(super) fn connect_rejected(&self, device: &ClientId, reason: &str) {
         let now = self.clock.tick();
-        if self.rejections.records.allow((device, why), now).is_some() {
-            self.record_last_error(device, format!("connect refused: {why}"));
+        if self
+            .rejections
+            .records
+            .allow((device, reason), now)
+            .is_some()
+        {
+            self.record_last_error(device, format!("connect refused: {reason}"));
         }
     }
 

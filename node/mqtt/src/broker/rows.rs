@@ -181,14 +181,14 @@ pub(crate) fn encode_queued(delivery: &Delivery) -> Vec<u8> {
 
 /// Encodes a message after PUBREC. The client has the content, so only the identifier remains.
 pub(crate) fn encode_released() -> Vec<u8> {
-    let nothing = Message::from_cluster(
+    let empty = Message::from_cluster(
         String::new(),
         bytes::Bytes::new(),
         Qos::ExactlyOnce,
         umbel_core::time::Timestamp::default(),
     );
     encoded(&QueuedRef {
-        message: &nothing,
+        message: &empty,
         qos: Qos::ExactlyOnce,
         retain: false,
         subscription_ids: &[],
@@ -218,6 +218,7 @@ pub(crate) fn decode_queued(sequence: u64, bytes: &[u8]) -> Result<Delivery, Cod
         },
         _ => (decoded::<Queued>(bytes)?, None),
     };
+
     Ok(Delivery {
         sequence,
         message: row.message.into(),

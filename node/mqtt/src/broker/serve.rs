@@ -17,23 +17,23 @@ impl Broker {
     pub fn handle_request(
         self: &Arc<Self>,
         from: NodeId,
-        ask: PeerRequest,
+        request: PeerRequest,
     ) -> BoxFuture<'static, Result<PeerResponse, String>> {
-        match ask {
-            PeerRequest::Routes(ask) => {
-                let answer = self.routing.handle_request(from, ask);
-                Box::pin(async move { answer.await.map(PeerResponse::Routes) })
+        match request {
+            PeerRequest::Routes(request) => {
+                let response = self.routing.handle_request(from, request);
+                Box::pin(async move { response.await.map(PeerResponse::Routes) })
             },
-            PeerRequest::Home(ask) => {
-                let answer = self.sessions.handle_request(from, ask);
-                Box::pin(async move { Ok(PeerResponse::Home(answer.await)) })
+            PeerRequest::Home(request) => {
+                let response = self.sessions.handle_request(from, request);
+                Box::pin(async move { Ok(PeerResponse::Home(response.await)) })
             },
         }
     }
 
     /// Handles a one-way notification from another node.
-    pub fn handle_notification(self: &Arc<Self>, from: NodeId, tell: PeerNotification) {
-        match tell {
+    pub fn handle_notification(self: &Arc<Self>, from: NodeId, notification: PeerNotification) {
+        match notification {
             PeerNotification::Routes(routes::RouteNotification::Deliver(deliver)) => {
                 drop(self.routing.handle_deliver(from, &deliver));
             },
@@ -49,18 +49,19 @@ impl Broker {
                 self.connections.on_push(from, *push);
             },
             PeerNotification::Home(home::SessionNotification::Acked(acked)) => {
-                for one in acked {
-                    self.sessions.on_remote_acks(&one);
+                for acks in acked {
+                    self.sessions.on_remote_acks(&acks);
                 }
             },
-            PeerNotification::Home(home::SessionNotification::Detach(speaker, sent)) => {
-                self.sessions.on_detach(&speaker, sent);
+            PeerNotification::Home(home::SessionNotification::Detach(connection, sent)) => {
+                self.sessions.on_detach(&connection, sent);
             },
-            PeerNotification::Home(home::SessionNotification::Ended(speaker)) => {
-                self.connections.on_proxy_superseded(&speaker);
+            PeerNotification::Home(home::SessionNotification::Ended(connection)) => {
+                self.connections.on_proxy_superseded(&connection);
             },
-            PeerNotification::Home(home::SessionNotification::Policy(speaker, rules)) => {
-                self.sessions.set_policy(&speaker, Arc::new(rules.into()));
+            PeerNotification::Home(home::SessionNotification::Policy(connection, rules)) => {
+                self.sessions
+                    .set_policy(&connection, Arc::new(rules.into()));
             },
         }
     }

@@ -100,13 +100,14 @@ impl Settled {
         if !self.has_retry() || !other.has_retry() {
             return Self::new(outcome);
         }
+
         let writes_state = self.writes_state || other.writes_state;
-        let both = Self::or_retry(outcome, |context| {
+        let combined = Self::or_retry(outcome, |context| {
             self.retry(context).and(other.retry(context))
         });
         Self {
             writes_state,
-            ..both
+            ..combined
         }
     }
 

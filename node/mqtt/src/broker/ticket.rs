@@ -131,13 +131,13 @@ impl Pending {
     /// Completes when both have completed.
     pub(crate) fn and(self, other: Self) -> Self {
         match (self, other) {
-            (Self::Ready(one), Self::Ready(other)) => Self::Ready(one.and(other)),
+            (Self::Ready(this), Self::Ready(other)) => Self::Ready(this.and(other)),
             // A finished success does not affect the pending outcome.
             (Self::Ready(done), waiting) | (waiting, Self::Ready(done)) if done.is_done() => {
                 waiting
             },
-            (one, other) => start_settled(Box::pin(async move {
-                let first = one.settled().await;
+            (this, other) => start_settled(Box::pin(async move {
+                let first = this.settled().await;
                 first.and(other.settled().await)
             })),
         }
@@ -201,9 +201,9 @@ fn poll_or_spawn<T: 'static>(mut work: BoxFuture<'static, T>, settle: fn(T) -> S
     if let Poll::Ready(outcome) = work.as_mut().poll(&mut cx) {
         return settle(outcome).into();
     }
-    let (settler, ticket) = Ticket::pair();
+    let (completer, ticket) = Ticket::pair();
     tokio::spawn(async move {
-        settler.settle(settle(work.await));
+        completer.settle(settle(work.await));
     });
     Pending::Waiting(ticket)
 }
@@ -253,6 +253,7 @@ impl Ticket {
         if let Some(outcome) = inner.outcome() {
             return Poll::Ready(outcome);
         }
+
         if !inner
             .waiters
             .iter()

@@ -37,9 +37,9 @@ const V31_START: &[u8] = b"\0\x06MQIsdp";
 const PREFIX_BYTES: usize = V31_START.len() + 1;
 
 /// Reads a CONNECT from its first byte and its body.
-pub(super) fn connect(first: u8, body: &[u8]) -> Result<Connect, Malformed> {
+pub(super) fn connect(first_byte: u8, body: &[u8]) -> Result<Connect, Malformed> {
     // MQTT 3.1 does not use these bits; later versions reserve them.
-    if first & 0x0F != 0 && !body.starts_with(V31_START) {
+    if first_byte & 0x0F != 0 && !body.starts_with(V31_START) {
         return Err(MalformedCause::HeaderFlags.into());
     }
     let mut reader = Reader::new(body);
@@ -74,6 +74,7 @@ fn protocol(reader: &mut Reader<'_>) -> Result<(ProtocolVersion, bool), Malforme
     if name != b"MQTT" && name != b"MQIsdp" {
         return Err(MalformedCause::ProtocolName.into());
     }
+
     let level = reader.u8()?;
     let is_bridge = level & BRIDGE != 0;
     match (name, level & !BRIDGE) {
@@ -101,6 +102,7 @@ fn read(
 ) -> Result<Connect, Malformed> {
     let flags = reader.u8()?;
     check_flags(flags, version)?;
+
     let mut connect = Connect {
         version,
         is_bridge,
@@ -123,6 +125,7 @@ fn read(
     if version.is_v5() {
         properties(&mut reader, &mut connect)?;
     }
+
     reader.text()?.clone_into(&mut connect.client_id);
     let needs_id = match version {
         ProtocolVersion::V31 => true,
@@ -132,33 +135,37 @@ fn read(
     if needs_id && connect.client_id.is_empty() {
         return Err(MalformedCause::ClientId.into());
     }
+
     if flags & flag::WILL != 0 {
         connect.will = Some(will(&mut reader, flags, version)?);
     }
+
     // In MQTT 3.1 the packet length takes precedence, so fields that the flags announce may be
     // missing.
-    let may_miss = version == ProtocolVersion::V31;
-    if flags & flag::USERNAME != 0 && !(may_miss && reader.is_empty()) {
+    let may_be_missing = version == ProtocolVersion::V31;
+    if flags & flag::USERNAME != 0 && !(may_be_missing && reader.is_empty()) {
         connect.username = Some(reader.text()?.to_owned());
     }
-    if flags & flag::PASSWORD != 0 && !(may_miss && reader.is_empty()) {
+    if flags & flag::PASSWORD != 0 && !(may_be_missing && reader.is_empty()) {
         connect.password = Some(Bytes::copy_from_slice(reader.binary()?));
     }
+
     reader.finish()?;
     Ok(connect)
 }
 
 fn check_flags(flags: u8, version: ProtocolVersion) -> Result<(), Malformed> {
     let has_will = flags & flag::WILL != 0;
-    let is_will_odd = has_will && flags & flag::WILL_QOS == flag::WILL_QOS;
+    let is_will_qos_invalid = has_will && flags & flag::WILL_QOS == flag::WILL_QOS;
     // MQTT 5 allows a password (a token) alone.
-    let is_password_odd =
+    let is_password_alone =
         !version.is_v5() && flags & flag::PASSWORD != 0 && flags & flag::USERNAME == 0;
     // MQTT 3.1 ignores what it does not use.
     let is_unused_set = version != ProtocolVersion::V31
         && (flags & flag::RESERVED != 0
             || !has_will && flags & (flag::WILL_QOS | flag::WILL_RETAIN) != 0);
-    if is_will_odd || is_password_odd || is_unused_set {
+
+    if is_will_qos_invalid || is_password_alone || is_unused_set {
         return Err(MalformedCause::ConnectFlags.into());
     }
     Ok(())
@@ -167,13 +174,13 @@ fn check_flags(flags: u8, version: ProtocolVersion) -> Result<(), Malformed> {
 fn properties(reader: &mut Reader<'_>, connect: &mut Connect) -> Result<(), Malformed> {
     read_properties(reader, Allowed::CONNECT, |id, value| match (id, value) {
         (id::SESSION_EXPIRY, Value::Four(seconds)) => connect.session_expiry = Some(seconds),
-        (id::RECEIVE_MAXIMUM, Value::Two(most)) => {
-            connect.receive_maximum = NonZeroU16::new(most).unwrap_or(NonZeroU16::MAX);
+        (id::RECEIVE_MAXIMUM, Value::Two(limit)) => {
+            connect.receive_maximum = NonZeroU16::new(limit).unwrap_or(NonZeroU16::MAX);
         },
-        (id::MAXIMUM_PACKET_SIZE, Value::Four(most)) => {
-            connect.maximum_packet_size = NonZeroU32::new(most);
+        (id::MAXIMUM_PACKET_SIZE, Value::Four(limit)) => {
+            connect.maximum_packet_size = NonZeroU32::new(limit);
         },
-        (id::TOPIC_ALIAS_MAXIMUM, Value::Two(most)) => connect.topic_alias_maximum = most,
+        (id::TOPIC_ALIAS_MAXIMUM, Value::Two(limit)) => connect.topic_alias_maximum = limit,
         (id::REQUEST_RESPONSE_INFORMATION, Value::Byte(byte)) => {
             connect.request_response_information = byte == 1;
         },
@@ -191,6 +198,7 @@ fn properties(reader: &mut Reader<'_>, connect: &mut Connect) -> Result<(), Malf
         },
         _ => {},
     })?;
+
     if connect.authentication_data.is_some() && connect.authentication_method.is_none() {
         return Err(MalformedCause::PropertyValue.into());
     }
@@ -198,15 +206,17 @@ fn properties(reader: &mut Reader<'_>, connect: &mut Connect) -> Result<(), Malf
 }
 
 fn will(reader: &mut Reader<'_>, flags: u8, version: ProtocolVersion) -> Result<Will, Malformed> {
-    let mut said = Properties::default();
-    let (mut delay, mut message_expiry) = (0, None);
+    let mut properties = Properties::default();
+    let mut delay = 0;
+    let mut message_expiry = None;
     if version.is_v5() {
         read_properties(reader, Allowed::WILL, |id, value| match (id, value) {
             (id::WILL_DELAY, Value::Four(seconds)) => delay = seconds,
             (id::MESSAGE_EXPIRY, Value::Four(seconds)) => message_expiry = Some(seconds),
-            (id, value) => value.store_in(id, &mut said),
+            (id, value) => value.store_in(id, &mut properties),
         })?;
     }
+
     Ok(Will {
         topic: reader.topic()?.to_owned(),
         payload: Bytes::copy_from_slice(reader.binary()?),
@@ -218,6 +228,6 @@ fn will(reader: &mut Reader<'_>, flags: u8, version: ProtocolVersion) -> Result<
         retain: flags & flag::WILL_RETAIN != 0,
         delay,
         message_expiry,
-        properties: (said != Properties::default()).then(|| Box::new(said)),
+        properties: (properties != Properties::default()).then(|| Box::new(properties)),
     })
 }

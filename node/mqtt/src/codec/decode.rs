@@ -65,10 +65,10 @@ impl Decoder {
     }
 
     fn split(self, bytes: &[u8]) -> Result<Decoded, Malformed> {
-        let Some((&first, rest)) = bytes.split_first() else {
+        let Some((&first_byte, rest)) = bytes.split_first() else {
             return Ok(Decoded::Incomplete { needed: 2 });
         };
-        let kind = self.kind(first)?;
+        let kind = self.kind(first_byte)?;
         let Some((remaining, len_bytes)) = padded_varint(rest)? else {
             return Ok(Decoded::Incomplete {
                 needed: bytes.len() + 1,
@@ -76,12 +76,13 @@ impl Decoder {
         };
         let is_padded = len_bytes > varint_len(remaining);
         check_padding(is_padded, self.version)?;
-        let header = 1 + len_bytes;
-        let total = header as u64 + u64::from(remaining);
-        if total > u64::from(self.limit) {
+
+        let header_len = 1 + len_bytes;
+        let total_len = header_len as u64 + u64::from(remaining);
+        if total_len > u64::from(self.limit) {
             return match self.version {
                 Some(_) => Err(MalformedCause::TooLarge.into()),
-                None => connect::too_large(remaining, bytes.get(header..).unwrap_or_default())
+                None => connect::too_large(remaining, bytes.get(header_len..).unwrap_or_default())
                     .map_or(
                         Ok(Decoded::Incomplete {
                             needed: bytes.len() + 1,
@@ -91,27 +92,28 @@ impl Decoder {
             };
         }
         self.check_remaining(kind, remaining)?;
-        let total = usize::try_from(total).unwrap_or(usize::MAX);
-        let Some(frame) = bytes.get(..total) else {
-            return Ok(Decoded::Incomplete { needed: total });
+
+        let total_len = usize::try_from(total_len).unwrap_or(usize::MAX);
+        let Some(frame) = bytes.get(..total_len) else {
+            return Ok(Decoded::Incomplete { needed: total_len });
         };
-        let body = frame.get(header..).unwrap_or_default();
-        let packet = self.packet(kind, first, body)?;
+        let body = frame.get(header_len..).unwrap_or_default();
+        let packet = self.packet(kind, first_byte, body)?;
         if let Packet::Connect(connect) = &packet {
             check_padding(is_padded, Some(connect.version))?;
         }
-        Ok(Decoded::Packet(packet, total))
+        Ok(Decoded::Packet(packet, total_len))
     }
 
     /// Validates the first byte: packet type, direction, connection state and flags.
-    fn kind(self, first: u8) -> Result<PacketKind, Malformed> {
-        let kind =
-            PacketKind::from_first_byte(first).ok_or(Malformed::new(MalformedCause::PacketType))?;
+    fn kind(self, first_byte: u8) -> Result<PacketKind, Malformed> {
+        let kind = PacketKind::from_first_byte(first_byte)
+            .ok_or(Malformed::new(MalformedCause::PacketType))?;
         let required_flags = match kind {
-            PacketKind::Publish if first & 0b0110 == 0b0110 => {
+            PacketKind::Publish if first_byte & 0b0110 == 0b0110 => {
                 return Err(MalformedCause::Qos.into());
             },
-            PacketKind::Publish => first & 0x0F,
+            PacketKind::Publish => first_byte & 0x0F,
             PacketKind::PubRel | PacketKind::Subscribe | PacketKind::Unsubscribe => 0b0010,
             PacketKind::ConnAck
             | PacketKind::SubAck
@@ -130,16 +132,18 @@ impl Decoder {
             | PacketKind::Disconnect
             | PacketKind::Auth => 0,
         };
+
         match (self.version, kind) {
             (None, PacketKind::Connect) => {},
             (None, _) => return Err(MalformedCause::NotConnect.into()),
             (Some(_), PacketKind::Connect) => return Err(MalformedCause::SecondConnect.into()),
             (Some(_), _) => {},
         }
+
         // MQTT 3.1 sets DUP on repeated requests and ignores unused bits. The version of a CONNECT
         // is not known yet.
         let is_lenient = self.version == Some(ProtocolVersion::V31) || kind == PacketKind::Connect;
-        if first & 0x0F != required_flags && !is_lenient {
+        if first_byte & 0x0F != required_flags && !is_lenient {
             return Err(MalformedCause::HeaderFlags.into());
         }
         Ok(kind)
@@ -152,26 +156,30 @@ impl Decoder {
             kind,
             PacketKind::PubAck | PacketKind::PubRec | PacketKind::PubRel | PacketKind::PubComp
         );
-        let exact = if kind == PacketKind::PingReq || (kind == PacketKind::Disconnect && !is_v5) {
-            0
-        } else if is_ack && !is_v5 {
-            2
-        } else {
-            return Ok(());
-        };
-        match remaining.cmp(&exact) {
+        let expected_len =
+            if kind == PacketKind::PingReq || (kind == PacketKind::Disconnect && !is_v5) {
+                0
+            } else if is_ack && !is_v5 {
+                2
+            } else {
+                return Ok(());
+            };
+
+        match remaining.cmp(&expected_len) {
             Ordering::Greater => Err(MalformedCause::TrailingBytes.into()),
             Ordering::Less => Err(MalformedCause::Truncated.into()),
             Ordering::Equal => Ok(()),
         }
     }
 
-    fn packet(self, kind: PacketKind, first: u8, body: &[u8]) -> Result<Packet, Malformed> {
+    fn packet(self, kind: PacketKind, first_byte: u8, body: &[u8]) -> Result<Packet, Malformed> {
         let Some(version) = self.version else {
-            return connect::connect(first, body).map(|connect| Packet::Connect(Box::new(connect)));
+            return connect::connect(first_byte, body)
+                .map(|connect| Packet::Connect(Box::new(connect)));
         };
+
         Ok(match kind {
-            PacketKind::Publish => Packet::Publish(publish(first, body, version)?),
+            PacketKind::Publish => Packet::Publish(publish(first_byte, body, version)?),
             PacketKind::PubAck => Packet::PubAck(ack(kind, body, version)?),
             PacketKind::PubRec => Packet::PubRec(ack(kind, body, version)?),
             PacketKind::PubRel => Packet::PubRel(ack(kind, body, version)?),
@@ -209,19 +217,20 @@ fn check_padding(is_padded: bool, version: Option<ProtocolVersion>) -> Result<()
     Ok(())
 }
 
-fn publish(first: u8, body: &[u8], version: ProtocolVersion) -> Result<Publish, Malformed> {
-    let qos = match first & 0b0110 {
+fn publish(first_byte: u8, body: &[u8], version: ProtocolVersion) -> Result<Publish, Malformed> {
+    let qos = match first_byte & 0b0110 {
         0 => Qos::AtMostOnce,
         0b0010 => Qos::AtLeastOnce,
         _ => Qos::ExactlyOnce,
     };
-    let mut dup = first & 0b1000 != 0;
+    let mut dup = first_byte & 0b1000 != 0;
     if dup && qos == Qos::AtMostOnce {
         if version != ProtocolVersion::V31 {
             return Err(MalformedCause::Qos.into()); // MQTT-3.3.1-2
         }
         dup = false;
     }
+
     let mut reader = Reader::new(body);
     // An empty topic is validated after the properties, which may contain an alias.
     let is_topic_empty = body.starts_with(&[0, 0]);
@@ -235,6 +244,7 @@ fn publish(first: u8, body: &[u8], version: ProtocolVersion) -> Result<Publish, 
     } else {
         Some(reader.packet_id()?)
     };
+
     let properties = if version.is_v5() {
         publish_properties(&mut reader)?
     } else {
@@ -248,10 +258,11 @@ fn publish(first: u8, body: &[u8], version: ProtocolVersion) -> Result<Publish, 
         }
         .into());
     }
+
     Ok(Publish {
         dup,
         qos,
-        retain: first & 1 != 0,
+        retain: first_byte & 1 != 0,
         topic: topic.to_owned(),
         packet_id,
         payload: Bytes::copy_from_slice(reader.rest()),
@@ -266,6 +277,7 @@ fn publish_properties(
         reader.u8()?;
         return Ok(None);
     }
+
     let mut properties = Box::<PublishProperties>::default();
     let PublishProperties {
         message_expiry,
@@ -288,6 +300,7 @@ fn ack(kind: PacketKind, body: &[u8], version: ProtocolVersion) -> Result<Ack, M
         reader.finish()?;
         return Ok(Ack::new(packet_id, ReasonCode::Success));
     }
+
     let code = reader.u8()?;
     let is_release = matches!(kind, PacketKind::PubRel | PacketKind::PubComp);
     let is_allowed = if is_release {
@@ -301,18 +314,20 @@ fn ack(kind: PacketKind, body: &[u8], version: ProtocolVersion) -> Result<Ack, M
     let reason = ReasonCode::from_u8(code)
         .filter(|_| is_allowed)
         .ok_or(Malformed::new(MalformedCause::ReasonCode))?;
-    let mut words = AckProperties::default();
+
+    let mut ack_properties = AckProperties::default();
     if !reader.is_empty() {
         read_properties(&mut reader, Allowed::ACK, |_, value| {
             if let Value::Text(text) = value {
-                words.reason_string = Some(text.to_owned());
+                ack_properties.reason_string = Some(text.to_owned());
             } else {
-                value.store_pair(&mut words.user);
+                value.store_pair(&mut ack_properties.user);
             }
         })?;
     }
     reader.finish()?;
-    let properties = (words != AckProperties::default()).then(|| Box::new(words));
+
+    let properties = (ack_properties != AckProperties::default()).then(|| Box::new(ack_properties));
     Ok(Ack {
         packet_id,
         reason,

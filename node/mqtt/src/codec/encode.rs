@@ -95,6 +95,7 @@ impl<'a> PublishParts<'a> {
         for id in self.subscription_ids {
             len += 1 + varint_len(id.get());
         }
+
         if let Some(properties) = self.properties {
             len += fixed_property_len(properties.payload_is_utf8.is_some(), 1)
                 + binary_property_len(properties.content_type.as_deref().map(str::as_bytes))?
@@ -121,6 +122,7 @@ impl<'a> PublishParts<'a> {
             buffer.put_u8(property::SUBSCRIPTION_ID);
             put_varint(buffer, id.get());
         }
+
         let Some(properties) = self.properties else {
             return;
         };
@@ -147,21 +149,22 @@ pub(crate) fn encode_publish(
     limit: u32,
     buffer: &mut BytesMut,
 ) -> Result<(), TooLarge> {
-    let properties = if version.is_v5() {
+    let properties_len = if version.is_v5() {
         Some(parts.properties_len()?)
     } else {
         None
     };
     let remaining = binary_len(parts.topic.as_bytes())?
         + if parts.packet_id.is_some() { 2 } else { 0 }
-        + properties.map_or(Ok(0), block_len)?
+        + properties_len.map_or(Ok(0), block_len)?
         + parts.payload.len();
+
     put_header(PacketKind::Publish, parts.flags(), remaining, limit, buffer)?;
     put_binary(buffer, parts.topic.as_bytes());
     if let Some(id) = parts.packet_id {
         buffer.put_u16(id.get());
     }
-    if let Some(len) = properties {
+    if let Some(len) = properties_len {
         put_varint(buffer, to_varint(len)?);
         parts.put_properties(buffer);
     }
@@ -183,18 +186,20 @@ fn encode_ack(
     } else {
         0
     };
-    let words = ack.properties.as_deref().filter(|_| version.is_v5());
-    let len = words.map_or(Ok(0), ack_properties_len)?;
+
+    let properties = ack.properties.as_deref().filter(|_| version.is_v5());
+    let len = properties.map_or(Ok(0), ack_properties_len)?;
     if len > 0 {
         let remaining = 3 + block_len(len)?;
         if put_header(kind, flags, remaining, limit, buffer).is_ok() {
             buffer.put_u16(ack.packet_id.get());
             buffer.put_u8(ack.reason.value());
             put_varint(buffer, to_varint(len)?);
-            put_ack_properties(buffer, words);
+            put_ack_properties(buffer, properties);
             return Ok(());
         }
     }
+
     let with_reason = version.is_v5() && ack.reason != ReasonCode::Success;
     put_header(kind, flags, if with_reason { 3 } else { 2 }, limit, buffer)?;
     buffer.put_u16(ack.packet_id.get());
@@ -204,20 +209,20 @@ fn encode_ack(
     Ok(())
 }
 
-fn ack_properties_len(words: &AckProperties) -> Result<usize, TooLarge> {
+fn ack_properties_len(properties: &AckProperties) -> Result<usize, TooLarge> {
     Ok(
-        binary_property_len(words.reason_string.as_deref().map(str::as_bytes))?
-            + user_len(&words.user)?,
+        binary_property_len(properties.reason_string.as_deref().map(str::as_bytes))?
+            + user_len(&properties.user)?,
     )
 }
 
-fn put_ack_properties(buffer: &mut BytesMut, words: Option<&AckProperties>) {
-    let Some(words) = words else { return };
-    if let Some(text) = &words.reason_string {
+fn put_ack_properties(buffer: &mut BytesMut, properties: Option<&AckProperties>) {
+    let Some(properties) = properties else { return };
+    if let Some(text) = &properties.reason_string {
         buffer.put_u8(property::REASON_STRING);
         put_binary(buffer, text.as_bytes());
     }
-    put_user(buffer, &words.user);
+    put_user(buffer, &properties.user);
 }
 
 /// Checks the size limit, reserves space for the packet and writes its fixed header.
@@ -234,6 +239,7 @@ pub(super) fn put_header(
     if total > u64::from(limit) {
         return Err(TooLarge);
     }
+
     buffer.reserve(usize::try_from(total).unwrap_or(usize::MAX));
     buffer.put_u8((kind as u8) << 4 | flags);
     put_varint(buffer, remaining);
@@ -254,8 +260,8 @@ fn block_len(len: usize) -> Result<usize, TooLarge> {
 }
 
 /// Returns the encoded size of an optional fixed-size property.
-const fn fixed_property_len(there: bool, size: usize) -> usize {
-    if there { 1 + size } else { 0 }
+const fn fixed_property_len(is_present: bool, size: usize) -> usize {
+    if is_present { 1 + size } else { 0 }
 }
 
 /// Returns the encoded size of an optional length-prefixed property.

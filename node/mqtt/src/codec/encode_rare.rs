@@ -26,11 +26,12 @@ pub(super) fn encode(
     let kind = packet.kind();
     let is_request = matches!(kind, PacketKind::Subscribe | PacketKind::Unsubscribe);
     let flags = if is_request { 0b0010 } else { 0 };
-    for has_words in [true, false] {
+
+    for with_diagnostics in [true, false] {
         let mut body = Body {
             bytes: BytesMut::new(),
             version,
-            has_words,
+            has_words: with_diagnostics,
             is_too_long: false,
         };
         body.packet(packet)?;
@@ -85,6 +86,7 @@ impl Body {
         self.binary(name);
         let bridge = if connect.is_bridge { 0x80 } else { 0 };
         self.bytes.put_u8(self.version.level() | bridge);
+
         let will = connect.will.as_ref().map_or(0, |will| {
             0b100 | (will.qos as u8) << 3 | u8::from(will.retain) << 5
         });
@@ -94,18 +96,29 @@ impl Body {
             | u8::from(connect.username.is_some()) << 7;
         self.bytes.put_u8(flags);
         self.bytes.put_u16(connect.keep_alive);
+
         self.properties(|block| {
             block.u32_property(id::SESSION_EXPIRY, connect.session_expiry);
-            let receive = connect.receive_maximum.get();
-            block.u16_property(id::RECEIVE_MAXIMUM, (receive < u16::MAX).then_some(receive));
-            let packet = connect.maximum_packet_size.map(std::num::NonZeroU32::get);
-            block.u32_property(id::MAXIMUM_PACKET_SIZE, packet);
+            let receive_maximum = connect.receive_maximum.get();
+            block.u16_property(
+                id::RECEIVE_MAXIMUM,
+                (receive_maximum < u16::MAX).then_some(receive_maximum),
+            );
+            let max_packet_size = connect.maximum_packet_size.map(std::num::NonZeroU32::get);
+            block.u32_property(id::MAXIMUM_PACKET_SIZE, max_packet_size);
             let aliases = connect.topic_alias_maximum;
             block.u16_property(id::TOPIC_ALIAS_MAXIMUM, (aliases > 0).then_some(aliases));
-            let asks = connect.request_response_information;
-            block.flag(id::REQUEST_RESPONSE_INFORMATION, asks.then_some(true));
-            let refuses = !connect.request_problem_information;
-            block.flag(id::REQUEST_PROBLEM_INFORMATION, refuses.then_some(false));
+
+            let wants_response_info = connect.request_response_information;
+            block.flag(
+                id::REQUEST_RESPONSE_INFORMATION,
+                wants_response_info.then_some(true),
+            );
+            let declines_problem_info = !connect.request_problem_information;
+            block.flag(
+                id::REQUEST_PROBLEM_INFORMATION,
+                declines_problem_info.then_some(false),
+            );
             block.text(
                 id::AUTHENTICATION_METHOD,
                 connect.authentication_method.as_deref(),
@@ -116,18 +129,20 @@ impl Body {
             );
             block.pairs(&connect.user);
         });
+
         self.binary(connect.client_id.as_bytes());
         if let Some(will) = &connect.will {
             self.properties(|block| {
                 block.u32_property(id::WILL_DELAY, (will.delay > 0).then_some(will.delay));
                 block.u32_property(id::MESSAGE_EXPIRY, will.message_expiry);
-                if let Some(said) = &will.properties {
-                    block.message_properties(said);
+                if let Some(properties) = &will.properties {
+                    block.message_properties(properties);
                 }
             });
             self.binary(will.topic.as_bytes());
             self.binary(&will.payload);
         }
+
         if let Some(username) = &connect.username {
             self.binary(username.as_bytes());
         }
@@ -138,12 +153,13 @@ impl Body {
 
     fn connack(&mut self, ack: &ConnAck) {
         // MQTT 3.1 has no such flag, and reserves the byte.
-        let is_told = ack.session_present && self.version != ProtocolVersion::V31;
-        self.bytes.put_u8(u8::from(is_told));
+        let session_present = ack.session_present && self.version != ProtocolVersion::V31;
+        self.bytes.put_u8(u8::from(session_present));
         if !self.version.is_v5() {
             self.bytes.put_u8(ack.reason.connack_v3());
             return;
         }
+
         // A code that CONNACK does not allow becomes a retryable one.
         let reason = allowed_code_or(
             ack.reason,
@@ -151,11 +167,12 @@ impl Body {
             ReasonCode::ServerUnavailable,
         );
         self.bytes.put_u8(reason);
-        let has_words = self.has_words;
+
+        let with_diagnostics = self.has_words;
         self.properties(|block| {
             block.u32_property(id::SESSION_EXPIRY, ack.session_expiry);
-            let receive = ack.receive_maximum.map(std::num::NonZeroU16::get);
-            block.u16_property(id::RECEIVE_MAXIMUM, receive);
+            let receive_maximum = ack.receive_maximum.map(std::num::NonZeroU16::get);
+            block.u16_property(id::RECEIVE_MAXIMUM, receive_maximum);
             // Without a value it is 2.
             let is_limited = ack.maximum_qos < Qos::ExactlyOnce;
             block.flag(
@@ -163,23 +180,26 @@ impl Body {
                 is_limited.then_some(ack.maximum_qos == Qos::AtLeastOnce),
             );
             block.availability(id::RETAIN_AVAILABLE, ack.retain_available);
+
             block.u32_property(id::MAXIMUM_PACKET_SIZE, ack.maximum_packet_size);
             block.text(id::ASSIGNED_CLIENT_ID, ack.assigned_client_id.as_deref());
             let aliases = ack.topic_alias_maximum;
             block.u16_property(id::TOPIC_ALIAS_MAXIMUM, (aliases > 0).then_some(aliases));
+
             block.availability(id::WILDCARD_AVAILABLE, ack.wildcard_available);
             block.availability(
                 id::SUBSCRIPTION_IDS_AVAILABLE,
                 ack.subscription_ids_available,
             );
             block.availability(id::SHARED_AVAILABLE, ack.shared_available);
+
             block.u16_property(id::SERVER_KEEP_ALIVE, ack.server_keep_alive);
             block.text(
                 id::RESPONSE_INFORMATION,
                 ack.response_information.as_deref(),
             );
             block.text(id::SERVER_REFERENCE, ack.server_reference.as_deref());
-            if has_words {
+            if with_diagnostics {
                 block.text(id::REASON_STRING, ack.reason_string.as_deref());
                 block.pairs(&ack.user);
             }
@@ -195,14 +215,15 @@ impl Body {
             }
             block.pairs(&subscribe.user);
         });
-        for one in &subscribe.filters {
-            self.binary(one.filter.as_bytes());
-            let options = one.options;
-            let later = u8::from(options.no_local) << 2
+
+        for entry in &subscribe.filters {
+            self.binary(entry.filter.as_bytes());
+            let options = entry.options;
+            let v5_options = u8::from(options.no_local) << 2
                 | u8::from(options.retain_as_published) << 3
                 | (options.retain_handling as u8) << 4;
-            let later = if self.version.is_v5() { later } else { 0 };
-            self.bytes.put_u8(options.qos as u8 | later);
+            let v5_options = if self.version.is_v5() { v5_options } else { 0 };
+            self.bytes.put_u8(options.qos as u8 | v5_options);
         }
     }
 
@@ -217,6 +238,7 @@ impl Body {
     fn suback(&mut self, ack: &SubAck, kind: PacketKind) {
         self.bytes.put_u16(ack.packet_id.get());
         self.ack_properties(ack.properties.as_deref());
+
         if self.version.is_v5() {
             // Replace a code that the packet does not allow, so that the response is still sent.
             let codes = ack.reasons.iter().copied();
@@ -234,12 +256,13 @@ impl Body {
         if !self.version.is_v5() {
             return;
         }
+
         self.bytes.put_u8(disconnect.reason.value());
-        let has_words = self.has_words;
+        let with_diagnostics = self.has_words;
         self.properties(|block| {
             block.u32_property(id::SESSION_EXPIRY, disconnect.session_expiry);
             block.text(id::SERVER_REFERENCE, disconnect.server_reference.as_deref());
-            if has_words {
+            if with_diagnostics {
                 block.text(id::REASON_STRING, disconnect.reason_string.as_deref());
                 block.pairs(&disconnect.user);
             }
@@ -248,23 +271,23 @@ impl Body {
 
     fn auth(&mut self, auth: &Auth) {
         self.bytes.put_u8(auth.reason.value());
-        let has_words = self.has_words;
+        let with_diagnostics = self.has_words;
         self.properties(|block| {
             block.text(id::AUTHENTICATION_METHOD, auth.method.as_deref());
             block.data(id::AUTHENTICATION_DATA, auth.data.as_deref());
-            if has_words {
+            if with_diagnostics {
                 block.text(id::REASON_STRING, auth.reason_string.as_deref());
                 block.pairs(&auth.user);
             }
         });
     }
 
-    fn ack_properties(&mut self, words: Option<&AckProperties>) {
-        let words = words.filter(|_| self.has_words);
+    fn ack_properties(&mut self, properties: Option<&AckProperties>) {
+        let properties = properties.filter(|_| self.has_words);
         self.properties(|block| {
-            if let Some(words) = words {
-                block.text(id::REASON_STRING, words.reason_string.as_deref());
-                block.pairs(&words.user);
+            if let Some(properties) = properties {
+                block.text(id::REASON_STRING, properties.reason_string.as_deref());
+                block.pairs(&properties.user);
             }
         });
     }
@@ -274,12 +297,14 @@ impl Body {
         if !self.version.is_v5() {
             return;
         }
+
         let mut block = Self {
             bytes: BytesMut::new(),
             ..*self
         };
         write(&mut block);
         self.is_too_long |= block.is_too_long;
+
         match u32::try_from(block.bytes.len()) {
             Ok(len) if len <= VARINT_MAX => put_varint(&mut self.bytes, len),
             _ => self.is_too_long = true,
@@ -338,20 +363,20 @@ impl Body {
         }
     }
 
-    fn message_properties(&mut self, said: &Properties) {
-        self.flag(id::PAYLOAD_FORMAT, said.payload_is_utf8);
-        self.text(id::CONTENT_TYPE, said.content_type.as_deref());
-        self.text(id::RESPONSE_TOPIC, said.response_topic.as_deref());
-        self.data(id::CORRELATION_DATA, said.correlation_data.as_deref());
-        self.pairs(&said.user);
+    fn message_properties(&mut self, properties: &Properties) {
+        self.flag(id::PAYLOAD_FORMAT, properties.payload_is_utf8);
+        self.text(id::CONTENT_TYPE, properties.content_type.as_deref());
+        self.text(id::RESPONSE_TOPIC, properties.response_topic.as_deref());
+        self.data(id::CORRELATION_DATA, properties.correlation_data.as_deref());
+        self.pairs(&properties.user);
     }
 }
 
 /// Returns the value of `reason`, or of `other` if the packet does not allow it.
-fn allowed_code_or(reason: ReasonCode, packet: PacketKind, other: ReasonCode) -> u8 {
-    if reason.is_allowed_in(packet) {
+fn allowed_code_or(reason: ReasonCode, kind: PacketKind, fallback: ReasonCode) -> u8 {
+    if reason.is_allowed_in(kind) {
         reason.value()
     } else {
-        other.value()
+        fallback.value()
     }
 }

@@ -89,15 +89,19 @@ pub(super) enum Value<'a> {
 
 impl Value<'_> {
     /// Stores a property that is forwarded to subscribers.
-    pub(super) fn store_in(self, id: u8, said: &mut Properties) {
+    pub(super) fn store_in(self, id: u8, properties: &mut Properties) {
         match (id, self) {
-            (id::PAYLOAD_FORMAT, Value::Byte(byte)) => said.payload_is_utf8 = Some(byte == 1),
-            (id::CONTENT_TYPE, Value::Text(text)) => said.content_type = Some(text.to_owned()),
-            (id::RESPONSE_TOPIC, Value::Text(text)) => said.response_topic = Some(text.to_owned()),
-            (id::CORRELATION_DATA, Value::Binary(bytes)) => {
-                said.correlation_data = Some(Bytes::copy_from_slice(bytes));
+            (id::PAYLOAD_FORMAT, Value::Byte(byte)) => properties.payload_is_utf8 = Some(byte == 1),
+            (id::CONTENT_TYPE, Value::Text(text)) => {
+                properties.content_type = Some(text.to_owned())
             },
-            (_, value) => value.store_pair(&mut said.user),
+            (id::RESPONSE_TOPIC, Value::Text(text)) => {
+                properties.response_topic = Some(text.to_owned())
+            },
+            (id::CORRELATION_DATA, Value::Binary(bytes)) => {
+                properties.correlation_data = Some(Bytes::copy_from_slice(bytes));
+            },
+            (_, value) => value.store_pair(&mut properties.user),
         }
     }
 
@@ -118,6 +122,7 @@ pub(super) fn read_properties<'a>(
     let len = reader.varint()?;
     let len = usize::try_from(len).unwrap_or(usize::MAX);
     let mut block = Reader::new(reader.take(len)?);
+
     let mut seen = 0_u64;
     while !block.is_empty() {
         // An identifier is a variable byte integer; all that exist are one byte.
@@ -129,6 +134,7 @@ pub(super) fn read_properties<'a>(
             return Err(MalformedCause::DuplicateProperty.into());
         }
         seen |= 1 << id;
+
         let value = read(&mut block, id)?;
         check(id, value)?;
         visit(id, value);
@@ -165,7 +171,7 @@ fn read<'a>(block: &mut Reader<'a>, id: u8) -> Result<Value<'a>, Malformed> {
 
 /// Rejects values that are invalid for the property.
 fn check(id: u8, value: Value<'_>) -> Result<(), Malformed> {
-    let is_good = match (id, value) {
+    let is_valid = match (id, value) {
         (id::TOPIC_ALIAS, Value::Two(0)) => return Err(MalformedCause::TopicAlias.into()),
         (id::RECEIVE_MAXIMUM, Value::Two(0))
         | (id::MAXIMUM_PACKET_SIZE, Value::Four(0))
@@ -174,7 +180,7 @@ fn check(id: u8, value: Value<'_>) -> Result<(), Malformed> {
         (_, Value::Byte(byte)) => byte <= 1,
         _ => true,
     };
-    if is_good {
+    if is_valid {
         Ok(())
     } else {
         Err(MalformedCause::PropertyValue.into())

@@ -104,11 +104,11 @@ impl<'a> Reader<'a> {
 /// Only the shortest encoding of at most four bytes is accepted (MQTT-1.5.5-1), because a second
 /// encoding could bypass checks that expect the first.
 pub(super) fn varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, Malformed> {
-    let read = padded_varint(bytes)?;
-    if read.is_some_and(|(value, len)| len > varint_len(value)) {
+    let decoded = padded_varint(bytes)?;
+    if decoded.is_some_and(|(value, len)| len > varint_len(value)) {
         return Err(MalformedCause::Length.into());
     }
-    Ok(read)
+    Ok(decoded)
 }
 
 /// Like [`varint`], but accepts padding up to four bytes, which is allowed before MQTT 5.

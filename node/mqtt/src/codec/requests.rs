@@ -32,6 +32,7 @@ pub(super) fn subscribe(body: &[u8], version: ProtocolVersion) -> Result<Subscri
         filters: Vec::new(),
         user: Vec::new(),
     };
+
     if version.is_v5() {
         let Subscribe {
             subscription_id,
@@ -46,6 +47,7 @@ pub(super) fn subscribe(body: &[u8], version: ProtocolVersion) -> Result<Subscri
             }
         })?;
     }
+
     while let Some(filter) = next_filter(&mut reader)? {
         let options = options(reader.u8()?, filter, version)?;
         subscribe.filters.push(Subscription {
@@ -69,6 +71,7 @@ pub(super) fn unsubscribe(body: &[u8], version: ProtocolVersion) -> Result<Unsub
             value.store_pair(&mut user);
         })?;
     }
+
     let mut filters = Vec::new();
     while let Some(filter) = next_filter(&mut reader)? {
         filters.push(filter.to_owned());
@@ -76,6 +79,7 @@ pub(super) fn unsubscribe(body: &[u8], version: ProtocolVersion) -> Result<Unsub
     if filters.is_empty() {
         return Err(MalformedCause::EmptyList.into());
     }
+
     Ok(Unsubscribe {
         packet_id,
         filters,
@@ -110,17 +114,19 @@ fn options(
     if byte & reserved != 0 {
         return Err(MalformedCause::ReservedBits.into());
     }
-    let odd = Malformed::new(MalformedCause::SubscribeOptions);
+
+    let error = Malformed::new(MalformedCause::SubscribeOptions);
     let no_local = byte & 0b100 != 0;
     if no_local && filter.starts_with(SHARE) {
-        return Err(odd); // MQTT-3.8.3-4
+        return Err(error); // MQTT-3.8.3-4
     }
+
     Ok(SubscribeOptions {
         qos: match byte & 0b11 {
             0 => Qos::AtMostOnce,
             1 => Qos::AtLeastOnce,
             2 => Qos::ExactlyOnce,
-            _ => return Err(odd),
+            _ => return Err(error),
         },
         no_local,
         retain_as_published: byte & 0b1000 != 0,
@@ -128,7 +134,7 @@ fn options(
             0 => RetainHandling::Send,
             1 => RetainHandling::SendIfNew,
             2 => RetainHandling::Never,
-            _ => return Err(odd),
+            _ => return Err(error),
         },
     })
 }
@@ -137,12 +143,14 @@ fn options(
 pub(super) fn disconnect(body: &[u8], version: ProtocolVersion) -> Result<Disconnect, Malformed> {
     let mut reader = Reader::new(body);
     let mut disconnect = Disconnect::new(ReasonCode::NORMAL_DISCONNECTION);
+
     if version.is_v5() && !reader.is_empty() {
         // The codes that a client may send (MQTT 5.0, table 3-10).
         let code = reader.u8()?;
         disconnect.reason = ReasonCode::from_u8(code)
             .filter(|_| matches!(code, 0x00 | 0x04 | 0x80..=0x83 | 0x90 | 0x93..=0x99))
             .ok_or(Malformed::new(MalformedCause::ReasonCode))?;
+
         if !reader.is_empty() {
             read_properties(&mut reader, Allowed::DISCONNECT, |id, value| {
                 match (id, value) {
@@ -157,6 +165,7 @@ pub(super) fn disconnect(body: &[u8], version: ProtocolVersion) -> Result<Discon
             })?;
         }
     }
+
     reader.finish()?;
     Ok(disconnect)
 }
@@ -170,6 +179,7 @@ pub(super) fn auth(body: &[u8]) -> Result<Auth, Malformed> {
     let reason = ReasonCode::from_u8(code)
         .filter(|_| matches!(code, 0x18 | 0x19))
         .ok_or(Malformed::new(MalformedCause::ReasonCode))?;
+
     let mut auth = Auth {
         reason,
         method: None,
@@ -185,6 +195,7 @@ pub(super) fn auth(body: &[u8]) -> Result<Auth, Malformed> {
         (id::REASON_STRING, Value::Text(text)) => auth.reason_string = Some(text.to_owned()),
         (_, value) => value.store_pair(&mut auth.user),
     })?;
+
     if auth.method.is_none() {
         return Err(MalformedCause::PropertyValue.into());
     }

@@ -67,46 +67,51 @@ impl<S: Stream, G: Admission> Connection<S, G> {
     pub(super) async fn close(mut self, close: Close) {
         self.edge
             .record_close(close, &self.peer, self.session.client());
-        let is_told = close.send_disconnect && self.out.version().is_v5();
-        if is_told && close.reason.is_allowed_in(PacketKind::Disconnect) {
-            let mut goodbye = Disconnect::new(close.reason);
+        let send_disconnect = close.send_disconnect && self.out.version().is_v5();
+        if send_disconnect && close.reason.is_allowed_in(PacketKind::Disconnect) {
+            let mut disconnect = Disconnect::new(close.reason);
             if close.cause == CloseCause::Moved {
-                goodbye.server_reference = self.session.server_reference();
+                disconnect.server_reference = self.session.server_reference();
             }
             // Fails only if the client's maximum packet size is too small for it.
-            let _is_pushed = self.out.push(&Packet::Disconnect(Box::new(goodbye)));
+            let _is_pushed = self.out.push(&Packet::Disconnect(Box::new(disconnect)));
         }
-        let is_gone = matches!(
+
+        let is_socket_dead = matches!(
             close.cause,
             CloseCause::ConnectionLost | CloseCause::WriteStalled
         );
         let Self {
             mut stream,
             session,
-            entered,
-            edge,
+            entered: registration,
+            edge: context,
             out,
             written,
             ..
         } = self;
+
         // Start closing the session before sending DISCONNECT. The client may reconnect elsewhere
         // immediately, and must not appear to be still connected here.
-        let mut leaving = session.close(close);
-        let has_left = poll_fn(|cx| Poll::Ready(leaving.as_mut().poll(cx).is_ready())).await;
+        let mut session_close = session.close(close);
+        let is_session_closed =
+            poll_fn(|cx| Poll::Ready(session_close.as_mut().poll(cx).is_ready())).await;
+
         let mut rest = out.bytes().get(written..).unwrap_or_default();
-        if !is_gone {
+        if !is_socket_dead {
             // Do not block: a client that does not read must not delay the recording of its
             // disconnect.
-            let taken = write_nonblocking(&mut stream, rest).await;
-            edge.counters.bytes_out.increment(taken as u64);
-            rest = rest.get(taken..).unwrap_or_default();
+            let count = write_nonblocking(&mut stream, rest).await;
+            context.counters.bytes_out.increment(count as u64);
+            rest = rest.get(count..).unwrap_or_default();
         }
-        if !has_left {
-            leaving.await;
+
+        if !is_session_closed {
+            session_close.await;
         }
-        drop(entered);
-        if !is_gone {
-            shut_down_gracefully(stream, rest, is_told, &edge).await;
+        drop(registration);
+        if !is_socket_dead {
+            shut_down_gracefully(stream, rest, send_disconnect, &context).await;
         }
     }
 }
@@ -118,7 +123,7 @@ async fn write_nonblocking<S: Stream>(stream: &mut S, bytes: &[u8]) -> usize {
         let mut written = 0;
         while let Some(rest @ [_, ..]) = bytes.get(written..) {
             match Pin::new(&mut *stream).poll_write(cx, rest) {
-                Poll::Ready(Ok(taken)) if taken > 0 => written += taken,
+                Poll::Ready(Ok(count)) if count > 0 => written += count,
                 Poll::Ready(_) | Poll::Pending => break,
             }
         }
@@ -133,26 +138,27 @@ async fn write_nonblocking<S: Stream>(stream: &mut S, bytes: &[u8]) -> usize {
 pub(super) async fn shut_down_gracefully<S: Stream, G>(
     mut stream: S,
     rest: &[u8],
-    is_told: bool,
-    edge: &Arc<ServerContext<G>>,
+    should_drain: bool,
+    context: &Arc<ServerContext<G>>,
 ) {
-    let goodbye = async {
+    let shutdown = async {
         stream.write_all(rest).await?;
         stream.flush().await?;
         stream.shutdown().await?;
-        if is_told {
+        if should_drain {
             discard(&mut stream).await?;
         }
         std::io::Result::Ok(())
     };
+
     // Errors do not matter, because the session is already closed.
-    drop(tokio::time::timeout(edge.limits.linger, goodbye).await);
+    drop(tokio::time::timeout(context.limits.linger, shutdown).await);
 }
 
 /// Discards input until EOF or `LINGER_BYTES`.
 async fn discard<S: Stream>(stream: &mut S) -> std::io::Result<()> {
-    let mut left = LINGER_BYTES;
-    while left > 0 {
+    let mut remaining = LINGER_BYTES;
+    while remaining > 0 {
         let count = poll_fn(|cx| {
             super::scratch::with_read(|bytes| {
                 let mut buffer = ReadBuf::new(bytes);
@@ -165,7 +171,7 @@ async fn discard<S: Stream>(stream: &mut S) -> std::io::Result<()> {
         if count == 0 {
             break;
         }
-        left = left.saturating_sub(count);
+        remaining = remaining.saturating_sub(count);
     }
     Ok(())
 }

@@ -154,15 +154,25 @@ pub(super) struct Opened<D> {
 }
 
 impl<S: Stream, G: Admission> Connection<S, G> {
-    fn new(stream: S, peer: Peer, edge: Arc<ServerContext<G>>, opened: Opened<G::Session>) -> Self {
-        let now = edge.now();
-        let until = opened.session.authorized_until();
+    fn new(
+        stream: S,
+        peer: Peer,
+        context: Arc<ServerContext<G>>,
+        opened: Opened<G::Session>,
+    ) -> Self {
+        let now = context.now();
+        let authorized_until = opened.session.authorized_until();
+
         Self {
             stream,
             session: opened.session,
             entered: None,
-            timer: Timer::new(opened.keep_alive_secs, edge.limits.write_stall, until),
-            edge,
+            timer: Timer::new(
+                opened.keep_alive_secs,
+                context.limits.write_stall,
+                authorized_until,
+            ),
+            edge: context,
             peer: Box::new(peer),
             decoder: opened.decoder,
             has_packets: !opened.partial.is_empty(),
@@ -179,15 +189,16 @@ impl<S: Stream, G: Admission> Connection<S, G> {
 
     /// Registers the connection. Runs in its task, which has the waker.
     fn register(mut self, cx: &Context<'_>) -> Self {
-        let place = self.edge.registry.register(cx.waker().clone());
+        let slot = self.edge.registry.register(cx.waker().clone());
         let transport = self.peer.transport;
         self.entered = Some(RegistryGuard {
             edge: Arc::clone(&self.edge),
-            place,
+            place: slot,
             transport,
             is_watched: false,
             lost: None,
         });
+
         self.edge.counters.opened(transport);
         if let Some(gauge) = self.edge.counters.connections(transport, true) {
             gauge.increment(1.0);

@@ -44,38 +44,42 @@ enum ReadConnectError {
 pub(crate) async fn open<S: Stream, G: Admission>(
     mut stream: S,
     mut peer: Peer,
-    edge: Arc<ServerContext<G>>,
-    mut admitted: HalfOpenSlot,
+    context: Arc<ServerContext<G>>,
+    mut half_open: HalfOpenSlot,
 ) -> Option<Connection<S, G>> {
     let address = peer.address.ip();
-    admitted.timer.restart();
+    half_open.timer.restart();
     let mut received = Vec::new();
-    let arrival = receive_connect(&mut stream, &mut received, &edge, &mut admitted).await;
+    let connect_result =
+        receive_connect(&mut stream, &mut received, &context, &mut half_open).await;
     // The connection is no longer half-open: the client now waits for the server.
-    drop(admitted);
-    let connect = match arrival {
+    drop(half_open);
+
+    let connect = match connect_result {
         Ok(connect) => connect,
-        Err(why) => {
-            reject_without_connect(stream, why, &edge, &peer).await;
+        Err(error) => {
+            reject_without_connect(stream, error, &context, &peer).await;
             return None;
         },
     };
-    edge.counters.packet_in(PacketKind::Connect);
+    context.counters.packet_in(PacketKind::Connect);
+
     let version = connect.version;
-    let asked = ConnectSummary::new(&connect);
-    let judged = edge.registry.auth_generation();
-    let admission = admit(&mut stream, &mut received, &edge, connect, peer.clone());
-    let Some(answer) = admission.await else {
-        edge.record_refusal(Refusal::Abandoned, address, &"before connack");
+    let summary = ConnectSummary::new(&connect);
+    let auth_generation = context.registry.auth_generation();
+    let admission = admit(&mut stream, &mut received, &context, connect, peer.clone());
+    let Some(result) = admission.await else {
+        context.record_refusal(Refusal::Abandoned, address, &"before connack");
         return None;
     };
+
     peer.upgrade = None;
-    match answer {
+    match result {
         Ok((session, ack)) => {
-            let mut out = asked.outgoing(&edge);
-            let keep_alive_secs = ack.server_keep_alive.unwrap_or(asked.keep_alive);
+            let mut out = summary.outgoing(&context);
+            let keep_alive_secs = ack.server_keep_alive.unwrap_or(summary.keep_alive);
             if out.push(&Packet::ConnAck(Box::new(ack))).is_err() {
-                edge.record_refusal(
+                context.record_refusal(
                     Refusal::Malformed,
                     address,
                     &"the client's maximum packet size is too small for a CONNACK",
@@ -85,21 +89,22 @@ pub(crate) async fn open<S: Stream, G: Admission>(
                     .await;
                 return None;
             }
-            let decoder = Decoder::opened(version, edge.limits.packet_bytes_max);
+
+            let decoder = Decoder::opened(version, context.limits.packet_bytes_max);
             let opened = Opened {
-                judged,
+                judged: auth_generation,
                 session,
                 decoder,
                 partial: received,
                 out,
                 keep_alive_secs,
             };
-            Some(Connection::new(stream, peer, edge, opened))
+            Some(Connection::new(stream, peer, context, opened))
         },
-        Err(away) => {
-            asked.refused(&away, &edge, &peer);
-            let limit = asked.maximum_packet_size;
-            reject_client(stream, away, (version, limit), &edge).await;
+        Err(rejection) => {
+            summary.refused(&rejection, &context, &peer);
+            let limit = summary.maximum_packet_size;
+            reject_client(stream, rejection, (version, limit), &context).await;
             None
         },
     }
@@ -109,7 +114,7 @@ pub(crate) async fn open<S: Stream, G: Admission>(
 async fn admit<S: Stream, G: Admission>(
     stream: &mut S,
     received: &mut Vec<u8>,
-    edge: &ServerContext<G>,
+    context: &ServerContext<G>,
     connect: Box<Connect>,
     peer: Peer,
 ) -> Option<Result<(G::Session, ConnAck), ConnectRejection>> {
@@ -118,17 +123,18 @@ async fn admit<S: Stream, G: Admission>(
             ConnAck::refused(ReasonCode::BadAuthenticationMethod).into()
         ));
     }
+
     // Tokio may not know yet that the client closed while its socket was in the kernel's queue.
-    if stream.is_socket_ready(PollFlags::RDHUP) && has_left(stream, received, edge).await {
+    if stream.is_socket_ready(PollFlags::RDHUP) && has_left(stream, received, context).await {
         return None;
     }
 
     let departure = CancellationToken::new();
-    let opening = Arc::clone(&edge.admission).open(connect, peer);
+    let opening = Arc::clone(&context.admission).open(connect, peer);
     let mut opening = pin!(caller::with_departure(departure.clone(), opening));
     tokio::select! {
         biased;
-        true = has_left(stream, received, edge) => departure.cancel(),
+        true = has_left(stream, received, context) => departure.cancel(),
         answer = &mut opening => return Some(answer),
     }
 
@@ -165,11 +171,11 @@ impl ConnectSummary {
     fn refused<G: Admission>(
         &self,
         rejection: &ConnectRejection,
-        edge: &ServerContext<G>,
+        context: &ServerContext<G>,
         peer: &Peer,
     ) {
         let detail = self.detail(rejection, peer);
-        edge.record_refusal(
+        context.record_refusal(
             Refusal::from_reason(rejection.ack.reason),
             peer.address.ip(),
             &detail,
@@ -179,30 +185,33 @@ impl ConnectSummary {
     fn detail(&self, rejection: &ConnectRejection, peer: &Peer) -> String {
         let ack = &rejection.ack;
         // The names are untrusted, so escape and truncate them.
-        let shown = |name: &str| name.chars().take(LOGGED_NAME_CHARS_MAX).collect::<String>();
-        let claimed = shown(&self.client_id);
-        let is_theirs = ack.reason == ReasonCode::BadUserNameOrPassword;
+        let truncate = |name: &str| name.chars().take(LOGGED_NAME_CHARS_MAX).collect::<String>();
+        let client_id = truncate(&self.client_id);
+
+        let is_bad_login = ack.reason == ReasonCode::BadUserNameOrPassword;
         // The query of a user name can hold a token.
         let user = self
             .username
             .as_deref()
-            .filter(|_| is_theirs)
+            .filter(|_| is_bad_login)
             .and_then(|name| name.split('?').next())
-            .map(shown);
+            .map(truncate);
         let user = user.map_or_else(String::new, |user| format!(" as user {user:?}"));
-        let (why, listener) = (ack.reason.label(), &peer.listener);
-        let words = rejection.cause().unwrap_or_default();
-        let colon = if words.is_empty() { "" } else { ": " };
-        format!("{why}: {claimed:?}{user} at listener {listener}{colon}{words}")
+
+        let reason = ack.reason.label();
+        let listener = &peer.listener;
+        let cause = rejection.cause().unwrap_or_default();
+        let colon = if cause.is_empty() { "" } else { ": " };
+        format!("{reason}: {client_id:?}{user} at listener {listener}{colon}{cause}")
     }
 
-    fn outgoing<G>(&self, edge: &ServerContext<G>) -> Outgoing {
+    fn outgoing<G>(&self, context: &ServerContext<G>) -> Outgoing {
         Outgoing::new(
             self.version,
             self.maximum_packet_size,
             self.problem_information,
         )
-        .with_counters(Arc::clone(&edge.counters))
+        .with_counters(Arc::clone(&context.counters))
     }
 }
 
@@ -210,11 +219,12 @@ impl ConnectSummary {
 async fn receive_connect<S: Stream, G: Admission>(
     stream: &mut S,
     received: &mut Vec<u8>,
-    edge: &Arc<ServerContext<G>>,
-    admitted: &mut HalfOpenSlot,
+    context: &Arc<ServerContext<G>>,
+    half_open: &mut HalfOpenSlot,
 ) -> Result<Box<Connect>, ReadConnectError> {
-    let limit = edge.limits.connect_bytes_max;
+    let limit = context.limits.connect_bytes_max;
     let decoder = Decoder::new(limit);
+
     let reading = async {
         loop {
             let room = (limit as usize).saturating_sub(received.len());
@@ -222,6 +232,7 @@ async fn receive_connect<S: Stream, G: Admission>(
             if count == 0 {
                 return Err(ReadConnectError::Abandoned);
             }
+
             match decoder.decode(received) {
                 Ok(Decoded::Packet(Packet::Connect(connect), len)) => {
                     received.drain(..len);
@@ -233,11 +244,12 @@ async fn receive_connect<S: Stream, G: Admission>(
             }
         }
     };
-    let deadline = Instant::now() + edge.limits.connect_timeout;
+
+    let deadline = Instant::now() + context.limits.connect_timeout;
     tokio::select! {
         biased;
         result = timeout_at(deadline, reading) => result.unwrap_or(Err(ReadConnectError::TimedOut)),
-        _ = &mut admitted.evicted => Err(ReadConnectError::Evicted),
+        _ = &mut half_open.evicted => Err(ReadConnectError::Evicted),
     }
 }
 
@@ -267,48 +279,50 @@ async fn read_some<S: Stream>(
 async fn has_left<S: Stream, G: Admission>(
     stream: &mut S,
     received: &mut Vec<u8>,
-    edge: &ServerContext<G>,
+    context: &ServerContext<G>,
 ) -> bool {
-    let room = edge.limits.connect_bytes_max as usize;
+    let room = context.limits.connect_bytes_max as usize;
     received.is_empty() && matches!(read_some(stream, received, room).await, Ok(0) | Err(_))
 }
 
 /// Refuses a stream that sent no acceptable CONNECT, with a CONNACK if the client is known to understand one.
 async fn reject_without_connect<S: Stream, G: Admission>(
     stream: S,
-    why: ReadConnectError,
-    edge: &Arc<ServerContext<G>>,
+    error: ReadConnectError,
+    context: &Arc<ServerContext<G>>,
     peer: &Peer,
 ) {
     let address = peer.address.ip();
-    match why {
+    match error {
         ReadConnectError::Abandoned => {
-            edge.record_refusal(Refusal::Abandoned, address, &"before connect");
+            context.record_refusal(Refusal::Abandoned, address, &"before connect");
         },
         ReadConnectError::Evicted => {
-            edge.record_refusal(Refusal::HalfOpenEvicted, address, &"before connect");
+            context.record_refusal(Refusal::HalfOpenEvicted, address, &"before connect");
         },
         ReadConnectError::TimedOut => {
-            edge.record_refusal(Refusal::Timeout, address, &"before connect");
+            context.record_refusal(Refusal::Timeout, address, &"before connect");
         },
         ReadConnectError::Malformed(malformed) => {
-            edge.record_malformed(malformed, address, "");
+            context.record_malformed(malformed, address, "");
             let reason = malformed.reason();
-            let known = Refusal::from_reason(reason);
-            let refusal = if known == Refusal::Other {
+            let mapped = Refusal::from_reason(reason);
+            let refusal = if mapped == Refusal::Other {
                 Refusal::Malformed
             } else {
-                known
+                mapped
             };
+
             let listener = &peer.listener;
             let detail = if malformed.cause == MalformedCause::TooLarge {
-                let most = edge.limits.connect_bytes_max;
-                format!("larger than mqtt.max_connect_size ({most} bytes)")
+                let limit = context.limits.connect_bytes_max;
+                format!("larger than mqtt.max_connect_size ({limit} bytes)")
             } else {
                 malformed.to_string()
             };
-            let told = format_args!("{detail}, at listener {listener}").to_string();
-            edge.record_refusal(refusal, address, &told);
+            let log_detail = format_args!("{detail}, at listener {listener}").to_string();
+            context.record_refusal(refusal, address, &log_detail);
+
             if let Some(version) = malformed
                 .version
                 .filter(|version| may_answer(*version, reason))
@@ -317,7 +331,7 @@ async fn reject_without_connect<S: Stream, G: Admission>(
                     reason_string: Some(detail),
                     ..ConnAck::refused(reason)
                 };
-                send_connack_and_close(stream, ack, (version, None), edge).await;
+                send_connack_and_close(stream, ack, (version, None), context).await;
             }
         },
     }
@@ -335,13 +349,13 @@ const fn may_answer(version: ProtocolVersion, reason: ReasonCode) -> bool {
 async fn reject_client<S: Stream, G: Admission>(
     stream: S,
     ConnectRejection { ack, is_silent, .. }: ConnectRejection,
-    accepted: (ProtocolVersion, Option<NonZeroU32>),
-    edge: &Arc<ServerContext<G>>,
+    encoding: (ProtocolVersion, Option<NonZeroU32>),
+    context: &Arc<ServerContext<G>>,
 ) {
     if is_silent {
-        shut_down_gracefully(stream, &[], false, edge).await;
+        shut_down_gracefully(stream, &[], false, context).await;
     } else {
-        send_connack_and_close(stream, ack, accepted, edge).await;
+        send_connack_and_close(stream, ack, encoding, context).await;
     }
 }
 
@@ -349,18 +363,19 @@ async fn send_connack_and_close<S: Stream, G: Admission>(
     stream: S,
     ack: ConnAck,
     (version, limit): (ProtocolVersion, Option<NonZeroU32>),
-    edge: &Arc<ServerContext<G>>,
+    context: &Arc<ServerContext<G>>,
 ) {
     let mut bytes = BytesMut::new();
     let limit = limit.map_or(u32::MAX, NonZeroU32::get);
-    let bare = Packet::ConnAck(Box::new(ConnAck::refused(ack.reason)));
+    let bare_packet = Packet::ConnAck(Box::new(ConnAck::refused(ack.reason)));
     let packet = Packet::ConnAck(Box::new(ack));
     // If the packet is too large, drop the reason string and keep the code (MQTT-3.2.2-19).
     let encoded = encode(&packet, version, limit, &mut bytes)
-        .or_else(|_too_large| encode(&bare, version, limit, &mut bytes));
+        .or_else(|_too_large| encode(&bare_packet, version, limit, &mut bytes));
+
     if encoded.is_ok() {
-        edge.counters.packet_out(PacketKind::ConnAck);
-        shut_down_gracefully(stream, &bytes, true, edge).await;
+        context.counters.packet_out(PacketKind::ConnAck);
+        shut_down_gracefully(stream, &bytes, true, context).await;
     }
 }
 
@@ -373,7 +388,7 @@ mod tests {
 
     #[test]
     fn a_wrong_password_is_logged_with_the_user_name_and_the_cause() {
-        let asked = ConnectSummary {
+        let summary = ConnectSummary {
             client_id: String::new(),
             username: Some("ada\n".to_owned()),
             version: ProtocolVersion::V311,
@@ -389,16 +404,17 @@ mod tests {
             certificates: None,
             upgrade: None,
         };
+
         let mut rejection =
             ConnectRejection::from(ConnAck::refused(ReasonCode::BadUserNameOrPassword));
         assert_eq!(
-            asked.detail(&rejection, &peer),
+            summary.detail(&rejection, &peer),
             r#"bad user name or password: "" as user "ada\n" at listener mqtt"#
         );
 
         rejection.explanation = Some("the token expired".into());
         assert!(
-            asked
+            summary
                 .detail(&rejection, &peer)
                 .ends_with("mqtt: the token expired")
         );

@@ -54,12 +54,12 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         // A session that holds no packet reads again, which unmutes the socket.
         let is_sending = self.read_ahead(cx, scratch, true);
         let is_drained = self.partial.len() < READ_AHEAD_BYTES;
-        let newest = self.answer_pings(now)?;
+        let last_publish = self.answer_pings(now)?;
         if !is_sending || !is_drained {
             return Ok(());
         }
 
-        let rest = self.partial.split_off(newest);
+        let rest = self.partial.split_off(last_publish);
         self.consume_partial(now, budget)?;
         if self.partial.is_empty() && self.session.wants_input() {
             self.session.on_input_drained();
@@ -98,6 +98,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             let read =
                 Pin::new(&mut self.stream).poll_read(&mut Context::from_waker(waker), &mut buffer);
             let bytes = buffer.filled();
+
             if read.is_pending() {
                 break;
             }

@@ -36,11 +36,11 @@ pub(super) fn lend_write(buffer: &mut BytesMut) {
 
 /// Returns the buffer to the thread. Unwritten bytes move into an exactly sized buffer.
 pub(super) fn reclaim_write(buffer: &mut BytesMut, written: &mut usize) {
-    let waiting = buffer.get(*written..).unwrap_or_default();
-    let rest = if waiting.is_empty() {
+    let unwritten = buffer.get(*written..).unwrap_or_default();
+    let rest = if unwritten.is_empty() {
         BytesMut::new()
     } else {
-        BytesMut::from(waiting)
+        BytesMut::from(unwritten)
     };
     let mut thread_owned = std::mem::replace(buffer, rest);
     *written = 0;

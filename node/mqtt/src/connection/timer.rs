@@ -61,26 +61,31 @@ impl Timer {
         &mut self,
         cx: &mut Context<'_>,
         now: Tick,
-        heard: Tick,
-        stalled: Option<Tick>,
+        last_input: Tick,
+        stalled_since: Option<Tick>,
     ) -> Poll<Expired> {
         let mut now = now;
         loop {
-            let silent = self.keep_alive.map(|span| heard + span);
-            let stuck = stalled.map(|since| since + self.write_stall);
+            let idle_deadline = self.keep_alive.map(|span| last_input + span);
+            let stall_deadline = stalled_since.map(|since| since + self.write_stall);
             // The keep-alive does not apply during a write stall, because input is not read then.
-            let waits = stuck.map_or_else(
-                || silent.map(|at| (at, Expired::KeepAlive)),
+            let io_deadline = stall_deadline.map_or_else(
+                || idle_deadline.map(|at| (at, Expired::KeepAlive)),
                 |at| Some((at, Expired::WriteStall)),
             );
-            let ends = self.authorized_until.map(|at| (at, Expired::Credentials));
-            let first = waits.into_iter().chain(ends).min_by_key(|(at, _)| *at);
-            let Some((deadline, expired)) = first else {
+            let auth_deadline = self.authorized_until.map(|at| (at, Expired::Credentials));
+
+            let earliest = io_deadline
+                .into_iter()
+                .chain(auth_deadline)
+                .min_by_key(|(at, _)| *at);
+            let Some((deadline, expired)) = earliest else {
                 return Poll::Pending;
             };
             if now >= deadline {
                 return Poll::Ready(expired);
             }
+
             let armed_for = &mut self.armed_for;
             let sleep = match &mut self.sleep {
                 Some(sleep) => {
@@ -95,6 +100,7 @@ impl Timer {
                     none.insert(Box::pin(sleep(deadline - now)))
                 },
             };
+
             if sleep.as_mut().poll(cx).is_pending() {
                 return Poll::Pending;
             }

@@ -58,24 +58,28 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         let is_drained = self
             .entered
             .as_ref()
-            .is_some_and(|entered| self.edge.registry.is_drained(entered.place));
+            .is_some_and(|registration| self.edge.registry.is_drained(registration.place));
         if is_drained {
             let reason = ReasonCode::ServerShuttingDown;
             return Poll::Ready(Close::with_reason(reason, CloseCause::ServerShutdown));
         }
-        let judgement = self.edge.registry.auth_generation();
-        let is_summoned = self.session.take_reauthorization_request();
-        if (std::mem::replace(&mut self.judged, judgement) != judgement || is_summoned)
+
+        let auth_generation = self.edge.registry.auth_generation();
+        let must_reauthorize = self.session.take_reauthorization_request();
+        if (std::mem::replace(&mut self.judged, auth_generation) != auth_generation
+            || must_reauthorize)
             && !self
                 .edge
                 .admission
                 .reauthorize(&self.peer, &mut self.session)
         {
-            let (reason, cause) = (ReasonCode::NotAuthorized, CloseCause::CredentialsExpired);
+            let reason = ReasonCode::NotAuthorized;
+            let cause = CloseCause::CredentialsExpired;
             return Poll::Ready(Close::with_reason(reason, cause));
         }
         self.timer
             .set_authorized_until(self.session.authorized_until());
+
         let now = self.edge.now();
         if self
             .pushed_at
@@ -86,14 +90,16 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             // system call. Let the other ready publishers run first.
             ready!(pin!(yield_now()).poll(cx));
         }
+
         lend_write(self.out.buffer_mut());
-        let ended = with_read(|read| self.rounds(cx, now, read));
+        let result = with_read(|scratch| self.rounds(cx, now, scratch));
         reclaim_write(self.out.buffer_mut(), &mut self.written);
-        match ended {
+        match result {
             Poll::Ready(Err(close)) => return Poll::Ready(close),
             Poll::Ready(Ok(())) => cx.waker().wake_by_ref(),
             Poll::Pending => {},
         }
+
         self.poll_timer(cx, now).map(|expired| match expired {
             Expired::KeepAlive => Loss::Silent.close(),
             Expired::WriteStall => Close::silent(CloseCause::WriteStalled),
@@ -108,14 +114,14 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             // The server is applying backpressure, so the client does not count as silent.
             self.heard = now;
         }
-        let stalled = match self.stalled {
+        let stalled_since = match self.stalled {
             Some(since) if self.out.has_file_blocks => Some(since + FILE_STREAM_GRACE),
             other => other,
         };
 
         // After a pause or an overload, tokio fires all due timers but fetches only some socket
         // events. The client is not at fault if its socket is waiting for the server.
-        match ready!(self.timer.poll(cx, now, self.heard, stalled)) {
+        match ready!(self.timer.poll(cx, now, self.heard, stalled_since)) {
             Expired::KeepAlive if self.stream.is_socket_ready(PollFlags::IN) => self.heard = now,
             Expired::WriteStall if self.stream.is_socket_ready(PollFlags::OUT) => {
                 self.stalled = Some(now);
@@ -133,20 +139,21 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         &mut self,
         cx: &mut Context<'_>,
         now: Tick,
-        read: &mut [u8],
+        scratch: &mut [u8],
     ) -> Poll<Result<(), Close>> {
         let mut budget = self.edge.limits.packets_per_turn;
         let mut has_resumed = false;
         for _ in 0..ROUNDS_PER_TURN {
             // Flush first. While the socket is blocked, read nothing that would add output.
             // When backpressure ends, the responses to all packets that waited share one write.
-            if !has_resumed && self.poll_flush_or_finish(cx, now, read)?.is_pending() {
+            if !has_resumed && self.poll_flush_or_finish(cx, now, scratch)?.is_pending() {
                 return self.poll_ended(cx, now);
             }
+
             let mut is_idle = true;
             let wants_input = self.session.wants_input();
             if wants_input {
-                match self.poll_input(cx, now, read, &mut budget) {
+                match self.poll_input(cx, now, scratch, &mut budget) {
                     Poll::Ready(result) => {
                         is_idle = false;
                         result?;
@@ -154,6 +161,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
                     Poll::Pending => {},
                 }
             }
+
             match self.session.poll_output(cx, now, &mut self.out) {
                 Poll::Ready(result) => {
                     self.pushed_at =
@@ -163,16 +171,18 @@ impl<S: Stream, G: Admission> Connection<S, G> {
                 },
                 Poll::Pending => {},
             }
+
             if self.session.awaits_admission() {
-                self.poll_waiting_client(cx, now, read)?;
+                self.poll_waiting_client(cx, now, scratch)?;
             } else if self.session.awaits_replies() {
-                self.read_ahead(cx, read, false);
+                self.read_ahead(cx, scratch, false);
                 self.answer_pings(now)?;
             }
             has_resumed = !wants_input && self.session.wants_input();
             if has_resumed && self.session.is_input_late() {
-                self.handle_late_input(cx, now, read, &mut budget)?;
+                self.handle_late_input(cx, now, scratch, &mut budget)?;
             }
+
             if is_idle && !has_resumed && self.out.is_empty() {
                 return Poll::Pending;
             }
@@ -180,7 +190,8 @@ impl<S: Stream, G: Admission> Connection<S, G> {
                 break;
             }
         }
-        if self.poll_flush_or_finish(cx, now, read)?.is_pending() {
+
+        if self.poll_flush_or_finish(cx, now, scratch)?.is_pending() {
             return self.poll_ended(cx, now);
         }
         Poll::Ready(Ok(()))
@@ -193,17 +204,19 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         &mut self,
         cx: &mut Context<'_>,
         now: Tick,
-        read: &mut [u8],
+        scratch: &mut [u8],
     ) -> Poll<Result<(), Close>> {
         let flushed = self.poll_flush(cx, now);
-        let Poll::Ready(Err(lost)) = flushed else {
+        let Poll::Ready(Err(close)) = flushed else {
             return flushed;
         };
+
         self.session.finish_input();
         if !self.session.wants_input() {
             // Releases a held packet.
             let _pending = self.poll_ended(cx, now)?;
         }
+
         let mut budget = usize::MAX;
         for _ in 0..LAST_READS_MAX {
             self.out.buffer_mut().clear();
@@ -211,20 +224,20 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             if !self.session.wants_input() {
                 break;
             }
-            match self.poll_input(cx, now, read, &mut budget) {
+            match self.poll_input(cx, now, scratch, &mut budget) {
                 Poll::Ready(result) => result?,
                 Poll::Pending => break,
             }
         }
-        Poll::Ready(Err(lost))
+        Poll::Ready(Err(close))
     }
 
     /// Polls the session only for a close request, while the socket is blocked.
     fn poll_ended(&mut self, cx: &mut Context<'_>, now: Tick) -> Poll<Result<(), Close>> {
         self.out.hold(true);
-        let ended = self.session.poll_output(cx, now, &mut self.out);
+        let result = self.session.poll_output(cx, now, &mut self.out);
         self.out.hold(false);
-        match ended {
+        match result {
             Poll::Ready(Err(close)) => Poll::Ready(Err(close)),
             Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
         }
@@ -243,13 +256,14 @@ impl<S: Stream, G: Admission> Connection<S, G> {
 
     fn poll_write_out(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ()>> {
         while let Some(rest @ [_, ..]) = self.out.bytes().get(self.written..) {
-            let taken = ready!(Pin::new(&mut self.stream).poll_write(cx, rest));
-            let taken = taken.ok().filter(|taken| *taken > 0).ok_or(())?;
-            self.written += taken;
+            let count = ready!(Pin::new(&mut self.stream).poll_write(cx, rest));
+            let count = count.ok().filter(|count| *count > 0).ok_or(())?;
+            self.written += count;
             self.stalled = None;
             self.needs_flush = true;
-            self.edge.counters.bytes_out.increment(taken as u64);
+            self.edge.counters.bytes_out.increment(count as u64);
         }
+
         self.out.buffer_mut().clear();
         self.written = 0;
         if self.needs_flush {
@@ -264,13 +278,14 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         &mut self,
         cx: &mut Context<'_>,
         now: Tick,
-        read: &mut [u8],
+        scratch: &mut [u8],
         budget: &mut usize,
     ) -> Poll<Result<(), Close>> {
         if self.has_packets {
             return Poll::Ready(self.consume_partial(now, budget));
         }
-        let mut buffer = ReadBuf::new(read);
+
+        let mut buffer = ReadBuf::new(scratch);
         let Poll::Ready(received) = Pin::new(&mut self.stream).poll_read(cx, &mut buffer) else {
             self.session.on_input_drained();
             return Poll::Pending;
@@ -279,6 +294,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         if received.is_err() || bytes.is_empty() {
             return Poll::Ready(Err(Close::silent(close_cause_of(received.err().as_ref()))));
         }
+
         self.edge.counters.bytes_in.increment(bytes.len() as u64);
         self.session.on_read();
         if self.partial.is_empty() {
@@ -291,9 +307,9 @@ impl<S: Stream, G: Admission> Connection<S, G> {
     }
 
     fn keep_partial(&mut self, bytes: &[u8], now: Tick) {
-        let before = self.partial.len() / PROGRESS_BYTES;
+        let steps_before = self.partial.len() / PROGRESS_BYTES;
         self.partial.extend_from_slice(bytes);
-        if self.partial.len() / PROGRESS_BYTES > before {
+        if self.partial.len() / PROGRESS_BYTES > steps_before {
             self.heard = now;
         }
     }
@@ -319,6 +335,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             if self.has_packets {
                 return Ok(used);
             }
+
             match self.decoder.decode(rest) {
                 Ok(Decoded::Packet(packet, len)) => {
                     used += len;
@@ -330,6 +347,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
                 Err(malformed) => return Err(self.refuse(malformed)),
             }
         }
+
         self.has_packets = false;
         Ok(used)
     }
@@ -341,13 +359,15 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             // A client that asked for extended authentication was refused, no other may send it (MQTT-4.12.0-6).
             return Err(Close::protocol_error());
         }
-        let goodbye = if let Packet::Disconnect(words) = &packet {
-            Some(words.reason)
+
+        let disconnect_reason = if let Packet::Disconnect(disconnect) = &packet {
+            Some(disconnect.reason)
         } else {
             None
         };
         self.session.handle(packet, now, &mut self.out)?;
-        match goodbye {
+
+        match disconnect_reason {
             None => Ok(()),
             Some(ReasonCode::NORMAL_DISCONNECTION) => {
                 Err(Close::silent(CloseCause::ClientDisconnect))

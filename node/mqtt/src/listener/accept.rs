@@ -119,6 +119,7 @@ impl<G: Admission> AcceptLoop<G> {
             failures: 0,
             throttled_until: None,
         };
+
         let accepting = async {
             loop {
                 self.round(&mut port, admit).await;
@@ -164,6 +165,7 @@ impl<G: Admission> AcceptLoop<G> {
                 &"the node is overloaded",
             );
         }
+
         let mut admitted = 0;
         while admitted < quota
             && let Some(socket) = port.queue.pop()
@@ -193,10 +195,10 @@ impl<G: Admission> AcceptLoop<G> {
         port.failures = 0;
         port.coalescing.accepted();
 
-        let edge = &self.edge;
+        let context = &self.edge;
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-        if edge.admission.sheds_connection() {
-            edge.record_refusal(Refusal::Busy, address.ip(), &LOW_MEMORY);
+        if context.admission.sheds_connection() {
+            context.record_refusal(Refusal::Busy, address.ip(), &LOW_MEMORY);
         } else if let Some(permit) = self.acquire_permit().await {
             port.queue.push(AcceptedSocket {
                 stream,
@@ -204,10 +206,10 @@ impl<G: Admission> AcceptLoop<G> {
                 permit,
             });
         } else {
-            edge.record_refusal(
+            context.record_refusal(
                 Refusal::ConnectionLimit,
                 address.ip(),
-                &edge.limits.connections_max,
+                &context.limits.connections_max,
             );
         }
     }
@@ -224,14 +226,14 @@ impl<G: Admission> AcceptLoop<G> {
 
     /// At the connection limit, takes the permit of an idle half-open connection.
     async fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
-        let edge = &self.edge;
-        if let Ok(permit) = Arc::clone(&edge.connections).try_acquire_owned() {
+        let context = &self.edge;
+        if let Ok(permit) = Arc::clone(&context.connections).try_acquire_owned() {
             return Some(permit);
         }
-        if !edge.half_open.evict_idle() {
+        if !context.half_open.evict_idle() {
             return None;
         }
-        let released = Arc::clone(&edge.connections).acquire_owned();
+        let released = Arc::clone(&context.connections).acquire_owned();
         timeout(EVICTION_TIMEOUT, released).await.ok()?.ok()
     }
 
@@ -245,6 +247,7 @@ impl<G: Admission> AcceptLoop<G> {
         if port.queue.needs_throttle(is_tls) || was_throttled && is_congested && !is_tls {
             port.throttled_until = Some(Instant::now() + THROTTLE_HOLD);
         }
+
         if was_throttled || port.queue.is_stale() {
             self.edge.admission.record_overload(Cause::ConnectRate, 0);
         }
@@ -255,6 +258,7 @@ impl<G: Admission> AcceptLoop<G> {
         if is_throttled == was_throttled {
             return;
         }
+
         let backlog = if is_throttled {
             THROTTLED_BACKLOG
         } else {
@@ -275,6 +279,7 @@ impl<G: Admission> AcceptLoop<G> {
         } else {
             tracing::warn!(%error, listener = %self.config.id, "cannot accept a connection");
         }
+
         // The error persists until file descriptors are freed. Without a delay, the loop would spin.
         sleep(BACKOFF.delay(port.failures, 0)).await;
         port.failures += 1;
@@ -296,6 +301,7 @@ async fn next<A: Acceptor>(
     if let Some(accepted) = unconstrained(accept(listener)).now_or_never() {
         return accepted;
     }
+
     while coalescing.should_wait(Instant::now()) {
         sleep(COALESCE_DELAY).await;
         if let Some(accepted) = accept(listener).now_or_never() {
@@ -329,6 +335,7 @@ impl SpareDescriptor {
             Poll::Ready(Err(_)) | Poll::Pending => None,
         });
         let refused = accepted.take(Self::REFUSED_MAX).count();
+
         *self = Self::new();
         refused
     }

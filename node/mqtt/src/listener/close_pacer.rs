@@ -64,11 +64,11 @@ impl ClosePacer {
         self.state.lock().interval_start = Some(Instant::now());
         loop {
             self.has_work.notified().await;
-            let began = Instant::now();
+            let started_at = Instant::now();
             let mut previous = 0;
             while let Some(remaining) = self.wake_batch(&wake) {
                 // A growing queue means that live connections may still wait behind lost ones.
-                if remaining > previous && began.elapsed() < SLOWDOWN_MAX {
+                if remaining > previous && started_at.elapsed() < SLOWDOWN_MAX {
                     sleep(INTERVAL).await;
                 } else {
                     yield_now().await;

@@ -52,9 +52,11 @@ impl Coalescing {
     /// Call when the queue is empty. Returns whether to sleep for [`COALESCE_DELAY`] before the
     /// next accept.
     pub(super) fn should_wait(&mut self, now: Instant) -> bool {
-        let (batch, rate) = (std::mem::take(&mut self.batch), self.rate(now));
-        if let Some(before) = self.rate_before {
-            if batch < BATCH_SIZE_MIN || rate.is_some_and(|rate| rate < before * RATE_FRACTION_MIN)
+        let batch = std::mem::take(&mut self.batch);
+        let rate = self.rate(now);
+        if let Some(rate_before) = self.rate_before {
+            if batch < BATCH_SIZE_MIN
+                || rate.is_some_and(|rate| rate < rate_before * RATE_FRACTION_MIN)
             {
                 self.rate_before = None;
                 self.not_before = now + RETRY_AFTER;

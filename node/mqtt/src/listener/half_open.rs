@@ -95,18 +95,19 @@ impl HalfOpen {
         let mut table = self.0.lock();
         table.ensure_capacity(address)?;
 
-        let (keep, evicted) = oneshot::channel();
+        let (evict_on_drop, evicted) = oneshot::channel();
         let entry = Entry {
             address,
             idle_since: Instant::now(),
             idle_timeout: table.idle_timeout,
             is_protected: false,
             is_paused: false,
-            _keep: keep,
+            _keep: evict_on_drop,
         };
         let id = table.next_id;
         table.next_id += 1;
         table.insert(id, entry);
+
         Some(HalfOpenSlot {
             timer: IdleTimer {
                 table: self.clone(),
@@ -169,11 +170,11 @@ impl IdleTimer {
     /// Extends the allowed idle time, because an eviction would now waste CPU time.
     pub(crate) fn begin_tls(&self) {
         self.update(|entry, table| {
-            let of_address = entry
+            let address_group = entry
                 .address
                 .and_then(|address| table.by_address.get(&address));
             entry.is_protected = table.all.protected < table.max / 2
-                && of_address.map_or(0, |group| group.protected) < table.per_address_max / 2;
+                && address_group.map_or(0, |group| group.protected) < table.per_address_max / 2;
             entry.idle_timeout = if entry.is_protected {
                 PROTECTED_IDLE_TIMEOUT
             } else {
@@ -213,12 +214,12 @@ impl Drop for TimerPause<'_> {
 impl Table {
     /// At a limit, evicts a connection that has been idle for long enough.
     fn ensure_capacity(&mut self, address: Option<IpAddr>) -> Option<()> {
-        let full = match address.and_then(|address| self.by_address.get(&address)) {
+        let full_group = match address.and_then(|address| self.by_address.get(&address)) {
             Some(group) if group.len >= self.per_address_max => group,
             _ if self.all.len >= self.max => &self.all,
             _ => return Some(()),
         };
-        let id = full.evictable()?;
+        let id = full_group.evictable()?;
         self.remove(id).map(drop)
     }
 
@@ -266,8 +267,8 @@ impl Group {
     }
 
     fn evictable(&self) -> Option<u64> {
-        let (from, id) = self.idle.first()?;
-        (*from <= Instant::now()).then_some(*id)
+        let (evictable_at, id) = self.idle.first()?;
+        (*evictable_at <= Instant::now()).then_some(*id)
     }
 }
 

@@ -48,11 +48,14 @@ struct Opening<G> {
 }
 
 impl<G> Opening<G> {
-    fn new(edge: Arc<ServerContext<G>>, transport: Transport) -> Self {
-        if let Some(gauge) = edge.counters.connections(transport, false) {
+    fn new(context: Arc<ServerContext<G>>, transport: Transport) -> Self {
+        if let Some(gauge) = context.counters.connections(transport, false) {
             gauge.increment(1.0);
         }
-        Self { edge, transport }
+        Self {
+            edge: context,
+            transport,
+        }
     }
 }
 
@@ -67,40 +70,42 @@ impl<G> Drop for Opening<G> {
 impl<G: Admission> AcceptLoop<G> {
     /// Starts the handshakes of a socket in a new task.
     pub(super) fn admit_socket(&self, socket: AcceptedSocket<TcpStream>) {
-        let Some(mut arrival) = self.reserve_half_open(socket.address) else {
+        let Some(mut pending) = self.reserve_half_open(socket.address) else {
             return;
         };
         // Acknowledgments are small and latency sensitive. A dead socket fails on the next read.
         let _is_set = socket.stream.set_nodelay(true);
         let target = socket.stream.local_addr().ok();
-        arrival.target = target.map(|at| SocketAddr::new(at.ip().to_canonical(), at.port()));
-        self.start(socket.stream, arrival, socket.permit);
+        pending.target =
+            target.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
+        self.start(socket.stream, pending, socket.permit);
     }
 
     /// Like [`Self::admit_socket`], for any stream of a TCP or TLS listener.
     pub(super) fn admit_stream<S: Stream>(&self, socket: AcceptedSocket<S>) {
-        if let Some(arrival) = self.reserve_half_open(socket.address) {
-            self.start_tcp_or_tls(socket.stream, arrival, socket.permit);
+        if let Some(pending) = self.reserve_half_open(socket.address) {
+            self.start_tcp_or_tls(socket.stream, pending, socket.permit);
         }
     }
 
     fn reserve_half_open(&self, address: SocketAddr) -> Option<PendingConnection<G>> {
-        let edge = &self.edge;
+        let context = &self.edge;
         // Behind a load balancer, the source address is unknown until the PROXY header is read.
         let source = (!self.config.proxy_protocol).then(|| address.ip());
-        let Some(admitted) = edge.half_open.admit(source) else {
-            edge.record_refusal(Refusal::HalfOpenLimit, address.ip(), &TOO_MANY);
+        let Some(half_open) = context.half_open.admit(source) else {
+            context.record_refusal(Refusal::HalfOpenLimit, address.ip(), &TOO_MANY);
             return None;
         };
+
         let transport = self.config.wire.transport();
         Some(PendingConnection {
             listener: self.config.id.clone(),
             transport,
             address,
             target: None,
-            edge: Arc::clone(edge),
-            admitted,
-            opening: Opening::new(Arc::clone(edge), transport),
+            edge: Arc::clone(context),
+            admitted: half_open,
+            opening: Opening::new(Arc::clone(context), transport),
             upgrade: None,
         })
     }
@@ -108,22 +113,23 @@ impl<G: Admission> AcceptLoop<G> {
     fn start_tcp_or_tls<S: Stream>(
         &self,
         stream: S,
-        arrival: PendingConnection<G>,
+        pending: PendingConnection<G>,
         permit: OwnedSemaphorePermit,
     ) {
         let is_proxied = self.config.proxy_protocol;
-        let record = self.config.tls_record_bytes_max;
+        let record_limit = self.config.tls_record_bytes_max;
+
         if let TransportConfig::Tls(handle) = self.config.wire.clone() {
             self.spawn(permit, async move {
-                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
-                let (stream, arrival) = arrival.accept_tls(stream, (&handle, record)).await?;
+                let (stream, pending) = pending.read_proxy_header(stream, is_proxied).await?;
+                let (stream, pending) = pending.accept_tls(stream, (&handle, record_limit)).await?;
                 let certificates = certificates_of(&stream);
-                arrival.open(stream, certificates).await
+                pending.open(stream, certificates).await
             });
         } else {
             self.spawn(permit, async move {
-                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
-                arrival.open(stream, None).await
+                let (stream, pending) = pending.read_proxy_header(stream, is_proxied).await?;
+                pending.open(stream, None).await
             });
         }
     }
@@ -131,34 +137,36 @@ impl<G: Admission> AcceptLoop<G> {
     fn start(
         &self,
         stream: TcpStream,
-        arrival: PendingConnection<G>,
+        pending: PendingConnection<G>,
         permit: OwnedSemaphorePermit,
     ) {
         let is_proxied = self.config.proxy_protocol;
-        let record = self.config.tls_record_bytes_max;
+        let record_limit = self.config.tls_record_bytes_max;
+
         match self.config.wire.clone() {
             TransportConfig::Tcp | TransportConfig::Tls(_) => {
-                self.start_tcp_or_tls(stream, arrival, permit);
+                self.start_tcp_or_tls(stream, pending, permit);
             },
             TransportConfig::Shared(handle, origins, https) => {
                 let tasks = self.tasks.clone();
                 self.tasks.spawn(Box::pin(async move {
-                    let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
-                    let (stream, arrival) = arrival.accept_tls(stream, (&handle, record)).await?;
-                    Box::pin(arrival.dispatch(stream, (origins, https), (&tasks, permit))).await
+                    let (stream, pending) = pending.read_proxy_header(stream, is_proxied).await?;
+                    let (stream, pending) =
+                        pending.accept_tls(stream, (&handle, record_limit)).await?;
+                    Box::pin(pending.dispatch(stream, (origins, https), (&tasks, permit))).await
                 }));
             },
             TransportConfig::Ws(origins) => self.spawn(permit, async move {
-                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
-                let (stream, arrival) = arrival.accept_websocket(stream, &origins).await?;
-                arrival.open(stream, None).await
+                let (stream, pending) = pending.read_proxy_header(stream, is_proxied).await?;
+                let (stream, pending) = pending.accept_websocket(stream, &origins).await?;
+                pending.open(stream, None).await
             }),
             TransportConfig::Wss(handle, origins) => self.spawn(permit, async move {
-                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
-                let (stream, arrival) = arrival.accept_tls(stream, (&handle, record)).await?;
+                let (stream, pending) = pending.read_proxy_header(stream, is_proxied).await?;
+                let (stream, pending) = pending.accept_tls(stream, (&handle, record_limit)).await?;
                 let certificates = certificates_of(&stream);
-                let (stream, arrival) = arrival.accept_websocket(stream, &origins).await?;
-                arrival.open(stream, certificates).await
+                let (stream, pending) = pending.accept_websocket(stream, &origins).await?;
+                pending.open(stream, certificates).await
             }),
         }
     }
@@ -182,10 +190,15 @@ impl<G: Admission> PendingConnection<G> {
         if !is_proxied {
             return Some((stream, self));
         }
-        let limit = self.edge.limits.handshake_timeout;
+
+        let time_limit = self.edge.limits.handshake_timeout;
         let header = self
-            .unless_evicted(Box::pin(timeout(limit, proxy::read_header(&mut stream))))
+            .unless_evicted(Box::pin(timeout(
+                time_limit,
+                proxy::read_header(&mut stream),
+            )))
             .await?;
+
         match header {
             Ok(Ok(Header::Proxied { source, target })) => {
                 self.address = source;
@@ -206,21 +219,22 @@ impl<G: Admission> PendingConnection<G> {
     async fn accept_tls<S: Stream>(
         mut self,
         stream: S,
-        offer: (&TlsHandle, Option<usize>),
+        tls_config: (&TlsHandle, Option<usize>),
     ) -> Step<TlsStream<S>, G> {
-        let edge = Arc::clone(&self.edge);
-        let idle = self.admitted.timer.clone();
+        let context = Arc::clone(&self.edge);
+        let idle_timer = self.admitted.timer.clone();
         let handshake = Box::pin(tls::accept(
             stream,
-            offer,
-            &edge.handshakes,
-            &idle,
-            || edge.admission.has_backlog(),
-            &edge.limits,
+            tls_config,
+            &context.handshakes,
+            &idle_timer,
+            || context.admission.has_backlog(),
+            &context.limits,
         ));
+
         match self.unless_evicted(handshake).await? {
             Ok(stream) => {
-                idle.restart();
+                idle_timer.restart();
                 Some((stream, self))
             },
             Err(error @ HandshakeError::Timeout) => self.refused(Refusal::Timeout, &error),
@@ -235,13 +249,16 @@ impl<G: Admission> PendingConnection<G> {
         stream: S,
         origins: &Origins,
     ) -> Step<WebSocketBytes<S>, G> {
-        let edge = Arc::clone(&self.edge);
-        let (listener, mut upgrade) = (self.listener.clone(), None);
+        let context = Arc::clone(&self.edge);
+        let listener = self.listener.clone();
+        let mut upgrade = None;
         let check = |request| {
-            edge.admission
+            context
+                .admission
                 .check_upgrade(&listener, upgrade.insert(Arc::new(request)))
         };
-        let handshake = Box::pin(websocket::accept(stream, origins, &edge.limits, check));
+        let handshake = Box::pin(websocket::accept(stream, origins, &context.limits, check));
+
         match self.unless_evicted(handshake).await? {
             Ok((stream, client)) => {
                 self.upgrade = upgrade;
@@ -266,11 +283,12 @@ impl<G: Admission> PendingConnection<G> {
             transport,
             address,
             target,
-            edge,
-            admitted,
+            edge: context,
+            admitted: half_open,
             opening,
             upgrade,
         } = self;
+
         let peer = Peer {
             address,
             target,
@@ -279,7 +297,8 @@ impl<G: Admission> PendingConnection<G> {
             certificates,
             upgrade,
         };
-        let connection = open(stream, peer, edge, admitted).await;
+
+        let connection = open(stream, peer, context, half_open).await;
         drop(opening);
         connection
     }

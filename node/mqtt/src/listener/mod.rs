@@ -63,22 +63,22 @@ impl<G: Admission> Listeners<G> {
     /// Binds every listener, then accepts on all of them. If one cannot be bound, none accepts.
     pub fn start(
         configs: Vec<ListenerConfig>,
-        edge: &Arc<ServerContext<G>>,
+        context: &Arc<ServerContext<G>>,
     ) -> Result<Self, ListenError> {
         let mut bound = Vec::with_capacity(configs.len());
         for config in configs {
-            let failed = |source| ListenError {
+            let to_error = |source| ListenError {
                 listener: config.id.clone(),
                 address: config.bind,
                 source,
             };
-            let listener = listen(config.bind).map_err(failed)?;
-            let address = listener.local_addr().map_err(failed)?;
+            let listener = listen(config.bind).map_err(to_error)?;
+            let address = listener.local_addr().map_err(to_error)?;
             bound.push((config, listener, address));
         }
 
         let mut this = Self {
-            edge: Arc::clone(edge),
+            edge: Arc::clone(context),
             addresses: Vec::new(),
             configs: Vec::new(),
             loops: Vec::new(),
@@ -93,11 +93,11 @@ impl<G: Admission> Listeners<G> {
             this.start_loop(config, listener, AcceptLoop::admit_socket);
         }
 
-        let context = Arc::clone(edge);
+        let task_context = Arc::clone(context);
         let cancellation = this.stop.clone();
         this.loops
             .push(tokio::spawn(critical("mqtt_hangups", async move {
-                let registry = &context.registry;
+                let registry = &task_context.registry;
                 cancellation
                     .run_until_cancelled(join(registry.watch_hangups(), registry.pace_closes()))
                     .await;
@@ -111,7 +111,7 @@ impl<G: Admission> Listeners<G> {
         acceptor: A,
         admit: Admit<G, A::Stream>,
     ) {
-        let accept = AcceptLoop {
+        let accept_loop = AcceptLoop {
             config,
             edge: Arc::clone(&self.edge),
             tasks: self.tasks.clone(),
@@ -119,7 +119,7 @@ impl<G: Admission> Listeners<G> {
         };
         self.loops.push(tokio::spawn(critical(
             "mqtt_listener",
-            accept.run(acceptor, admit),
+            accept_loop.run(acceptor, admit),
         )));
     }
 
@@ -145,11 +145,11 @@ impl<G: Admission> Listeners<G> {
 
     /// Returns the bound address of a listener.
     pub fn address(&self, listener: &str) -> Option<SocketAddr> {
-        let found = self
+        let entry = self
             .addresses
             .iter()
             .find(|(id, _)| id.as_str() == listener);
-        found.map(|(_, address)| *address)
+        entry.map(|(_, address)| *address)
     }
 
     /// Every listener and where it listens.
@@ -161,14 +161,16 @@ impl<G: Admission> Listeners<G> {
     /// up to `close_timeout` for their sessions to close.
     pub async fn drain(self, window: Duration, close_timeout: Duration) {
         self.stop.cancel();
-        for accept in self.loops {
+        for accept_loop in self.loops {
             // A loop that panicked has stopped too.
-            drop(accept.await);
+            drop(accept_loop.await);
         }
         self.edge.half_open.clear();
+
         let open = self.edge.open_connections();
         tracing::info!(open, window_secs = window.as_secs(), "draining connections");
         self.edge.registry.drain(window).await;
+
         self.tasks.close();
         if timeout(close_timeout, self.tasks.wait()).await.is_err() {
             tracing::warn!(
@@ -183,21 +185,21 @@ impl<G: Admission> Listeners<G> {
 #[inline(never)]
 pub fn start(
     configs: Vec<ListenerConfig>,
-    edge: &Arc<ServerContext<BrokerAdmission>>,
+    context: &Arc<ServerContext<BrokerAdmission>>,
 ) -> Result<Listeners<BrokerAdmission>, ListenError> {
-    Listeners::start(configs, edge)
+    Listeners::start(configs, context)
 }
 
 /// Serves a client whose stream needs no handshake, as in the simulation.
 pub async fn serve_stream(
     stream: impl Stream,
     peer: Peer,
-    edge: Arc<ServerContext<BrokerAdmission>>,
+    context: Arc<ServerContext<BrokerAdmission>>,
 ) {
-    let permit = Arc::clone(&edge.connections).try_acquire_owned();
-    let admitted = edge.half_open.admit(Some(peer.address.ip()));
-    if let (Ok(permit), Some(admitted)) = (permit, admitted) {
-        ConnectionTask::new(Box::pin(open(stream, peer, edge, admitted)), permit).await;
+    let permit = Arc::clone(&context.connections).try_acquire_owned();
+    let half_open = context.half_open.admit(Some(peer.address.ip()));
+    if let (Ok(permit), Some(half_open)) = (permit, half_open) {
+        ConnectionTask::new(Box::pin(open(stream, peer, context, half_open)), permit).await;
     }
 }
 

@@ -39,43 +39,43 @@ pub(crate) type SlotIndex = u32;
 
 impl Registry {
     pub(crate) fn new() -> Self {
-        let places = Slots {
+        let slots = Slots {
             wakers: Vec::new(),
             free: Vec::new(),
         };
         Self {
             hangups: HangupWatcher::default(),
             closes: ClosePacer::default(),
-            places: Mutex::new(places),
+            places: Mutex::new(slots),
             drained: AtomicU32::new(0),
             judged: AtomicU32::new(0),
         }
     }
 
     pub(crate) fn len(&self) -> usize {
-        let places = self.places.lock();
-        places.wakers.len() - places.free.len()
+        let slots = self.places.lock();
+        slots.wakers.len() - slots.free.len()
     }
 
     /// Registers a connection. `waker` belongs to its task and never changes.
     pub(crate) fn register(&self, waker: Waker) -> SlotIndex {
-        let mut places = self.places.lock();
-        if let Some(place) = places.free.pop() {
-            if let Some(slot) = places.wakers.get_mut(place as usize) {
+        let mut slots = self.places.lock();
+        if let Some(index) = slots.free.pop() {
+            if let Some(slot) = slots.wakers.get_mut(index as usize) {
                 *slot = Some(waker);
             }
-            return place;
+            return index;
         }
-        places.wakers.push(Some(waker));
-        u32::try_from(places.wakers.len() - 1).unwrap_or(u32::MAX)
+        slots.wakers.push(Some(waker));
+        u32::try_from(slots.wakers.len() - 1).unwrap_or(u32::MAX)
     }
 
-    pub(crate) fn unregister(&self, place: SlotIndex) {
-        self.hangups.forget(place);
-        let mut places = self.places.lock();
-        if let Some(slot) = places.wakers.get_mut(place as usize) {
+    pub(crate) fn unregister(&self, index: SlotIndex) {
+        self.hangups.forget(index);
+        let mut slots = self.places.lock();
+        if let Some(slot) = slots.wakers.get_mut(index as usize) {
             *slot = None;
-            places.free.push(place);
+            slots.free.push(index);
         }
     }
 
@@ -93,8 +93,8 @@ impl Registry {
     }
 
     /// Returns whether the connection in this slot must close.
-    pub(crate) fn is_drained(&self, place: SlotIndex) -> bool {
-        place < self.drained.load(Ordering::Relaxed)
+    pub(crate) fn is_drained(&self, slot: SlotIndex) -> bool {
+        slot < self.drained.load(Ordering::Relaxed)
     }
 
     /// Returns the authorization generation. A connection that last saw an older one must be
@@ -120,6 +120,7 @@ impl Registry {
             .unwrap_or(1)
             .max(1);
         let stride = total.div_ceil(steps).max(1);
+
         let mut from = 0;
         // The slot count is the historical peak, so stop early when no connection is left.
         while from < total && self.len() > 0 {
@@ -132,6 +133,7 @@ impl Registry {
                 tokio::time::sleep(BATCH_INTERVAL).await;
             }
         }
+
         // Connections that open from now on close immediately.
         self.drained.store(u32::MAX, Ordering::Relaxed);
         self.wake(from, usize::MAX);
@@ -139,9 +141,9 @@ impl Registry {
 
     fn wake(&self, from: usize, to: usize) {
         let wakers: Vec<Waker> = {
-            let places = self.places.lock();
-            let to = to.min(places.wakers.len());
-            let range = places.wakers.get(from.min(to)..to).unwrap_or_default();
+            let slots = self.places.lock();
+            let to = to.min(slots.wakers.len());
+            let range = slots.wakers.get(from.min(to)..to).unwrap_or_default();
             range.iter().flatten().cloned().collect()
         };
         for waker in wakers {

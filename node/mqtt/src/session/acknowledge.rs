@@ -28,15 +28,16 @@ impl Session {
                 .acknowledge(|outbound| outbound.finish(id, Qos::ExactlyOnce))
                 .map(drop);
         }
+
         match self.acknowledge(|outbound| outbound.receive(id))? {
             AckEffect::Received(sequence) => {
-                let remembered = if self.mailbox.is_proxy() {
+                let commit = if self.mailbox.is_proxy() {
                     self.broker
                         .persist_pubrec(&self.mailbox, self.epoch, sequence)
                 } else {
                     Pending::Ready(Outcome::Done)
                 };
-                self.reply(AckKind::PubRel(id, sequence), remembered, out)
+                self.reply(AckKind::PubRel(id, sequence), commit, out)
             },
             AckEffect::Duplicate | AckEffect::Finished(_) => {
                 self.reply_with(Packet::PubRel(Ack::new(id, ReasonCode::Success)), out);
@@ -58,24 +59,26 @@ impl Session {
     /// Applies an acknowledgment, and forwards a completed delivery to the durable session.
     fn acknowledge(
         &self,
-        note: impl FnOnce(&mut crate::broker::Outbound) -> AckEffect,
+        apply: impl FnOnce(&mut crate::broker::Outbound) -> AckEffect,
     ) -> Result<AckEffect, Close> {
         let mut state = self.state()?;
         let Some(outbound) = state.outbound_if_any() else {
             return Ok(AckEffect::Unknown);
         };
-        let acknowledged = note(outbound);
-        let returned = outbound.take_returned();
+
+        let effect = apply(outbound);
+        let backups = outbound.take_returned();
         state.shrink_if_idle();
         self.mailbox.update_busy(&state);
         drop(state);
-        self.broker.routing.release_backups(returned);
-        if let AckEffect::Finished(sequence) = acknowledged
+
+        self.broker.routing.release_backups(backups);
+        if let AckEffect::Finished(sequence) = effect
             && self.mailbox.is_proxy()
         {
             self.broker
                 .acknowledged(&self.mailbox, self.epoch, sequence);
         }
-        Ok(acknowledged)
+        Ok(effect)
     }
 }

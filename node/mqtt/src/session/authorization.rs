@@ -35,10 +35,10 @@ impl Session {
     }
 
     /// Shortens the lifetime of the credentials. Never extends it.
-    pub(crate) fn expire_by(&mut self, until: Timestamp) {
+    pub(crate) fn expire_by(&mut self, expires_at: Timestamp) {
         let clock = &self.broker.common.clock;
-        let until = clock.tick() + until.since(clock.wall());
-        self.until = self.until.min(until);
+        let expires_at = clock.tick() + expires_at.since(clock.wall());
+        self.until = self.until.min(expires_at);
     }
 
     /// Requests reauthorization on the next poll.

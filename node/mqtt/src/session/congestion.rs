@@ -40,8 +40,8 @@ impl CongestionWindow {
         Instant::now()
     }
 
-    pub(super) fn end(&mut self, since: Instant) {
-        if since.elapsed() >= TARGET_LATENCY {
+    pub(super) fn end(&mut self, started_at: Instant) {
+        if started_at.elapsed() >= TARGET_LATENCY {
             self.window = WINDOW_MIN.max(self.window - 1);
         } else if self.open >= self.window / 2 {
             // Grow only under load. Infrequent requests reveal nothing about capacity.

@@ -127,24 +127,26 @@ impl Session {
         out: &mut Outgoing,
     ) -> Result<(), Close> {
         // MQTT 3.1.1 can reject a message only by closing the connection, so it waits longer.
-        let is_patient = !self.speaks_v5() && publish.qos > Qos::AtMostOnce;
+        let must_wait = !self.speaks_v5() && publish.qos > Qos::AtMostOnce;
         let is_confirmed = self.held.is_some() && !self.is_holding();
         let clears_retained = publish.retain && publish.payload.is_empty();
+
         let wait: BoxFuture<'static, _> = if !clears_retained
             && self.broker.config().shedder.rejects(Load::Messages)
         {
-            if !is_patient {
+            if !must_wait {
                 return self.reject_for_now(publish, SHED, out);
             }
             Box::pin(wait_for_memory(Arc::clone(&self.broker)).map(WaitResult::Node))
         } else if let Some(lease) = self.broker.common.expired_lease().filter(|_| !is_confirmed) {
-            Box::pin(confirm(lease, is_patient).map(WaitResult::Node))
+            Box::pin(confirm(lease, must_wait).map(WaitResult::Node))
         } else {
             return match admission {
                 Some(admission) => self.on_publish(publish, admission, out),
                 None => self.admit_or_hold(publish, out),
             };
         };
+
         self.hold(publish, wait, None);
         Ok(())
     }
@@ -180,10 +182,10 @@ impl Session {
         } else {
             PING_DELAY_MAX.saturating_sub(waited)
         };
-        let since = Instant::now();
+        let started_at = Instant::now();
         let wait = decision.map(move |admission| WaitResult::Admission {
             admission,
-            waited: waited + since.elapsed(),
+            waited: waited + started_at.elapsed(),
             is_confirmed,
         });
         self.hold(publish, Box::pin(wait), Some(ping_delay));
@@ -228,6 +230,7 @@ impl Session {
             let _pending = timer.map(|timer| timer.poll_unpin(cx));
             return Ok(());
         };
+
         let Some(publish) = held.publish.take() else {
             return Ok(());
         };
@@ -274,6 +277,7 @@ impl Session {
         if self.speaks_v5() {
             return self.refuse(&publish, (reason, detail), out);
         }
+
         self.rejected("publish", reason, &publish.topic, detail);
         match publish.qos {
             Qos::AtMostOnce => Ok(()),
@@ -285,10 +289,10 @@ impl Session {
     }
 }
 
-async fn confirm(lease: Arc<dyn CatalogLease>, is_patient: bool) -> Result<(), RequestError> {
-    let since = Instant::now();
+async fn confirm(lease: Arc<dyn CatalogLease>, must_wait: bool) -> Result<(), RequestError> {
+    let started_at = Instant::now();
     while !lease.confirm().await {
-        if !is_patient || since.elapsed() >= RETRY_TIMEOUT {
+        if !must_wait || started_at.elapsed() >= RETRY_TIMEOUT {
             return Err(STALE);
         }
         sleep(POLL_INTERVAL).await;
@@ -297,13 +301,14 @@ async fn confirm(lease: Arc<dyn CatalogLease>, is_patient: bool) -> Result<(), R
 }
 
 async fn wait_for_memory(broker: Arc<Connections>) -> Result<(), RequestError> {
-    let since = Instant::now();
+    let started_at = Instant::now();
     while broker.config().shedder.is_shedding(Load::Messages) {
-        if since.elapsed() >= RETRY_TIMEOUT {
+        if started_at.elapsed() >= RETRY_TIMEOUT {
             return Err(SHED);
         }
         sleep(POLL_INTERVAL).await;
     }
+
     // The end of any wait counts as a confirmation of the catalog.
     match broker.common.expired_lease() {
         Some(lease) => confirm(lease, true).await,

@@ -56,14 +56,16 @@ impl Session {
                 Next::Nothing
             });
         };
+
         if let Some(next) = outbound.next(usize::from(self.window)) {
             let was_sent = next.qos > Qos::AtMostOnce && outbound.was_sent(next.sequence);
-            let returned = outbound.take_returned();
+            let backups = outbound.take_returned();
             self.mailbox.update_busy(&state);
             drop(state);
-            self.broker.routing.release_backups(returned);
+            self.broker.routing.release_backups(backups);
             return Ok(Next::Message(next, was_sent));
         }
+
         state.shrink_if_idle();
         Ok(if may_refill {
             Next::PerhapsMore
@@ -78,7 +80,8 @@ impl Session {
         if !self.mailbox.is_proxy() {
             return self.broker.sessions.refill(&self.mailbox, self.epoch);
         }
-        let home = {
+
+        let session_mailbox = {
             let Ok(mut state) = self.state() else {
                 return false;
             };
@@ -88,10 +91,13 @@ impl Session {
                 .as_ref()
                 .and_then(|link| link.local_session().cloned())
         };
-        let Some(home) = home else { return false };
-        let has_more = self.broker.sessions.refill(&home, self.epoch);
+        let Some(session_mailbox) = session_mailbox else {
+            return false;
+        };
+
+        let has_more = self.broker.sessions.refill(&session_mailbox, self.epoch);
         if has_more {
-            self.broker.sessions.feed(&home);
+            self.broker.sessions.feed(&session_mailbox);
         }
         has_more
     }
@@ -108,6 +114,7 @@ impl Session {
         if !self.policy.may_receive(&message.topic) {
             return self.skip_denied(queued);
         }
+
         let delta = Delta::parse(self.client(), message).filter(|_| queued.share.is_none());
         if let (Some(delta), Some(sent)) = (&delta, &self.deltas)
             && sent.covers(delta)
@@ -146,6 +153,7 @@ impl Session {
                 .get_or_insert_default()
                 .introduced(&message.topic, alias);
         }
+
         self.broker.meters().sent(queued.qos);
         self.trace(|| {
             TraceInput::message(
@@ -188,18 +196,20 @@ impl Session {
         if queued.qos == Qos::AtMostOnce {
             return Ok(());
         }
-        let (skipped, returned) = {
+
+        let (effect, backups) = {
             let mut state = self.state()?;
             let Some(outbound) = state.outbound_if_any() else {
                 return Ok(());
             };
-            let skipped = outbound.finish(packet_id(queued.sequence), queued.qos);
-            let returned = outbound.take_returned();
+            let effect = outbound.finish(packet_id(queued.sequence), queued.qos);
+            let backups = outbound.take_returned();
             self.mailbox.update_busy(&state);
-            (skipped, returned)
+            (effect, backups)
         };
-        self.broker.routing.release_backups(returned);
-        if let AckEffect::Finished(sequence) = skipped
+
+        self.broker.routing.release_backups(backups);
+        if let AckEffect::Finished(sequence) = effect
             && self.mailbox.is_proxy()
         {
             self.broker
@@ -220,7 +230,7 @@ impl Session {
 }
 
 /// Converts the remaining lifetime to seconds, rounded up (MQTT-3.3.2-6).
-fn seconds(left: Duration) -> u32 {
-    let seconds = left.as_millis().div_ceil(1000).max(1);
+fn seconds(remaining: Duration) -> u32 {
+    let seconds = remaining.as_millis().div_ceil(1000).max(1);
     u32::try_from(seconds).unwrap_or(u32::MAX)
 }

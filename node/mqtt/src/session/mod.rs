@@ -189,6 +189,7 @@ impl Session {
             .common
             .tracer
             .record_packet(self.client(), &packet);
+
         match packet {
             Packet::Publish(publish) => self.publish_or_hold(publish, None, out),
             Packet::PubAck(ack) => self.on_puback(&ack),
@@ -221,15 +222,16 @@ impl Session {
         out: &mut Outgoing,
     ) -> Poll<Result<(), Close>> {
         let _ = now;
-        let before = out.queued();
+        let queued_before = out.queued();
         let result = self
             .register_waker(cx)
             .and_then(|()| self.release_held(cx, out))
             .and_then(|()| self.send_replies(cx, out))
             .and_then(|()| self.send_messages(out));
+
         match result {
             Err(close) => Poll::Ready(Err(close)),
-            Ok(()) if out.is_full() || out.queued() > before => Poll::Ready(Ok(())),
+            Ok(()) if out.is_full() || out.queued() > queued_before => Poll::Ready(Ok(())),
             Ok(()) => Poll::Pending,
         }
     }
@@ -247,8 +249,8 @@ impl Session {
                 report.await;
             }
         }
-        if let Some(goodbye) = self.begin_close(close) {
-            goodbye.await;
+        if let Some(report) = self.begin_close(close) {
+            report.await;
         }
     }
 
@@ -263,7 +265,8 @@ impl Session {
                 close.cause.label().replace('_', " "),
             )
         });
-        let roll_call = self.mailbox.lock().roll_call.take();
+
+        let catch_up_signal = self.mailbox.lock().roll_call.take();
         let is_current = self.broker.disconnect(&self.mailbox, self.epoch);
         if !is_current {
             return None; // the fleet knows: it opened the newer one, or ended the session
@@ -273,28 +276,31 @@ impl Session {
                 .common
                 .connection_failed(self.client(), close.cause.label());
         }
+
         let client = self.mailbox.client().clone();
         // G7: these clients will reconnect, so they are not offline before the grace period ends.
         // This covers drains, shutdowns, and failed connects in a cluster.
-        let is_sent_on = matches!(close.cause, CloseCause::Moved | CloseCause::ServerShutdown)
-            || (close.cause == CloseCause::Refused && !self.broker.common.is_standalone());
-        if is_sent_on {
+        let expects_reconnect =
+            matches!(close.cause, CloseCause::Moved | CloseCause::ServerShutdown)
+                || (close.cause == CloseCause::Refused && !self.broker.common.is_standalone());
+        if expects_reconnect {
             return Some(report_disconnect(
                 self.broker.fleet_moved(client, self.epoch),
-                roll_call,
+                catch_up_signal,
             ));
         }
+
         let reason = match (close.cause, self.farewell.prevent_will) {
             (CloseCause::Administrative, prevent_will) => {
                 device::DisconnectReason::ApiInitiated { prevent_will }
             },
             _ => close.disconnect_reason(),
         };
-        let is_willed = !matches!(
+        let triggers_will = !matches!(
             close.cause,
             CloseCause::ClientDisconnect | CloseCause::Refused | CloseCause::Abandoned
         );
-        let with_will = is_willed && !self.farewell.prevent_will;
+        let with_will = triggers_will && !self.farewell.prevent_will;
         let end = ConnectionEnd {
             reason,
             expiry: self.farewell.expiry,
@@ -302,16 +308,16 @@ impl Session {
         };
         Some(report_disconnect(
             self.broker.fleet_disconnect(client, self.epoch, end),
-            roll_call,
+            catch_up_signal,
         ))
     }
 
     /// Records an event if the client is traced.
-    fn trace<'a>(&self, seen: impl FnOnce() -> TraceInput<'a>) {
+    fn trace<'a>(&self, input: impl FnOnce() -> TraceInput<'a>) {
         self.broker
             .common
             .tracer
-            .record(self.client().as_str(), seen);
+            .record(self.client().as_str(), input);
     }
 
     /// Reports a rejected request to operators.
@@ -344,13 +350,14 @@ impl Session {
         let eviction = {
             let mut state = self.mailbox.lock();
             if self.mailbox.epoch() == self.epoch && state.eviction.is_none() && !state.ended {
-                let is_known = state
+                let is_registered = state
                     .waker
                     .as_ref()
                     .is_some_and(|waker| waker.will_wake(cx.waker()));
-                if !is_known {
+                if !is_registered {
                     state.waker = Some(cx.waker().clone());
                 }
+
                 if state.roll_call.is_some() && self.awaits_admission() {
                     // A takeover must see a DISCONNECT that is behind the request.
                     self.is_finishing = true;
@@ -363,6 +370,7 @@ impl Session {
                 .eviction
                 .take_if(|_| self.mailbox.epoch() == self.epoch)
         };
+
         Err(eviction.map_or_else(taken_over, |eviction| self.on_eviction(eviction)))
     }
 
@@ -370,6 +378,7 @@ impl Session {
         if eviction == Eviction::LowMemory {
             return Close::with_reason(ReasonCode::ServerBusy, CloseCause::ServerBusy);
         }
+
         let Eviction::Requested {
             reason,
             prevent_will,
@@ -382,6 +391,7 @@ impl Session {
         if end_session {
             self.farewell.expiry = Some(0);
         }
+
         match reason {
             EvictReason::TakenOver => taken_over(),
             EvictReason::Administrative => {
@@ -398,8 +408,11 @@ impl Session {
         if self.expiry == 0 && disconnect.session_expiry.is_some_and(|expiry| expiry > 0) {
             return Close::protocol_error();
         }
-        let longest = self.broker.expiry_max();
-        self.farewell.expiry = disconnect.session_expiry.map(|expiry| expiry.min(longest));
+
+        let expiry_max = self.broker.expiry_max();
+        self.farewell.expiry = disconnect
+            .session_expiry
+            .map(|expiry| expiry.min(expiry_max));
         let cause = if disconnect.reason == ReasonCode::NORMAL_DISCONNECTION {
             CloseCause::ClientDisconnect
         } else {
@@ -422,10 +435,10 @@ impl Drop for Session {
     /// Closes the connection if its task ended without doing so.
     fn drop(&mut self) {
         let close = Close::silent(CloseCause::ConnectionLost);
-        if let Some(goodbye) = self.begin_close(close)
+        if let Some(report) = self.begin_close(close)
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            runtime.spawn(goodbye);
+            runtime.spawn(report);
         }
     }
 }
@@ -433,13 +446,13 @@ impl Drop for Session {
 /// Reports a disconnect to the fleet. Releases `roll_call` as soon as the report is submitted,
 /// without waiting for its commit.
 async fn report_disconnect(
-    mut goodbye: BoxFuture<'static, ()>,
-    roll_call: Option<oneshot::Sender<()>>,
+    mut report: BoxFuture<'static, ()>,
+    catch_up_signal: Option<oneshot::Sender<()>>,
 ) {
-    let is_recorded = poll!(&mut goodbye).is_ready();
-    drop(roll_call);
+    let is_recorded = poll!(&mut report).is_ready();
+    drop(catch_up_signal);
     if !is_recorded {
-        goodbye.await;
+        report.await;
     }
 }
 
@@ -453,14 +466,15 @@ fn send_packet(packet: &Packet, out: &mut Outgoing) {
     if out.push(packet).is_ok() {
         return;
     }
-    let bare = if let Packet::PubAck(ack) = packet {
+
+    let result = if let Packet::PubAck(ack) = packet {
         out.push(&Packet::PubAck(Ack::new(ack.packet_id, ack.reason)))
     } else if let Packet::PubRec(ack) = packet {
         out.push(&Packet::PubRec(Ack::new(ack.packet_id, ack.reason)))
     } else {
         Err(TooLarge)
     };
-    if bare.is_err() {
+    if result.is_err() {
         metrics::dropped(metrics::DropReason::TooLarge, 1);
     }
 }

@@ -38,19 +38,21 @@ impl Session {
         if publish.qos > Qos::AtMostOnce && self.is_duplicate(&publish)? {
             return self.acknowledge_duplicate(&publish, out);
         }
-        if let Some(objection) = self.check_publish(&publish) {
-            return self.refuse(&publish, objection, out);
+        if let Some(error) = self.check_publish(&publish) {
+            return self.refuse(&publish, error, out);
         }
+
         self.is_corked |= admission.is_rejected;
-        let (qos, id) = (publish.qos, publish.packet_id);
+        let qos = publish.qos;
+        let id = publish.packet_id;
         match (qos, id) {
             (Qos::AtLeastOnce, Some(id)) => {
                 let message = self.message(publish);
-                let again = self.retry_mode(&message);
+                let retry = self.retry_mode(&message);
                 let effect =
                     self.broker
                         .accept(message, self.author(), !self.speaks_v5(), admission);
-                self.reply_to(again, AckKind::PubAck(id), effect, out)
+                self.reply_to(retry, AckKind::PubAck(id), effect, out)
             },
             (Qos::ExactlyOnce, Some(id)) => self.take_exactly_once(publish, id, admission, out),
             (Qos::AtMostOnce, _) => {
@@ -83,12 +85,13 @@ impl Session {
             self.reply_with(Packet::PubComp(unknown), out);
             return Ok(());
         }
-        let freed = if is_durable {
+
+        let release = if is_durable {
             // Delete the row before PUBCOMP. Otherwise, after a crash, the next message with this
             // identifier would count as a duplicate.
             let mailbox = std::sync::Arc::clone(&self.mailbox);
-            let freed = self.broker.release_inbound_id(&mailbox, self.epoch, id);
-            freed.then(move |outcome| {
+            let release = self.broker.release_inbound_id(&mailbox, self.epoch, id);
+            release.then(move |outcome| {
                 if outcome.is_done() {
                     mailbox.lock().inbound.remove(&id);
                 }
@@ -97,7 +100,7 @@ impl Session {
         } else {
             Pending::Ready(Outcome::Done)
         };
-        self.reply(AckKind::PubComp(id), freed, out)
+        self.reply(AckKind::PubComp(id), release, out)
     }
 
     /// Replaces an alias with its topic, so that authorization always sees the topic (T9).
@@ -114,15 +117,16 @@ impl Session {
             }
             return Ok(publish);
         };
+
         if alias.get() > self.broker.config().topic_alias_max {
             return Err(invalid());
         }
         if publish.topic.is_empty() {
-            let known = self
+            let topic = self
                 .aliases
                 .as_ref()
                 .and_then(|aliases| aliases.resolve(alias));
-            known
+            topic
                 .ok_or_else(Close::protocol_error)?
                 .clone_into(&mut publish.topic);
         } else {
@@ -151,11 +155,11 @@ impl Session {
             return Err(Close::protocol_error());
         };
         let entry = self.state()?.inbound(id);
-        let after = match entry {
+        let effect = match entry {
             Some(Inbound::Committing(pending)) => pending,
             Some(Inbound::Received) | None => Pending::Ready(Outcome::Done),
         };
-        self.reply(AckKind::PubRec(id), after, out)
+        self.reply(AckKind::PubRec(id), effect, out)
     }
 
     /// Validates and authorizes a message. Returns the error, if any.
@@ -164,6 +168,7 @@ impl Session {
         if let Err(error) = check_name(topic, &self.broker.config().topics) {
             return Some((ReasonCode::TopicNameInvalid, detail_of(error)));
         }
+
         let is_bridge = is_bridge_state(self.client().as_str(), topic, &publish.payload);
         if !is_bridge && !self.policy.may_publish(topic, publish.retain) {
             metrics::refused("publish");
@@ -180,12 +185,14 @@ impl Session {
                 "reserved topics do not support retained messages",
             ));
         }
+
         let properties = publish
             .properties
             .as_ref()
             .map(|properties| &properties.message);
-        let says_utf8 = properties.is_some_and(|said| said.payload_is_utf8 == Some(true));
-        if says_utf8 && std::str::from_utf8(&publish.payload).is_err() {
+        let claims_utf8 =
+            properties.is_some_and(|properties| properties.payload_is_utf8 == Some(true));
+        if claims_utf8 && std::str::from_utf8(&publish.payload).is_err() {
             return Some((ReasonCode::PayloadFormatInvalid, "the payload is not UTF-8"));
         }
         None
@@ -196,10 +203,10 @@ impl Session {
     pub(super) fn refuse(
         &mut self,
         publish: &Publish,
-        (reason, words): RequestError,
+        (reason, detail): RequestError,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
-        self.rejected("publish", reason, &publish.topic, words);
+        self.rejected("publish", reason, &publish.topic, detail);
         if !self.speaks_v5() {
             self.is_explained = true;
             let is_forbidden = reason == ReasonCode::NotAuthorized;
@@ -210,17 +217,19 @@ impl Session {
             };
             return Err(Close::with_reason(reason, cause));
         }
+
         let Some(id) = publish.packet_id else {
             return Ok(());
         };
-        let words = AckProperties {
-            reason_string: Some(words.to_owned()),
+        let detail = AckProperties {
+            reason_string: Some(detail.to_owned()),
             user: Vec::new(),
         };
         let ack = Ack {
-            properties: Some(Box::new(words)),
+            properties: Some(Box::new(detail)),
             ..Ack::new(id, reason)
         };
+
         let packet = if publish.qos == Qos::AtLeastOnce {
             Packet::PubAck(ack)
         } else {
@@ -239,12 +248,12 @@ impl Session {
         out: &mut Outgoing,
     ) -> Result<(), Close> {
         let message = self.message(publish);
-        let again = self.retry_mode(&message);
+        let retry = self.retry_mode(&message);
         let pending = self.begin_exactly_once(id, || {
             self.broker
                 .accept(message, self.author(), !self.speaks_v5(), admission)
         })?;
-        self.reply_to(again, AckKind::PubRec(id), pending, out)
+        self.reply_to(retry, AckKind::PubRec(id), pending, out)
     }
 
     /// Processes a QoS 2 message and records its identifier. PUBREC waits for both.
@@ -253,7 +262,7 @@ impl Session {
         id: NonZeroU16,
         start_effect: impl FnOnce() -> Pending,
     ) -> Result<Pending, Close> {
-        let (settler, ticket) = Ticket::pair();
+        let (completer, ticket) = Ticket::pair();
         let pending = Pending::Waiting(ticket);
         {
             let mut state = self.state()?;
@@ -266,9 +275,10 @@ impl Session {
         if self.mailbox.is_proxy() {
             Connections::track_inbound(&self.mailbox, id, &pending);
         }
+
         let effect = start_effect();
         self.broker
-            .remember_identifier(&self.mailbox, self.epoch, id, effect, settler);
+            .remember_identifier(&self.mailbox, self.epoch, id, effect, completer);
         Ok(pending)
     }
 
@@ -279,7 +289,7 @@ impl Session {
     fn message(&self, publish: Publish) -> Message {
         let now = self.broker.common.now();
         // The first release does not support the publisher's epoch.
-        let is_told = self.broker.common.nodes.oldest_release() >= Release::V0_2;
+        let supports_epoch = self.broker.common.nodes.oldest_release() >= Release::V0_2;
         let (expires_at, properties) = match publish.properties {
             Some(properties) => (
                 properties
@@ -290,6 +300,7 @@ impl Session {
             ),
             None => (None, None),
         };
+
         Message {
             topic: publish.topic,
             payload: publish.payload,
@@ -301,7 +312,7 @@ impl Session {
             properties,
             cause: None,
             is_logged: false,
-            epoch: if is_told {
+            epoch: if supports_epoch {
                 self.epoch
             } else {
                 SessionEpoch::default()

@@ -66,34 +66,35 @@ impl Session {
     /// queues it.
     pub(super) fn reply(
         &mut self,
-        what: AckKind,
-        after: Pending,
+        kind: AckKind,
+        effect: Pending,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
-        self.reply_to(Retry::Never, what, after, out)
+        self.reply_to(Retry::Never, kind, effect, out)
     }
 
     /// As [`Self::reply`], to a message that may have to be tried again.
     pub(super) fn reply_to(
         &mut self,
         retry: Retry,
-        what: AckKind,
-        after: Pending,
+        kind: AckKind,
+        effect: Pending,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
         if self.replies.is_empty()
-            && let Pending::Ready(outcome) = after
+            && let Pending::Ready(outcome) = effect
             && (outcome.is_done() || retry.message().is_none())
         {
-            return self.send_ack(what, outcome, out);
+            return self.send_ack(kind, outcome, out);
         }
-        let is_paced = matches!((&retry, &after), (Retry::ByRouter, Pending::Waiting(_)));
-        let paced = is_paced.then(|| self.pace.begin());
+
+        let is_paced = matches!((&retry, &effect), (Retry::ByRouter, Pending::Waiting(_)));
+        let paced_since = is_paced.then(|| self.pace.begin());
         self.replies.push_back(Reply {
-            what,
-            after,
+            what: kind,
+            after: effect,
             retry,
-            paced,
+            paced: paced_since,
         });
         Ok(())
     }
@@ -103,9 +104,9 @@ impl Session {
         if self.replies.is_empty() {
             send_packet(&packet, out);
         } else {
-            let what = AckKind::Ready(Box::new(packet));
+            let kind = AckKind::Ready(Box::new(packet));
             self.replies.push_back(Reply {
-                what,
+                what: kind,
                 after: Pending::Ready(Outcome::Done),
                 retry: Retry::Never,
                 paced: None,
@@ -123,8 +124,9 @@ impl Session {
             // Poll even while the socket is blocked, or a client that does not read would keep a permit.
             match self.poll_retry(cx) {
                 Poll::Pending => return Ok(()),
-                Poll::Ready(tried) => tried?,
+                Poll::Ready(result) => result?,
             }
+
             let Some(first) = self.replies.front().filter(|_| !out.is_full()) else {
                 break;
             };
@@ -134,6 +136,7 @@ impl Session {
             let Some(reply) = self.replies.pop_front() else {
                 return Ok(());
             };
+
             if self.schedule_retry(&reply, outcome) {
                 self.replies.push_front(reply);
                 continue;
@@ -143,6 +146,7 @@ impl Session {
             }
             self.send_ack(reply.what, outcome, out)?;
         }
+
         if self.replies.is_empty() && self.replies.capacity() > 0 {
             self.replies = VecDeque::new(); // an idle connection keeps no buffer
         }
@@ -151,12 +155,13 @@ impl Session {
 
     fn send_ack(
         &mut self,
-        what: AckKind,
+        kind: AckKind,
         outcome: Outcome,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
         self.is_corked = false;
-        let packet = match what {
+
+        let packet = match kind {
             AckKind::PubAck(id) => Packet::PubAck(Ack::new(id, self.reason_of(outcome)?)),
             AckKind::PubRec(id) => Packet::PubRec(Ack::new(id, self.reason_of(outcome)?)),
             AckKind::PubRel(id, sequence) => {
@@ -182,13 +187,14 @@ impl Session {
                     return Err(cannot_store(outcome)); // An MQTT 3.1.1 UNSUBACK cannot report a failure.
                 }
                 apply_filter_results(&mut ack, existed.get(), ReasonCode::NoSubscriptionExisted);
-                let cannot =
+                let failure =
                     (!outcome.is_done()).then_some(ReasonCode::ImplementationSpecificError);
-                refuse_granted(&mut ack, cannot);
+                refuse_granted(&mut ack, failure);
                 Packet::UnsubAck(ack)
             },
             AckKind::Ready(packet) => *packet,
         };
+
         send_packet(&packet, out);
         Ok(())
     }
@@ -198,17 +204,22 @@ impl Session {
         let Subscribing {
             mut ack,
             granted,
-            verdicts,
+            verdicts: filter_results,
         } = subscribing;
-        apply_filter_results(&mut ack, verdicts.get(), ReasonCode::QuotaExceeded);
+
+        apply_filter_results(&mut ack, filter_results.get(), ReasonCode::QuotaExceeded);
         let reason = failure_reason_code(outcome);
         refuse_granted(&mut ack, reason);
+
         if let Some(reason) = reason {
             let first = granted.first().map_or("", Filter::as_str);
             self.rejected("subscribe", reason, first, "it could not be stored");
         } else {
-            let verdicts = verdicts.get().map(Vec::as_slice).unwrap_or_default();
-            let refused = granted.iter().zip(verdicts).filter(|(_, found)| !**found);
+            let filter_results = filter_results.get().map(Vec::as_slice).unwrap_or_default();
+            let refused = granted
+                .iter()
+                .zip(filter_results)
+                .filter(|(_, is_accepted)| !**is_accepted);
             for (filter, _) in refused {
                 let detail = "mqtt.subscriptions_max is reached";
                 self.rejected(
@@ -236,6 +247,7 @@ impl Session {
             self.rejected("publish", reason, "", detail);
             self.is_explained = true;
         }
+
         if !outcome.is_done() && !self.speaks_v5() {
             return Err(cannot_store(outcome));
         }
@@ -246,8 +258,11 @@ impl Session {
 }
 
 /// Maps an outcome to a PUBACK or PUBREC reason code.
-fn publish_reason_code(outcome: Outcome, sees_everybody: impl FnOnce() -> bool) -> ReasonCode {
-    if outcome == Outcome::NoMatch && sees_everybody() {
+fn publish_reason_code(
+    outcome: Outcome,
+    sees_all_subscriptions: impl FnOnce() -> bool,
+) -> ReasonCode {
+    if outcome == Outcome::NoMatch && sees_all_subscriptions() {
         return ReasonCode::NoMatchingSubscribers;
     }
     // A partitioned node cannot know that there are no subscribers.
@@ -255,12 +270,14 @@ fn publish_reason_code(outcome: Outcome, sees_everybody: impl FnOnce() -> bool) 
 }
 
 /// Applies the results to the filters that passed validation. Failed ones get the code `no`.
-fn apply_filter_results(ack: &mut SubAck, verdicts: Option<&Vec<bool>>, no: ReasonCode) {
-    let Some(verdicts) = verdicts else { return };
-    let open = ack.reasons.iter_mut().filter(|reason| !reason.is_error());
-    for (reason, is_yes) in open.zip(verdicts) {
-        if !is_yes {
-            *reason = no;
+fn apply_filter_results(ack: &mut SubAck, filter_results: Option<&Vec<bool>>, failure: ReasonCode) {
+    let Some(filter_results) = filter_results else {
+        return;
+    };
+    let undecided = ack.reasons.iter_mut().filter(|reason| !reason.is_error());
+    for (reason, is_success) in undecided.zip(filter_results) {
+        if !is_success {
+            *reason = failure;
         }
     }
 }

@@ -84,7 +84,7 @@ pub(super) enum Retry {
 impl Retry {
     pub(super) fn message(&self) -> Option<&Message> {
         match self {
-            Self::BySession(held) => Some(&held.0),
+            Self::BySession(attempt) => Some(&attempt.0),
             Self::Never | Self::ByRouter => None,
         }
     }
@@ -96,7 +96,7 @@ impl Session {
             && self
                 .trouble
                 .as_ref()
-                .is_some_and(|trouble| trouble.is_rejected)
+                .is_some_and(|retry_state| retry_state.is_rejected)
     }
 
     pub(super) fn retry_mode(&self, message: &Message) -> Retry {
@@ -111,10 +111,10 @@ impl Session {
 
     /// Schedules a retry of a failed message. Returns false if there is none.
     pub(super) fn schedule_retry(&mut self, reply: &Reply, outcome: Outcome) -> bool {
-        let since = match (&reply.retry, outcome) {
+        let attempted_at = match (&reply.retry, outcome) {
             (Retry::BySession(_), Outcome::QuotaExceeded) => Instant::now(),
             // The attempt has already waited for an owner.
-            (Retry::BySession(held), Outcome::Unavailable) => held.1,
+            (Retry::BySession(attempt), Outcome::Unavailable) => attempt.1,
             _ => {
                 self.trouble = None;
                 return false;
@@ -125,10 +125,10 @@ impl Session {
         }
 
         let backpressure = Arc::clone(&self.broker.backpressure);
-        let trouble = self.trouble.get_or_insert_with(|| {
+        let retry_state = self.trouble.get_or_insert_with(|| {
             Box::new(RetryState {
-                began: since,
-                since,
+                began: attempted_at,
+                since: attempted_at,
                 due: Instant::now(),
                 retries: 0,
                 is_rejected: false,
@@ -136,49 +136,51 @@ impl Session {
                 _counted: backpressure.begin_retries(),
             })
         });
+
         if backpressure.is_congested() {
             // Overload is no reason to disconnect.
-            trouble.since = Instant::now();
+            retry_state.since = Instant::now();
         }
-        trouble.is_rejected = outcome == Outcome::QuotaExceeded;
-        if !trouble.is_rejected
+        retry_state.is_rejected = outcome == Outcome::QuotaExceeded;
+        if !retry_state.is_rejected
             && is_delayed_by_outage(
-                trouble.began.elapsed(),
-                since.elapsed(),
+                retry_state.began.elapsed(),
+                attempted_at.elapsed(),
                 backpressure.has_ownerless_shard(),
             )
         {
             // If other nodes can reach that shard, the link checks move the client.
-            trouble.since = Instant::now();
+            retry_state.since = Instant::now();
         }
-        if trouble.since.elapsed() >= RETRY_TIMEOUT {
+
+        if retry_state.since.elapsed() >= RETRY_TIMEOUT {
             return false;
         }
 
-        let pause = sleep(BACKOFF.delay(trouble.retries, 0));
-        trouble.due = pause.deadline();
-        trouble.next = Some(parking_lot::Mutex::new(Box::pin(async move {
-            pause.await;
+        let backoff = sleep(BACKOFF.delay(retry_state.retries, 0));
+        retry_state.due = backoff.deadline();
+        retry_state.next = Some(parking_lot::Mutex::new(Box::pin(async move {
+            backoff.await;
             match backpressure.admit() {
                 PublishTurn::Now(admission) => admission,
                 PublishTurn::Later(turn) => turn.await,
             }
         })));
-        trouble.retries += 1;
+        retry_state.retries += 1;
         true
     }
 
     /// Runs a scheduled retry when it is due. Ready if none is pending.
     pub(super) fn poll_retry(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Close>> {
-        let pause = self.trouble.as_mut().and_then(|known| known.next.as_mut());
-        let Some(pause) = pause else {
+        let next_attempt = self.trouble.as_mut().and_then(|state| state.next.as_mut());
+        let Some(next_attempt) = next_attempt else {
             return Poll::Ready(Ok(()));
         };
-        let admission = std::task::ready!(pause.get_mut().as_mut().poll(cx));
-        if let Some(trouble) = &mut self.trouble {
-            trouble.next = None;
+        let admission = std::task::ready!(next_attempt.get_mut().as_mut().poll(cx));
+        if let Some(retry_state) = &mut self.trouble {
+            retry_state.next = None;
             // The wait for admission does not count toward the timeout.
-            trouble.since += trouble.due.elapsed();
+            retry_state.since += retry_state.due.elapsed();
         }
         Poll::Ready(self.retry_failed(admission))
     }
@@ -187,11 +189,12 @@ impl Session {
     fn retry_failed(&mut self, mut admission: PublishAdmission) -> Result<(), Close> {
         let mut replies = std::mem::take(&mut self.replies);
         let mut overwritten = BTreeSet::new();
+
         for reply in &mut replies {
-            let Retry::BySession(held) = &mut reply.retry else {
+            let Retry::BySession(attempt) = &mut reply.retry else {
                 continue;
             };
-            let (message, attempted_at) = &mut **held;
+            let (message, attempted_at) = &mut **attempt;
             let context = RetryContext {
                 common: &self.broker.common,
                 message,
@@ -222,6 +225,7 @@ impl Session {
                 reply.after = reply.after.clone().and(rewritten);
             }
         }
+
         self.replies = replies;
         Ok(())
     }

@@ -22,44 +22,51 @@ impl Session {
     ) -> Result<(), Close> {
         let mut reasons = Vec::with_capacity(subscribe.filters.len());
         let mut granted = Vec::new();
-        for wanted in &subscribe.filters {
-            match self.check_filter(wanted)? {
+        for requested in &subscribe.filters {
+            match self.check_filter(requested)? {
                 Ok(filter) => {
-                    let asked = self.new_subscription(filter, wanted, subscribe.subscription_id);
-                    reasons.push(match asked.options.qos {
+                    let subscription =
+                        self.new_subscription(filter, requested, subscribe.subscription_id);
+                    reasons.push(match subscription.options.qos {
                         umbel_core::message::Qos::AtMostOnce => ReasonCode::GRANTED_QOS0,
                         umbel_core::message::Qos::AtLeastOnce => ReasonCode::GrantedQos1,
                         umbel_core::message::Qos::ExactlyOnce => ReasonCode::GrantedQos2,
                     });
-                    granted.push(asked);
+                    granted.push(subscription);
                 },
                 Err((reason, detail)) => {
-                    self.rejected("subscribe", reason, &wanted.filter, detail);
+                    self.rejected("subscribe", reason, &requested.filter, detail);
                     reasons.push(reason);
                 },
             }
         }
-        if granted.iter().any(|one| one.filter.group().is_some()) {
+
+        if granted.iter().any(|entry| entry.filter.group().is_some()) {
             self.broker.mark_group_member(&self.mailbox, self.epoch);
         }
         if let Some(deltas) = &mut self.deltas {
             deltas.allow_repeats();
         }
-        let after = self.unfinished(|kind| matches!(kind, AckKind::UnsubAck(..)));
-        let (verdicts, kept) = self
+
+        let prerequisites = self.unfinished(|kind| matches!(kind, AckKind::UnsubAck(..)));
+        let (filter_results, commit) = self
             .broker
-            .subscribe(&self.mailbox, self.epoch, &granted, after)
+            .subscribe(&self.mailbox, self.epoch, &granted, prerequisites)
             .ok_or_else(super::taken_over)?;
-        let answer = Subscribing {
+
+        let subscribing = Subscribing {
             ack: SubAck {
                 packet_id: subscribe.packet_id,
                 reasons,
                 properties: None,
             },
-            granted: granted.into_iter().map(|asked| asked.filter).collect(),
-            verdicts,
+            granted: granted
+                .into_iter()
+                .map(|subscription| subscription.filter)
+                .collect(),
+            verdicts: filter_results,
         };
-        self.reply(AckKind::SubAck(Box::new(answer)), kept, out)
+        self.reply(AckKind::SubAck(Box::new(subscribing)), commit, out)
     }
 
     pub(super) fn on_unsubscribe(
@@ -73,11 +80,13 @@ impl Session {
             .map(|text| Filter::parse(text, &self.broker.config().topics).ok())
             .collect();
         let valid: Vec<_> = filters.iter().flatten().cloned().collect();
-        let after = self.unfinished(|kind| matches!(kind, AckKind::SubAck(_)));
-        let (existed, forgotten) = self
+
+        let prerequisites = self.unfinished(|kind| matches!(kind, AckKind::SubAck(_)));
+        let (existed, commit) = self
             .broker
-            .unsubscribe(&self.mailbox, self.epoch, &valid, after)
+            .unsubscribe(&self.mailbox, self.epoch, &valid, prerequisites)
             .ok_or_else(super::taken_over)?;
+
         let reason = |filter: &Option<Filter>| match filter {
             Some(_) => ReasonCode::Success,
             None => ReasonCode::TopicFilterInvalid,
@@ -87,7 +96,7 @@ impl Session {
             reasons: filters.iter().map(reason).collect(),
             properties: None,
         };
-        self.reply(AckKind::UnsubAck(Box::new(ack), existed), forgotten, out)
+        self.reply(AckKind::UnsubAck(Box::new(ack), existed), commit, out)
     }
 
     /// Returns the unfinished requests of a kind. SUBSCRIBE and UNSUBSCRIBE wait for each other, or
@@ -101,12 +110,16 @@ impl Session {
     }
 
     /// Validates and authorizes a filter. The session store checks the subscription limit.
-    fn check_filter(&self, wanted: &Subscription) -> Result<Result<Filter, RequestError>, Close> {
-        let filter = match Filter::parse(&wanted.filter, &self.broker.config().topics) {
+    fn check_filter(
+        &self,
+        requested: &Subscription,
+    ) -> Result<Result<Filter, RequestError>, Close> {
+        let filter = match Filter::parse(&requested.filter, &self.broker.config().topics) {
             Ok(filter) => filter,
             Err(error) => return Ok(Err((ReasonCode::TopicFilterInvalid, detail_of(error)))),
         };
-        if filter.group().is_some() && wanted.options.no_local {
+
+        if filter.group().is_some() && requested.options.no_local {
             return Err(Close::protocol_error()); // MQTT-3.8.3-4
         }
         if !self.policy.may_subscribe(&filter) {
@@ -122,21 +135,24 @@ impl Session {
     fn new_subscription(
         &self,
         filter: Filter,
-        wanted: &Subscription,
+        requested: &Subscription,
         id: Option<std::num::NonZeroU32>,
     ) -> NewSubscription {
         // shared subscriptions get no retained messages (MQTT 5.0, 4.8.2)
         let is_shared = filter.group().is_some();
         let options = Options {
-            qos: wanted.options.qos.min(self.broker.config().maximum_qos),
-            no_local: wanted.options.no_local || self.is_bridge && !is_shared,
-            retain_as_published: wanted.options.retain_as_published || self.is_bridge,
+            qos: requested.options.qos.min(self.broker.config().maximum_qos),
+            no_local: requested.options.no_local || self.is_bridge && !is_shared,
+            retain_as_published: requested.options.retain_as_published || self.is_bridge,
             id,
         };
+
         NewSubscription {
             options,
-            retained_if_known: wanted.options.retain_handling == RetainHandling::Send && !is_shared,
-            retained_if_new: wanted.options.retain_handling != RetainHandling::Never && !is_shared,
+            retained_if_known: requested.options.retain_handling == RetainHandling::Send
+                && !is_shared,
+            retained_if_new: requested.options.retain_handling != RetainHandling::Never
+                && !is_shared,
             filter,
         }
     }

@@ -69,9 +69,11 @@ pub(crate) async fn read_header<S: AsyncRead + Unpin>(
     if signature != SIGNATURE {
         return Err(ProxyError::Signature);
     }
+
     let mut head = [0; 4];
     stream.read_exact(&mut head).await.map_err(ProxyError::Io)?;
     let (command, len) = parse_head(head)?;
+
     let mut rest = [0; ADDRESS_BYTES_MAX];
     let rest = rest.get_mut(..len).ok_or(ProxyError::TooLong)?;
     stream.read_exact(rest).await.map_err(ProxyError::Io)?;
@@ -92,31 +94,33 @@ async fn read_text<S: AsyncRead + Unpin>(
         }
         line.push(stream.read_u8().await.map_err(ProxyError::Io)?);
     }
-    let text = std::str::from_utf8(&line).map_err(|_odd| ProxyError::Family)?;
+    let text = std::str::from_utf8(&line).map_err(|_not_utf8| ProxyError::Family)?;
     parse_text(text.trim_end()).ok_or(ProxyError::Family)
 }
 
 /// `PROXY TCP4 {source} {destination} {source port} {destination port}`, or `PROXY UNKNOWN`.
 fn parse_text(line: &str) -> Option<Header> {
-    let mut words = line.split(' ').skip(1);
-    let is_v6 = match words.next()? {
+    let mut fields = line.split(' ').skip(1);
+    let is_v6 = match fields.next()? {
         "UNKNOWN" => return Some(Header::Unknown),
         "TCP4" => false,
         "TCP6" => true,
         _ => return None,
     };
-    let source: IpAddr = words.next()?.parse().ok()?;
-    let destination: IpAddr = words.next()?.parse().ok()?;
-    let ports = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-    let is_whole = words.next().is_none();
-    let fits = source.is_ipv6() == is_v6 && destination.is_ipv6() == is_v6;
-    (is_whole && fits).then(|| proxied((source, destination), ports))
+
+    let source: IpAddr = fields.next()?.parse().ok()?;
+    let destination: IpAddr = fields.next()?.parse().ok()?;
+    let ports = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+
+    let is_at_end = fields.next().is_none();
+    let matches_family = source.is_ipv6() == is_v6 && destination.is_ipv6() == is_v6;
+    (is_at_end && matches_family).then(|| proxied((source, destination), ports))
 }
 
-fn proxied((source, target): (IpAddr, IpAddr), (from, to): (u16, u16)) -> Header {
+fn proxied((source, target): (IpAddr, IpAddr), (source_port, target_port): (u16, u16)) -> Header {
     Header::Proxied {
-        source: SocketAddr::new(source.to_canonical(), from),
-        target: SocketAddr::new(target.to_canonical(), to),
+        source: SocketAddr::new(source.to_canonical(), source_port),
+        target: SocketAddr::new(target.to_canonical(), target_port),
     }
 }
 
@@ -146,6 +150,7 @@ fn parse_address(family: u8, bytes: &[u8]) -> Result<Header, ProxyError> {
     if family & 0x0F != TRANSPORT_STREAM {
         return Err(ProxyError::Family);
     }
+
     let (source, target, rest): (IpAddr, IpAddr, _) = match family >> 4 {
         FAMILY_IPV4 => {
             let (source, rest) = take::<4>(bytes)?;
@@ -161,9 +166,13 @@ fn parse_address(family: u8, bytes: &[u8]) -> Result<Header, ProxyError> {
         },
         _ => return Err(ProxyError::Family),
     };
-    let (from, rest) = take::<2>(rest)?;
-    let (to, _) = take::<2>(rest)?;
-    let ports = (u16::from_be_bytes(from), u16::from_be_bytes(to));
+
+    let (source_port, rest) = take::<2>(rest)?;
+    let (target_port, _) = take::<2>(rest)?;
+    let ports = (
+        u16::from_be_bytes(source_port),
+        u16::from_be_bytes(target_port),
+    );
     Ok(proxied((source, target), ports))
 }
 

@@ -84,49 +84,54 @@ impl Connections {
         self: &Arc<Self>,
         message: Message,
         author: Author<'_>,
-        is_patient: bool,
+        with_retries: bool,
         admission: PublishAdmission,
     ) -> Pending {
-        if let Some(asked) = self.provision(&message) {
-            return asked;
+        if let Some(publish_request) = self.provision(&message) {
+            return publish_request;
         }
+
         let request = shadow_request(&message);
-        let policy = match (is_patient, author) {
+        let retry_policy = match (with_retries, author) {
             (true, Author::Trusted) => RetryPolicy::Bridge,
             (true, _) => RetryPolicy::NeverLegacyClient,
             (false, _) => RetryPolicy::Never,
         };
         let Some((device, request)) = request else {
             self.common.extensions.stream_file(&message);
-            let executed = self.handle_execution_message(&message);
-            let routed = self.routing.route_from(message, author, policy);
-            let stored = match executed {
-                Some(executed) => routed.and(executed),
-                None => routed,
+            let execution = self.handle_execution_message(&message);
+            let routing = self.routing.route_from(message, author, retry_policy);
+            let pending = match execution {
+                Some(execution) => routing.and(execution),
+                None => routing,
             };
-            return stored.holding(admission);
+            return pending.holding(admission);
         };
-        let asked = ShadowRequestSource::of(&message);
+
+        let publish_request = ShadowRequestSource::of(&message);
         // Only the router retries a rule's request. A later retry could overwrite a newer state.
         let is_rule = matches!(author, Author::Rule(..));
-        let is_patient = is_patient || is_rule;
-        let routed = self.routing.route_from(message, author, policy);
+        let with_retries = with_retries || is_rule;
+        let routing = self.routing.route_from(message, author, retry_policy);
         if admission.is_rejected {
-            self.reject_shadow_request(&device, &request, &asked);
-            return routed.holding(admission).and(Pending::Ready(Outcome::Done));
+            self.reject_shadow_request(&device, &request, &publish_request);
+            return routing
+                .holding(admission)
+                .and(Pending::Ready(Outcome::Done));
         }
-        let executed = self.send_shadow_request(device, request, is_patient, asked);
+
+        let execution = self.send_shadow_request(device, request, with_retries, publish_request);
         let this = Arc::clone(self);
         start_settled(Box::pin(async move {
-            let outcome = executed.await;
+            let outcome = execution.await;
             // Release the permit first, so that a stalled subscriber does not shrink the window.
             drop(admission);
-            let requested = if is_rule {
+            let shadow_result = if is_rule {
                 Settled::new(outcome)
             } else {
                 this.settle_shadow_request(outcome)
             };
-            routed.settled().await.and(requested)
+            routing.settled().await.and(shadow_result)
         }))
     }
 
@@ -140,9 +145,9 @@ impl Connections {
                 return Pending::Ready(outcome);
             };
             let source = ShadowRequestSource::of(context.message);
-            let executed = self.send_shadow_request(device, request, false, source);
+            let execution = self.send_shadow_request(device, request, false, source);
             start_settled(Box::pin(async move {
-                self.settle_shadow_request(executed.await)
+                self.settle_shadow_request(execution.await)
             }))
         })
     }
@@ -174,27 +179,28 @@ impl Connections {
         self: &Arc<Self>,
         device: DeviceId,
         request: Request,
-        is_patient: bool,
-        message: ShadowRequestSource,
+        with_retries: bool,
+        source: ShadowRequestSource,
     ) -> impl Future<Output = Outcome> + use<> {
-        let asked = self
+        let call = self
             .common
             .fleet()
-            .map(|fleet| fleet.shadow(device, request, is_patient));
+            .map(|fleet| fleet.shadow(device, request, with_retries));
         let common = Arc::clone(&self.common);
+
         async move {
-            let Some(asked) = asked else {
+            let Some(call) = call else {
                 return Outcome::Unavailable;
             };
-            match asked.await {
+            match call.await {
                 Ok(()) => Outcome::Done,
                 Err(FleetError::Rejected(
                     Refused::TooManyInFlight | Refused::Overloaded | Refused::StorageFull,
-                )) if message.is_retried => Outcome::QuotaExceeded,
-                Err(FleetError::Rejected(why)) => {
+                )) if source.is_retried => Outcome::QuotaExceeded,
+                Err(FleetError::Rejected(reason)) => {
                     // Report to operators: the acknowledgment signals success, and many clients
                     // check nothing else.
-                    message.rejected(&common, &why.to_string());
+                    source.rejected(&common, &reason.to_string());
                     Outcome::Done
                 },
                 Err(FleetError::Busy | FleetError::SessionLimit) => Outcome::QuotaExceeded,
@@ -214,22 +220,24 @@ impl Connections {
         epoch: SessionEpoch,
         id: NonZeroU16,
         effect: Pending,
-        settler: Completer,
+        completer: Completer,
     ) {
         let connections = Arc::clone(self);
         let mailbox = Arc::clone(mailbox);
+
         drop(start(Box::pin(async move {
             let mut settled = effect.settled().await;
             if settled.outcome.is_done() && mailbox.is_proxy() {
-                let remembered = connections.persist_inbound_id(&mailbox, epoch, id).await;
-                if !remembered.is_done() {
+                let persisted = connections.persist_inbound_id(&mailbox, epoch, id).await;
+                if !persisted.is_done() {
                     // Every retry records the identifier, so the effect has nothing left to do.
-                    settled = Settled::or_retry(remembered, |_| Pending::Ready(Outcome::Done));
+                    settled = Settled::or_retry(persisted, |_| Pending::Ready(Outcome::Done));
                 }
             }
+
             // Complete first: a connection that took the session over holds a ticket, which this
             // entry represents.
-            settler.settle(settled);
+            completer.settle(settled);
             let mut state = mailbox.lock();
             drop(state.inbound(id));
             state.shrink_if_idle();
@@ -241,14 +249,14 @@ impl Connections {
     /// Registers an in-flight QoS 2 message with a local durable session, for the client's next
     /// connection.
     pub(crate) fn track_inbound(mailbox: &Mailbox, id: NonZeroU16, effect: &Pending) {
-        let home = mailbox
+        let session = mailbox
             .lock()
             .link
             .as_ref()
             .and_then(|link| link.local_session().cloned());
-        if let Some(home) = home {
+        if let Some(session) = session {
             let entry = Inbound::Committing(effect.clone());
-            home.lock().inbound.insert(id, entry);
+            session.lock().inbound.insert(id, entry);
         }
     }
 }
@@ -263,7 +271,10 @@ struct ShadowRequestSource {
 
 impl ShadowRequestSource {
     fn of(message: &Message) -> Self {
-        let mut properties = message.properties.iter().flat_map(|all| &all.user);
+        let mut properties = message
+            .properties
+            .iter()
+            .flat_map(|properties| &properties.user);
         Self {
             client: message.publisher.clone(),
             topic: message.topic.clone(),
@@ -291,6 +302,7 @@ fn shadow_request(message: &Message) -> Option<(DeviceId, Request)> {
     };
     let verb = topic.request()?;
     let client = message.publisher.clone()?; // The cluster's own messages are not shadow requests.
+
     let origin = match (message.cause.clone(), message.publisher_epoch()) {
         (Some(cause), _) => Origin::Rule {
             client: Some(client),
@@ -299,6 +311,7 @@ fn shadow_request(message: &Message) -> Option<(DeviceId, Request)> {
         (None, Some(epoch)) => Origin::Connection { client, epoch },
         (None, None) => Origin::Mqtt { client },
     };
+
     let request = Request {
         shadow: topic.shadow,
         verb,

@@ -25,8 +25,8 @@ impl Connections {
         connect: &'a Connect,
         identity: &Identity,
     ) -> Result<(), AdmissionError<'a>> {
-        let is_nameless = connect.client_id.is_empty();
-        if is_nameless && connect.version < ProtocolVersion::V5 && !connect.clean_start {
+        let has_empty_id = connect.client_id.is_empty();
+        if has_empty_id && connect.version < ProtocolVersion::V5 && !connect.clean_start {
             let detail = "an empty client id needs a clean session"; // MQTT-3.1.3-8
             return Err((ReasonCode::ClientIdentifierNotValid, "", detail));
         }
@@ -34,6 +34,7 @@ impl Connections {
             let detail = "extended authentication is not supported";
             return Err((ReasonCode::BadAuthenticationMethod, "", detail));
         }
+
         if !identity.policy.may_connect(&identity.client) {
             metrics::refused("connect");
             let detail = "the policy does not allow this client id";
@@ -43,13 +44,14 @@ impl Connections {
             self.check_will(will, identity)
                 .map_err(|(reason, detail)| (reason, will.topic.as_str(), detail))?;
         }
+
         match self.connected.get(&identity.client) {
             None if self.is_full_for(connect) => {
                 self.common.config.shedder.record(Cause::SessionLimit, 1);
                 Err((ReasonCode::QuotaExceeded, "", SESSION_LIMIT_REACHED))
             },
-            Some(known)
-                if known.is_connected()
+            Some(existing)
+                if existing.is_connected()
                     && !self
                         .take_overs
                         .admit(&identity.client, self.common.clock.tick()) =>
@@ -80,23 +82,25 @@ impl Connections {
             let detail = "the will's topic is longer or deeper than allowed";
             return Err((ReasonCode::TopicNameInvalid, detail));
         }
+
         let is_bridge = is_bridge_state(identity.client.as_str(), &will.topic, &will.payload);
-        let is_kept = !will.retain || allows_retained(&will.topic);
-        let is_allowed = is_kept && identity.policy.may_publish(&will.topic, will.retain);
+        let is_retain_valid = !will.retain || allows_retained(&will.topic);
+        let is_allowed = is_retain_valid && identity.policy.may_publish(&will.topic, will.retain);
         if !is_bridge && !is_allowed {
             metrics::refused("will");
             let detail = "the client may not publish to the will's topic";
             return Err((ReasonCode::NotAuthorized, detail));
         }
+
         if will.qos > self.common.config.maximum_qos {
             let detail = "the will's quality of service is not supported";
             return Err((ReasonCode::QosNotSupported, detail));
         }
-        let says_utf8 = will
+        let declares_utf8 = will
             .properties
             .as_ref()
-            .is_some_and(|said| said.payload_is_utf8 == Some(true));
-        if says_utf8 && std::str::from_utf8(&will.payload).is_err() {
+            .is_some_and(|properties| properties.payload_is_utf8 == Some(true));
+        if declares_utf8 && std::str::from_utf8(&will.payload).is_err() {
             return Err((ReasonCode::PayloadFormatInvalid, "the will is not UTF-8"));
         }
         Ok(())

@@ -132,12 +132,12 @@ impl Backpressure {
             self.common.config.shedder.record(Cause::MessageRate, 0);
         }
 
-        let is_on = review.needed_at.is_some_and(|at| now - at < HOLD)
+        let is_active = review.needed_at.is_some_and(|at| now - at < HOLD)
             && review
                 .ownerless_since
                 .is_none_or(|since| now - since < OUTAGE_AFTER);
-        self.is_on.store(is_on, Ordering::Relaxed);
-        is_on
+        self.is_on.store(is_active, Ordering::Relaxed);
+        is_active
     }
 
     pub(crate) fn has_ownerless_shard(&self) -> bool {

@@ -79,8 +79,8 @@ impl Cohorts {
     /// Returns a cohort that is not stale.
     fn current(self: &Arc<Self>, dependencies: &[u64]) -> Arc<Cohort> {
         let mut index = self.index.lock();
-        let known = index.newest.get(dependencies).and_then(Weak::upgrade);
-        if let Some(cohort) = &known
+        let existing = index.newest.get(dependencies).and_then(Weak::upgrade);
+        if let Some(cohort) = &existing
             && !cohort.is_stale.load(Ordering::Acquire)
         {
             return Arc::clone(cohort);
@@ -93,9 +93,11 @@ impl Cohorts {
             is_stale: AtomicBool::new(false),
             members: Mutex::default(),
         });
-        index
-            .by_dependency
-            .extend(dependencies.iter().map(|one| (*one, Arc::clone(&key))));
+        index.by_dependency.extend(
+            dependencies
+                .iter()
+                .map(|dependency| (*dependency, Arc::clone(&key))),
+        );
         index.newest.insert(key, Arc::downgrade(&cohort));
         drop(index);
         cohort
@@ -107,7 +109,9 @@ impl Cohorts {
         let mut later = index
             .by_dependency
             .range((Bound::Excluded(cursor.clone()), Bound::Unbounded));
-        let (_, key) = later.next().filter(|(found, _)| *found == cursor.0)?;
+        let (_, key) = later
+            .next()
+            .filter(|(dependency, _)| *dependency == cursor.0)?;
         cursor.1 = Arc::clone(key);
         index.newest.get(key).cloned()
     }
@@ -134,7 +138,7 @@ impl Broker {
     pub fn wake_invalidated(&self, mut limit: usize) -> bool {
         let stale = &self.connections.cohorts.stale;
         while limit > 0 {
-            let Some((entry, from)) = stale.lock().pop_front() else {
+            let Some((entry, first_slot)) = stale.lock().pop_front() else {
                 return false;
             };
             let Some(cohort) = entry.upgrade() else {
@@ -142,7 +146,7 @@ impl Broker {
             };
 
             let members = cohort.members.lock();
-            let slots = members.slots.iter().enumerate().skip(from);
+            let slots = members.slots.iter().enumerate().skip(first_slot);
             let batch: Vec<_> = slots
                 .filter_map(|(slot, member)| Some((slot, member.clone()?)))
                 .take(limit)

@@ -78,19 +78,22 @@ impl Connections {
             } else {
                 metrics::rejected(rejection.request, reason);
             }
+
             if reason == ReasonCode::NotAuthorized {
-                let (client, principal) = (&identity.client, &identity.principal);
+                let client = &identity.client;
+                let principal = &identity.principal;
                 self.announce_refusal(client, identity.kind, principal, &peer);
             }
-            let about = if topic.is_empty() { "" } else { ": " };
+            let separator = if topic.is_empty() { "" } else { ": " };
             return Err(ConnAck {
-                reason_string: Some(format!("{detail}{about}{topic}")),
+                reason_string: Some(format!("{detail}{separator}{topic}")),
                 ..ConnAck::refused(reason)
             });
         }
-        let opening = Arc::clone(self).open(connect, identity, peer);
-        let opening = tokio::spawn(caller::with_departure(caller::departure(), opening));
-        let opened = opening.await.unwrap_or_else(|error| {
+
+        let open_task = Arc::clone(self).open(connect, identity, peer);
+        let open_task = tokio::spawn(caller::with_departure(caller::departure(), open_task));
+        let opened = open_task.await.unwrap_or_else(|error| {
             tracing::error!(%error, "cannot open a session");
             Err(ReasonCode::UnspecifiedError)
         });
@@ -115,6 +118,7 @@ impl Connections {
         if !topic.is_some_and(|topic| self.routing.has_subscribers(&topic)) {
             return;
         }
+
         let now = self.common.now();
         // No epoch was assigned, so the time distinguishes attempts.
         let epoch = SessionEpoch(now.millis());
@@ -136,19 +140,20 @@ impl Connections {
         identity: Identity,
         peer: Peer,
     ) -> Result<(Session, ConnAck), ReasonCode> {
-        let terms = self.negotiate(&connect);
+        let settings = self.negotiate(&connect);
         let client = identity.client.clone();
         let fleet = self.common.fleet().ok_or(ReasonCode::ServerUnavailable)?;
-        let request = self.build_connect_request(&connect, &identity, &peer, &terms);
+        let request = self.build_connect_request(&connect, &identity, &peer, &settings);
         let opened = match fleet.connect(client.clone(), request).await {
             Ok(opened) => opened,
             // Otherwise the session may exist, and a CONNACK that denies it makes the client discard its state.
             Err(FleetError::Superseded) if connect.clean_start => Opened::SUPERSEDED,
             Err(error) => return Err(reason_of(error)),
         };
-        let connection = self.describe(&connect, &identity, &peer, &terms);
+
+        let connection = self.describe(&connect, &identity, &peer, &settings);
         let window = connection.window;
-        let link = (terms.expiry > 0 || opened.session_present).then(|| {
+        let link = (settings.expiry > 0 || opened.session_present).then(|| {
             Box::new(ProxyLink::new(
                 self.common.nodes.me(),
                 !opened.session_present,
@@ -157,7 +162,8 @@ impl Connections {
         });
         let is_durable = link.is_some();
         let mailbox = self.take_over(&identity, &opened, link, connection);
-        let answer = self.build_connack(&connect, &identity, &terms, opened.session_present);
+
+        let connack = self.build_connack(&connect, &identity, &settings, opened.session_present);
         let session = Session::new(SessionParts {
             broker: Arc::clone(&self),
             mailbox: Arc::clone(&mailbox),
@@ -170,12 +176,13 @@ impl Connections {
             alias_max: connect
                 .topic_alias_maximum
                 .min(self.common.config.topic_alias_out_max),
-            expiry: terms.expiry,
+            expiry: settings.expiry,
             // Use the clock that validated the certificate.
-            until: identity
-                .until
-                .map(|until| self.common.clock.tick() + until.since(self.common.clock.wall())),
+            until: identity.until.map(|expires_at| {
+                self.common.clock.tick() + expires_at.since(self.common.clock.wall())
+            }),
         });
+
         let attached = if is_durable {
             self.attach_first(&mailbox, opened.epoch).await
         } else {
@@ -184,15 +191,15 @@ impl Connections {
         if attached == Err(AttachError::Stale) {
             // Taken over before CONNACK. Behave as if the CONNACK had been sent first.
             mailbox.evict(opened.epoch, Eviction::TAKEN_OVER);
-        } else if let Err(why) = attached {
+        } else if let Err(error) = attached {
             // No CONNACK was sent, so close without a DISCONNECT.
             session.close(Close::silent(CloseCause::Refused)).await;
-            return Err(match why {
+            return Err(match error {
                 AttachError::Unavailable | AttachError::Stale => ReasonCode::ServerUnavailable,
                 AttachError::Full => ReasonCode::QuotaExceeded,
             });
         }
-        Ok((session, answer))
+        Ok((session, connack))
     }
 
     fn describe(
@@ -200,15 +207,15 @@ impl Connections {
         connect: &Connect,
         identity: &Identity,
         peer: &Peer,
-        terms: &NegotiatedSettings,
+        settings: &NegotiatedSettings,
     ) -> ConnectionInfo {
         let inflight_max = self.common.config.inflight_max.max(1);
         ConnectionInfo {
             kind: identity.kind,
             protocol: connect.version.level(),
             clean_start: connect.clean_start,
-            expiry_seconds: terms.expiry,
-            keep_alive_seconds: terms.keep_alive,
+            expiry_seconds: settings.expiry,
+            keep_alive_seconds: settings.keep_alive,
             address: peer.address,
             target: peer.target,
             listener: peer.listener.clone(),
@@ -222,18 +229,19 @@ impl Connections {
     }
 
     pub(super) fn negotiate(&self, connect: &Connect) -> NegotiatedSettings {
-        let longest = self.expiry_max();
+        let max_seconds = self.expiry_max();
         let expiry = match connect.version {
-            ProtocolVersion::V5 => connect.session_expiry.unwrap_or(0).min(longest),
+            ProtocolVersion::V5 => connect.session_expiry.unwrap_or(0).min(max_seconds),
             ProtocolVersion::V31 | ProtocolVersion::V311 if connect.clean_start => 0,
-            ProtocolVersion::V31 | ProtocolVersion::V311 => longest,
+            ProtocolVersion::V31 | ProtocolVersion::V311 => max_seconds,
         };
+
         let keep_alive_max = self.common.config.keep_alive_max;
-        let longest = u16::try_from(keep_alive_max.as_secs()).unwrap_or(u16::MAX);
+        let max_seconds = u16::try_from(keep_alive_max.as_secs()).unwrap_or(u16::MAX);
         let keep_alive = match connect.keep_alive {
             seconds if keep_alive_max.is_zero() => seconds,
-            0 => longest.max(1),
-            seconds => seconds.min(longest.max(1)),
+            0 => max_seconds.max(1),
+            seconds => seconds.min(max_seconds.max(1)),
         };
         NegotiatedSettings { expiry, keep_alive }
     }
@@ -248,7 +256,7 @@ impl Connections {
         connect: &Connect,
         identity: &Identity,
         peer: &Peer,
-        terms: &NegotiatedSettings,
+        settings: &NegotiatedSettings,
     ) -> device::Connect {
         let will = connect.will.as_ref().map(|will| device::Will {
             message: Message {
@@ -267,6 +275,7 @@ impl Connections {
             delay: will.delay,
             expiry: will.message_expiry,
         });
+
         // The claim `Policy` restricts its client, and exists only after the upgrade. This node may not know of that yet.
         let has_claim = identity.claim == device::IdClaim::Policy
             || identity.claim != device::IdClaim::Listener
@@ -275,17 +284,27 @@ impl Connections {
             .legacy_principal
             .as_ref()
             .filter(|_| self.common.nodes.oldest_release() < Release::V0_4);
+
         device::Connect {
             kind: identity.kind,
             protocol: connect.version.level(),
             clean_start: connect.clean_start,
-            expiry: terms.expiry,
-            keep_alive: terms.keep_alive,
+            expiry: settings.expiry,
+            keep_alive: settings.keep_alive,
             will,
             principal: legacy_principal.unwrap_or(&identity.principal).clone(),
             ip: peer.address.ip().to_string(),
-            listener: match identity.profile.as_ref().filter(|by| by.is_shared) {
-                Some(by) => format!("{}{}{}", peer.listener, device::PROFILE_SEPARATOR, by.name),
+            listener: match identity
+                .profile
+                .as_ref()
+                .filter(|profile| profile.is_shared)
+            {
+                Some(profile) => format!(
+                    "{}{}{}",
+                    peer.listener,
+                    device::PROFILE_SEPARATOR,
+                    profile.name
+                ),
                 None if has_claim => identity.claim.append_to(peer.listener.as_str()),
                 None => peer.listener.to_string(),
             },
@@ -322,32 +341,36 @@ impl Connections {
             self.sessions
                 .end_durable(client, SessionEpoch(epoch.0.saturating_sub(1)));
         }
-        let mut place = self.connected.lock(client);
-        if let Some(known) = place.get(client) {
-            let mut state = known.lock();
-            if known.epoch() > epoch {
+
+        let mut mailboxes = self.connected.lock(client);
+        if let Some(existing) = mailboxes.get(client) {
+            let mut state = existing.lock();
+            if existing.epoch() > epoch {
                 return Arc::new(self.superseded(client, epoch));
             }
             if state.connection.is_some() {
                 metrics::taken_over();
             }
-            let goes_on = opened.session_present && known.is_proxy() && link.is_some();
-            if goes_on && !state.ended {
+
+            let is_resumed = opened.session_present && existing.is_proxy() && link.is_some();
+            if is_resumed && !state.ended {
                 // The new connection inherits the in-flight QoS 2 messages, unless a connection in between
                 // may have released their identifiers.
-                if known.epoch().0 + 1 < epoch.0 {
+                if existing.epoch().0 + 1 < epoch.0 {
                     state.inbound.clear();
                 }
-                known.attach(&mut state, epoch, Box::new(connection));
+                existing.attach(&mut state, epoch, Box::new(connection));
                 state.link = link;
                 state.policy = Some(Arc::clone(&identity.policy));
                 drop(state);
-                return Arc::clone(known);
+                return Arc::clone(existing);
             }
+
             drop(state);
-            let known = Arc::clone(known);
-            self.sessions.dispose(&known, Some(epoch));
+            let existing = Arc::clone(existing);
+            self.sessions.dispose(&existing, Some(epoch));
         }
+
         let summary = self.common.summaries.of(self.common.shard_of(client));
         let role = if link.is_some() {
             Role::Proxy
@@ -355,13 +378,14 @@ impl Connections {
             Role::Clean
         };
         let mailbox = Arc::new(Mailbox::connected(client.clone(), summary, role, epoch));
+
         {
             let mut state = mailbox.lock();
             mailbox.attach(&mut state, epoch, Box::new(connection));
             state.link = link;
             state.policy = Some(Arc::clone(&identity.policy));
         }
-        place.insert(Arc::clone(&mailbox));
+        mailboxes.insert(Arc::clone(&mailbox));
         mailbox
     }
 
@@ -369,22 +393,25 @@ impl Connections {
         &self,
         connect: &Connect,
         identity: &Identity,
-        terms: &NegotiatedSettings,
+        settings: &NegotiatedSettings,
         session_present: bool,
     ) -> ConnAck {
-        let (client, policy) = (&identity.client, &identity.policy);
-        let is_nameless = connect.client_id.is_empty();
+        let client = &identity.client;
+        let policy = &identity.policy;
+        let has_empty_id = connect.client_id.is_empty();
         let prefix = self.common.config.response_prefix.as_ref();
+
         ConnAck {
-            session_expiry: (connect.session_expiry.unwrap_or(0) != terms.expiry
+            session_expiry: (connect.session_expiry.unwrap_or(0) != settings.expiry
                 && connect.version == ProtocolVersion::V5)
-                .then_some(terms.expiry),
+                .then_some(settings.expiry),
             receive_maximum: std::num::NonZeroU16::new(self.common.config.receive_maximum),
             maximum_qos: self.common.config.maximum_qos,
             maximum_packet_size: Some(self.common.config.packet_bytes_max),
-            assigned_client_id: is_nameless.then(|| client.as_str().to_owned()),
+            assigned_client_id: has_empty_id.then(|| client.as_str().to_owned()),
             topic_alias_maximum: self.common.config.topic_alias_max,
-            server_keep_alive: (connect.keep_alive != terms.keep_alive).then_some(terms.keep_alive),
+            server_keep_alive: (connect.keep_alive != settings.keep_alive)
+                .then_some(settings.keep_alive),
             // Do not advertise a topic that the client may not subscribe to.
             response_information: prefix
                 .filter(|_| connect.request_response_information)
@@ -405,22 +432,24 @@ impl Connections {
         mailbox: &Arc<Mailbox>,
         epoch: SessionEpoch,
     ) -> bool {
-        let mut place = self.connected.lock(mailbox.client());
-        let Some(mut left) = mailbox.detach(epoch) else {
+        let mut mailboxes = self.connected.lock(mailbox.client());
+        let Some(mut detached) = mailbox.detach(epoch) else {
             return false;
         };
-        let is_mine = place
+
+        let is_current = mailboxes
             .get(mailbox.client())
-            .is_some_and(|known| Arc::ptr_eq(known, mailbox));
-        if is_mine {
-            place.remove(mailbox.client());
+            .is_some_and(|existing| Arc::ptr_eq(existing, mailbox));
+        if is_current {
+            mailboxes.remove(mailbox.client());
         }
         self.sessions.dispose(mailbox, None);
-        drop(place);
+        drop(mailboxes);
+
         // The subscriptions are gone, so other group members get the shared messages.
         self.sessions
-            .handle_undelivered(std::mem::take(&mut left.leavings));
-        self.close_link(mailbox, epoch, &mut left);
+            .handle_undelivered(std::mem::take(&mut detached.leavings));
+        self.close_link(mailbox, epoch, &mut detached);
         true
     }
 
@@ -452,11 +481,11 @@ impl Connections {
     /// Ends the session of this or an older epoch.
     pub(crate) fn end(self: &Arc<Self>, client: &ClientId, epoch: SessionEpoch) {
         self.sessions.end_durable(client, epoch);
-        let mut place = self.connected.lock(client);
-        if place
+        let mut mailboxes = self.connected.lock(client);
+        if mailboxes
             .get(client)
             .is_some_and(|mailbox| mailbox.epoch() <= epoch)
-            && let Some(mailbox) = place.remove(client)
+            && let Some(mailbox) = mailboxes.remove(client)
         {
             self.sessions.dispose(&mailbox, None);
         }
@@ -466,19 +495,19 @@ impl Connections {
 /// Builds a rejecting CONNACK. Retryable errors get a random delay in the reason string, because
 /// MQTT has no retry-after field.
 fn build_rejection(reason: ReasonCode) -> ConnAck {
-    let mut answer = ConnAck::refused(reason);
+    let mut connack = ConnAck::refused(reason);
     if matches!(
         reason,
         ReasonCode::ServerBusy | ReasonCode::ServerUnavailable
     ) {
         let seconds = rand::rng().random_range(RETRY_SECONDS);
-        answer.reason_string = Some(format!("try again in {seconds} s"));
+        connack.reason_string = Some(format!("try again in {seconds} s"));
     } else if reason == ReasonCode::QuotaExceeded {
-        answer.reason_string = Some(SESSION_LIMIT_REACHED.to_owned());
+        connack.reason_string = Some(SESSION_LIMIT_REACHED.to_owned());
     } else if reason == ReasonCode::NotAuthorized {
-        answer.reason_string = Some(CLIENT_ID_IN_USE.to_owned());
+        connack.reason_string = Some(CLIENT_ID_IN_USE.to_owned());
     }
-    answer
+    connack
 }
 
 const fn reason_of(error: FleetError) -> ReasonCode {

@@ -34,33 +34,46 @@ impl Connections {
                 && text.starts_with('$')
                 && (text.ends_with("/delta") || text.ends_with(['+', '#']))
         };
-        let own: Vec<_> = subscriptions
+        let delta_subscriptions: Vec<_> = subscriptions
             .filter(|(filter, _)| may_match(filter))
             .collect();
-        let Some(device) = client.as_device().filter(|_| !own.is_empty()) else {
-            return;
-        };
-        let filters = own.iter().map(|(filter, _)| filter.clone()).collect();
-        let fleet = self.common.fleet();
-        let Some(reading) = fleet.and_then(|fleet| fleet.pending_deltas(device.clone(), filters))
+        let Some(device) = client
+            .as_device()
+            .filter(|_| !delta_subscriptions.is_empty())
         else {
             return;
         };
-        let (this, client) = (Arc::clone(self), client.clone());
+
+        let filters = delta_subscriptions
+            .iter()
+            .map(|(filter, _)| filter.clone())
+            .collect();
+        let fleet = self.common.fleet();
+        let Some(delta_read) =
+            fleet.and_then(|fleet| fleet.pending_deltas(device.clone(), filters))
+        else {
+            return;
+        };
+
+        let this = Arc::clone(self);
+        let client = client.clone();
         tokio::spawn(async move {
-            let deltas = reading.await.unwrap_or_else(|why| {
+            let deltas = delta_read.await.unwrap_or_else(|error| {
                 let rejection = Rejection {
                     request: "delta",
                     reason: ReasonCode::ImplementationSpecificError,
                     topic: "",
-                    detail: &format!("the pending delta could not be read: {why}"),
+                    detail: &format!("the pending delta could not be read: {error}"),
                 };
                 this.common.rejected(&client, rejection);
                 this.common.resends.add(device.clone(), Missed::AllDeltas);
                 Vec::new()
             });
+
             for (topic, payload) in deltas {
-                let matching = own.iter().filter(|(filter, _)| filter.matches(&topic));
+                let matching = delta_subscriptions
+                    .iter()
+                    .filter(|(filter, _)| filter.matches(&topic));
                 let ids = matching.filter_map(|(_, id)| *id).collect();
                 let now = this.common.now();
                 let message = Message::from_cluster(topic.clone(), payload, Qos::AtMostOnce, now);
@@ -78,18 +91,18 @@ impl Connections {
         let Some(mailbox) = self.connected.get(client) else {
             return;
         };
-        let mut is_wanted = mailbox.is_proxy();
+        let mut is_subscribed = mailbox.is_proxy();
         let mut ids = Vec::new();
         let state = mailbox.lock();
         for (filter, options) in &state.subscriptions {
             if filter.matches(&message.topic) {
-                is_wanted = true;
+                is_subscribed = true;
                 ids.extend(options.id);
             }
         }
         drop(state);
 
-        if is_wanted && !self.send_with(client, message, ids) {
+        if is_subscribed && !self.send_with(client, message, ids) {
             self.common.record_queue_overflow(client, "", 1);
         }
     }
@@ -112,6 +125,7 @@ impl Connections {
             released: false,
             share: None,
         };
+
         match mailbox.deliver(delivery, &self.common) {
             EnqueueResult::Queued { .. } | EnqueueResult::Duplicate(_) => true,
             EnqueueResult::ToStore { .. } | EnqueueResult::Full | EnqueueResult::Absent => false,

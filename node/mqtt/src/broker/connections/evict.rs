@@ -23,8 +23,8 @@ impl Connections {
             end_session: false,
         };
         let mailbox = self.connected.get(client);
-        let is_here = mailbox.is_some_and(|mailbox| mailbox.evict(epoch, eviction));
-        if !is_here && let Some(fleet) = self.common.fleet() {
+        let is_evicted = mailbox.is_some_and(|mailbox| mailbox.evict(epoch, eviction));
+        if !is_evicted && let Some(fleet) = self.common.fleet() {
             // The eviction may have overtaken the opening of the connection.
             fleet.on_missed_eviction(client);
         }
@@ -32,12 +32,12 @@ impl Connections {
 
     /// Waits until a local connection has read its pending input and reported any disconnect.
     pub(crate) async fn catch_up(&self, client: &ClientId, epoch: SessionEpoch) {
-        let asked = self.connected.get(client);
-        let Some(read) = asked.and_then(|mailbox| mailbox.request_catch_up(epoch)) else {
+        let connected = self.connected.get(client);
+        let Some(caught_up) = connected.and_then(|mailbox| mailbox.request_catch_up(epoch)) else {
             // The connection has just read a DISCONNECT and is about to report it.
             return sleep(DISCONNECT_REPORT_DELAY).await;
         };
-        if timeout(CATCH_UP_TIMEOUT, read).await.is_err() {
+        if timeout(CATCH_UP_TIMEOUT, caught_up).await.is_err() {
             tracing::debug!(%client, "timed out reading a connection before its takeover");
         }
     }
@@ -58,17 +58,17 @@ impl Connections {
     /// Returns the connections that authenticated as a matching principal.
     fn find_by_principal(
         &self,
-        is_one: &dyn Fn(&str) -> bool,
+        predicate: &dyn Fn(&str) -> bool,
     ) -> Vec<(Arc<Mailbox>, SessionEpoch)> {
-        let mut found = Vec::new();
+        let mut matches = Vec::new();
         self.connected.for_each(|mailbox| {
             let state = mailbox.lock();
             let connection = state.connection.as_ref();
-            if connection.is_some_and(|connection| is_one(&connection.principal)) {
-                found.push((Arc::clone(mailbox), mailbox.epoch()));
+            if connection.is_some_and(|connection| predicate(&connection.principal)) {
+                matches.push((Arc::clone(mailbox), mailbox.epoch()));
             }
         });
-        found
+        matches
     }
 
     /// See [`Broker::disconnect_revoked`](crate::broker::Broker::disconnect_revoked).
@@ -78,17 +78,19 @@ impl Connections {
             prevent_will: false,
             end_session: false,
         };
-        let found = self.find_by_principal(is_revoked);
-        let ended = found
+        let connections = self.find_by_principal(is_revoked);
+        let evicted = connections
             .iter()
             .filter(|(mailbox, epoch)| mailbox.evict(*epoch, eviction));
-        ended.count()
+        evicted.count()
     }
 
     /// See [`Broker::clients_of_principals`](crate::broker::Broker::clients_of_principals).
-    pub(crate) fn clients_of_principals(&self, is_one: &dyn Fn(&str) -> bool) -> Vec<ClientId> {
-        let found = self.find_by_principal(is_one);
-        let clients = found.iter().map(|(mailbox, _)| mailbox.client().clone());
+    pub(crate) fn clients_of_principals(&self, predicate: &dyn Fn(&str) -> bool) -> Vec<ClientId> {
+        let connections = self.find_by_principal(predicate);
+        let clients = connections
+            .iter()
+            .map(|(mailbox, _)| mailbox.client().clone());
         clients.collect()
     }
 }

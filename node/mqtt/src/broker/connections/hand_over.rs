@@ -25,25 +25,27 @@ impl Connections {
             let epoch = mailbox.epoch();
             connected.push((mailbox, epoch));
         }
-        let steps_a_second = 1_000 / BATCH_INTERVAL.as_millis().max(1);
-        let step = usize::try_from(u128::from(rate).div_ceil(steps_a_second))
+
+        let batches_per_second = 1_000 / BATCH_INTERVAL.as_millis().max(1);
+        let batch_size = usize::try_from(u128::from(rate).div_ceil(batches_per_second))
             .unwrap_or(usize::MAX)
             .max(1);
-        let mut sent = 0;
-        let mut steps = connected.chunks(step).peekable();
-        while let Some(some) = steps.next() {
-            for (mailbox, epoch) in some {
+        let mut evicted = 0;
+        let mut batches = connected.chunks(batch_size).peekable();
+        while let Some(batch) = batches.next() {
+            for (mailbox, epoch) in batch {
                 consume_budget().await;
                 // Skip connections that were taken over meanwhile.
-                let is_same = mailbox.epoch() == *epoch;
-                sent += usize::from(is_same && mailbox.evict(*epoch, Eviction::Moved));
+                let is_same_epoch = mailbox.epoch() == *epoch;
+                evicted += usize::from(is_same_epoch && mailbox.evict(*epoch, Eviction::Moved));
             }
-            if steps.peek().is_some() {
+            if batches.peek().is_some() {
                 tokio::time::sleep(BATCH_INTERVAL).await;
             }
         }
-        tracing::info!(connections = sent, "moved connections to other nodes");
-        sent
+
+        tracing::info!(connections = evicted, "moved connections to other nodes");
+        evicted
     }
 
     /// See [`Broker::shed_connections`](crate::broker::Broker::shed_connections).
@@ -53,8 +55,9 @@ impl Connections {
         duration: Duration,
         servers: Vec<String>,
     ) -> Option<usize> {
-        let _only_step = self.shedding.try_lock().ok()?;
+        let _guard = self.shedding.try_lock().ok()?;
         *self.other_servers.lock() = servers;
+
         let mut oldest = Vec::new();
         for mailbox in self.connected.iter() {
             consume_budget().await;
@@ -67,18 +70,22 @@ impl Connections {
             oldest.select_nth_unstable_by_key(count, |(since, ..)| *since);
             oldest.truncate(count);
         }
+
         let interval = duration / u32::try_from(oldest.len()).unwrap_or(u32::MAX).max(1);
-        let (mut due, mut sent) = (tokio::time::Instant::now(), 0);
+        let mut due = tokio::time::Instant::now();
+        let mut evicted = 0;
         for (_, mailbox, epoch) in oldest {
             due += interval;
             tokio::time::sleep_until(due).await;
-            sent += usize::from(mailbox.epoch() == epoch && mailbox.evict(epoch, Eviction::Moved));
+            evicted +=
+                usize::from(mailbox.epoch() == epoch && mailbox.evict(epoch, Eviction::Moved));
         }
+
         tracing::info!(
-            connections = sent,
+            connections = evicted,
             "disconnected clients to rebalance the cluster"
         );
-        Some(sent)
+        Some(evicted)
     }
 
     /// See [`Broker::disconnect_shard`](crate::broker::Broker::disconnect_shard).
@@ -97,7 +104,7 @@ impl Connections {
         let servers = self.other_servers.lock();
         let count = u16::try_from(servers.len()).unwrap_or(u16::MAX);
         // The hash that spreads clients over shards spreads them over servers as well.
-        let share = ShardId::for_key(client.as_str(), count);
-        servers.get(usize::from(share.0)).cloned()
+        let slot = ShardId::for_key(client.as_str(), count);
+        servers.get(usize::from(slot.0)).cloned()
     }
 }

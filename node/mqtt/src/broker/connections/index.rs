@@ -144,18 +144,18 @@ impl OpenConnection {
 
 impl Broker {
     pub fn connections_of_principal(&self, principal: &str) -> Vec<OpenConnection> {
-        let mut found = self.open_connections(self.connections.index.candidates(principal));
-        found.retain(|connection| *connection.principal == *principal);
-        found
+        let mut connections = self.open_connections(self.connections.index.candidates(principal));
+        connections.retain(|connection| *connection.principal == *principal);
+        connections
     }
 
     /// Includes the connections under other client IDs.
     pub fn connections_of_device(&self, device: &DeviceId) -> Vec<OpenConnection> {
         let mut clients = self.connections.index.candidates(device.as_str());
         clients.push(device.clone().into());
-        let mut found = self.open_connections(clients);
-        found.retain(|connection| connection.device.as_ref() == Some(device));
-        found
+        let mut connections = self.open_connections(clients);
+        connections.retain(|connection| connection.device.as_ref() == Some(device));
+        connections
     }
 
     pub async fn reauthorize_principal(&self, principal: &str) {

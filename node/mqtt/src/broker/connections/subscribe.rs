@@ -24,54 +24,65 @@ impl Connections {
         self: &Arc<Self>,
         mailbox: &Arc<Mailbox>,
         epoch: SessionEpoch,
-        asked: &[NewSubscription],
-        after: Vec<Pending>,
+        subscriptions: &[NewSubscription],
+        predecessors: Vec<Pending>,
     ) -> Option<(FilterResults, Pending)> {
-        if asked.is_empty() {
+        if subscriptions.is_empty() {
             return Some((FilterResults::default(), Pending::Ready(Outcome::Done)));
         }
-        let (verdicts, kept) = if mailbox.is_proxy() {
+        let (results, pending) = if mailbox.is_proxy() {
             drop(mailbox.lock_as(epoch)?);
-            self.request_subscribe(mailbox, epoch, asked, after)
+            self.request_subscribe(mailbox, epoch, subscriptions, predecessors)
         } else {
-            let (granted, kept) = self.sessions.add_subscriptions(mailbox, epoch, asked)?;
-            (Arc::new(std::sync::OnceLock::from(granted)), kept)
+            let (granted, pending) =
+                self.sessions
+                    .add_subscriptions(mailbox, epoch, subscriptions)?;
+            (Arc::new(std::sync::OnceLock::from(granted)), pending)
         };
-        let (connections, mailbox) = (Arc::clone(self), Arc::clone(mailbox));
-        let filters: Vec<_> = asked.iter().map(|one| one.filter.clone()).collect();
-        let noted = self
+
+        let connections = Arc::clone(self);
+        let mailbox = Arc::clone(mailbox);
+        let filters: Vec<_> = subscriptions
+            .iter()
+            .map(|subscription| subscription.filter.clone())
+            .collect();
+        let fleet_update = self
             .common
             .fleet()
             .and_then(|fleet| fleet.subscribed(mailbox.client(), &filters));
-        let granted = Arc::clone(&verdicts);
+        let granted = Arc::clone(&results);
         let wants_deltas = self.common.config.delta_on_subscribe;
-        let ids: Vec<_> = asked
+        let ids: Vec<_> = subscriptions
             .iter()
             .filter(|_| wants_deltas)
-            .map(|one| one.options.id)
+            .map(|subscription| subscription.options.id)
             .collect();
-        let kept = kept.then(move |outcome| {
+
+        let pending = pending.then(move |outcome| {
             if outcome.is_done() {
                 let granted = granted.get().map(Vec::as_slice);
                 connections.announce(&mailbox, &filters, granted, LifecycleEvent::Subscribed);
                 connections.on_command_subscription(mailbox.client(), &filters);
-                let all = filters.into_iter().zip(ids).enumerate();
-                let is_granted = |index| granted.is_none_or(|each| each.get(index) == Some(&true));
-                let new = all.filter_map(|(index, one)| is_granted(index).then_some(one));
-                connections.send_pending_deltas(mailbox.client(), new);
+                let entries = filters.into_iter().zip(ids).enumerate();
+                let is_granted =
+                    |index| granted.is_none_or(|flags| flags.get(index) == Some(&true));
+                let added = entries
+                    .filter_map(|(index, subscription)| is_granted(index).then_some(subscription));
+                connections.send_pending_deltas(mailbox.client(), added);
             }
             outcome
         });
-        let Some(noted) = noted else {
-            return Some((verdicts, kept));
+
+        let Some(fleet_update) = fleet_update else {
+            return Some((results, pending));
         };
-        let noted = start(Box::pin(async move {
-            if let Err(error) = noted.await {
+        let fleet_update = start(Box::pin(async move {
+            if let Err(error) = fleet_update.await {
                 tracing::debug!(%error, "cannot record the device's topic name");
             }
             Outcome::Done
         }));
-        Some((verdicts, kept.and(noted)))
+        Some((results, pending.and(fleet_update)))
     }
 
     /// Removes subscriptions. Completes when the removal is durable. The results show which filters
@@ -81,29 +92,31 @@ impl Connections {
         mailbox: &Arc<Mailbox>,
         epoch: SessionEpoch,
         filters: &[Filter],
-        after: Vec<Pending>,
+        predecessors: Vec<Pending>,
     ) -> Option<(FilterResults, Pending)> {
-        let (verdicts, forgotten) = if mailbox.is_proxy() {
+        let (results, pending) = if mailbox.is_proxy() {
             drop(mailbox.lock_as(epoch)?);
-            self.request_unsubscribe(mailbox, epoch, filters, after)
+            self.request_unsubscribe(mailbox, epoch, filters, predecessors)
         } else {
             let filters: Vec<_> = filters.iter().cloned().map(Some).collect();
-            let (existed, forgotten) = self
+            let (existed, pending) = self
                 .sessions
                 .remove_subscriptions(mailbox, epoch, &filters)?;
-            (Arc::new(std::sync::OnceLock::from(existed)), forgotten)
+            (Arc::new(std::sync::OnceLock::from(existed)), pending)
         };
-        let (connections, mailbox) = (Arc::clone(self), Arc::clone(mailbox));
+
+        let connections = Arc::clone(self);
+        let mailbox = Arc::clone(mailbox);
         let filters = filters.to_vec();
-        let existed = Arc::clone(&verdicts);
-        let forgotten = forgotten.then(move |outcome| {
+        let existed = Arc::clone(&results);
+        let pending = pending.then(move |outcome| {
             if outcome.is_done() {
                 let existed = existed.get().map(Vec::as_slice);
                 connections.announce(&mailbox, &filters, existed, LifecycleEvent::Unsubscribed);
             }
             outcome
         });
-        Some((verdicts, forgotten))
+        Some((results, pending))
     }
 
     /// Publishes a subscription lifecycle event, if it has subscribers.
@@ -111,25 +124,27 @@ impl Connections {
         self: &Arc<Self>,
         mailbox: &Mailbox,
         filters: &[Filter],
-        verdicts: Option<&[bool]>,
+        results: Option<&[bool]>,
         event: LifecycleEvent,
     ) {
         if !self.common.config.subscription_events {
             return;
         }
-        let is_so = |index: usize| verdicts.is_none_or(|each| each.get(index) == Some(&true));
+        let has_succeeded =
+            |index: usize| results.is_none_or(|flags| flags.get(index) == Some(&true));
         let filters: Vec<_> = filters
             .iter()
             .enumerate()
-            .filter(|(index, _)| is_so(*index))
+            .filter(|(index, _)| has_succeeded(*index))
             .map(|(_, filter)| filter.as_str())
             .collect();
-        let is_watched = !filters.is_empty()
+        let has_subscribers = !filters.is_empty()
             && event
                 .topic(mailbox.client())
                 .is_some_and(|topic| self.routing.has_subscribers(&topic));
+
         let state = mailbox.lock();
-        let Some(connection) = state.connection.as_ref().filter(|_| is_watched) else {
+        let Some(connection) = state.connection.as_ref().filter(|_| has_subscribers) else {
             return;
         };
         let kind = connection.kind;

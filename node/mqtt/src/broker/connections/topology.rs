@@ -36,10 +36,12 @@ impl Connections {
             return;
         }
         let connections = Weak::clone(&self.this);
-        let (mut seen, mut next_tick) = (ObservedCluster::default(), Instant::now());
+        let mut observed = ObservedCluster::default();
+        let mut next_tick = Instant::now();
         let task = Task::new("mqtt_session_placement")
             .every(TICK)
             .on(self.common.nodes.changes());
+
         let run = move || {
             let Some(connections) = connections.upgrade() else {
                 return Next::Stop;
@@ -47,24 +49,25 @@ impl Connections {
             // Changes of the cluster neither count as ticks nor delay them.
             let now = Instant::now();
             if now >= next_tick {
-                seen.ticks += 1;
+                observed.ticks += 1;
                 next_tick = now + TICK;
             }
+
             connections.sessions.follow_shards();
-            connections.follow_owners(&mut seen);
-            connections.follow_peers(&mut seen);
+            connections.follow_owners(&mut observed);
+            connections.follow_peers(&mut observed);
             Next::After(next_tick - now)
         };
         task.spawn_fn(run).detach();
     }
 
     /// Reattaches proxies to the current shard owners.
-    fn follow_owners(self: &Arc<Self>, seen: &mut ObservedCluster) {
+    fn follow_owners(self: &Arc<Self>, observed: &mut ObservedCluster) {
         for shard in (0..self.common.ledger.shards()).map(ShardId) {
             let owner = self.common.nodes.owner(shard);
             let before = match owner {
-                Some(owner) => seen.owners.insert(shard, owner),
-                None => seen.owners.remove(&shard),
+                Some(owner) => observed.owners.insert(shard, owner),
+                None => observed.owners.remove(&shard),
             };
             if owner.is_some() && before != owner {
                 self.attach_moved(shard);
@@ -73,22 +76,23 @@ impl Connections {
     }
 
     /// Reconciles proxies after a link break, which may have lost messages.
-    fn follow_peers(self: &Arc<Self>, seen: &mut ObservedCluster) {
+    fn follow_peers(self: &Arc<Self>, observed: &mut ObservedCluster) {
         let nodes = &self.common.nodes;
         let peers = nodes.peers();
         // A paused node may have missed the break, but it sees the peer's new connection.
-        let called = peers
+        let connect_counts = peers
             .iter()
             .map(|peer| (*peer, nodes.inbound_connects(peer.node)));
-        let called: Vec<_> = called.collect();
-        let has_changed = called != seen.peers;
+        let connect_counts: Vec<_> = connect_counts.collect();
+
+        let has_changed = connect_counts != observed.peers;
         if has_changed {
             self.sessions.follow_gateways(&peers);
-            seen.peers = called;
+            observed.peers = connect_counts;
         }
-        if has_changed || seen.ticks >= RECONCILE_TICKS {
+        if has_changed || observed.ticks >= RECONCILE_TICKS {
             // The owner considers a message lost if it is still missing at the next reconciliation.
-            seen.ticks = if has_changed { RECONCILE_TICKS - 1 } else { 0 };
+            observed.ticks = if has_changed { RECONCILE_TICKS - 1 } else { 0 };
             self.reconcile_proxies();
         }
     }

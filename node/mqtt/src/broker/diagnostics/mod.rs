@@ -58,11 +58,12 @@ pub struct Backlog {
 
 impl Broker {
     /// Handles a diagnostics request. Returns this node's ID and its response.
-    pub fn diagnose(&self, ask: &DiagnosticsRequest) -> (NodeId, DiagnosticsResponse) {
-        let (tracer, me) = (&self.common.tracer, self.common.nodes.me());
-        let answer = match ask {
-            DiagnosticsRequest::StartTrace(client, recording)
-                if !tracer.start(client, *recording) =>
+    pub fn diagnose(&self, request: &DiagnosticsRequest) -> (NodeId, DiagnosticsResponse) {
+        let tracer = &self.common.tracer;
+        let node_id = self.common.nodes.me();
+        let response = match request {
+            DiagnosticsRequest::StartTrace(client, settings)
+                if !tracer.start(client, *settings) =>
             {
                 DiagnosticsResponse::Full
             },
@@ -74,23 +75,23 @@ impl Broker {
                 DiagnosticsResponse::Trace(tracer.read(client, u64::MAX))
             },
             DiagnosticsRequest::ReadTrace(client, after) => {
-                let after = after.iter().find(|(node, _)| *node == me);
+                let after = after.iter().find(|(node, _)| *node == node_id);
                 DiagnosticsResponse::Trace(
                     tracer.read(client, after.map_or(0, |(_, number)| *number)),
                 )
             },
             DiagnosticsRequest::Backlogs => DiagnosticsResponse::Backlogs(self.backlogs()),
         };
-        (me, answer)
+        (node_id, response)
     }
 
     /// Scans all sessions. Call it on a blocking thread.
     fn backlogs(&self) -> Vec<Backlog> {
-        let mut all = Vec::new();
-        let mut look = |mailbox: &Mailbox, is_connected| {
+        let mut backlogs = Vec::new();
+        let mut collect = |mailbox: &Mailbox, is_connected| {
             let (inflight, queued) = mailbox.lock().backlog();
             if queued > 0 {
-                all.push(Backlog {
+                backlogs.push(Backlog {
                     client: mailbox.client().clone(),
                     is_connected,
                     inflight: inflight as u64,
@@ -98,18 +99,20 @@ impl Broker {
                 });
             }
         };
+
         self.connections.connected.for_each(|mailbox| {
             // A proxy's messages are counted with its durable session.
             if !mailbox.is_proxy() {
-                look(mailbox, true);
+                collect(mailbox, true);
             }
         });
-        for home in self.sessions.homes.iter() {
-            look(&home, home.is_connected());
+        for session in self.sessions.homes.iter() {
+            collect(&session, session.is_connected());
         }
-        all.sort_by_key(|backlog| Reverse(backlog.queued));
-        all.truncate(BACKLOGS_MAX);
-        all
+
+        backlogs.sort_by_key(|backlog| Reverse(backlog.queued));
+        backlogs.truncate(BACKLOGS_MAX);
+        backlogs
     }
 
     pub(crate) fn tracer(&self) -> &Tracer {

@@ -152,32 +152,34 @@ impl Tracer {
     }
 
     /// Starts a trace. Returns false if the limit of active traces is reached.
-    pub(super) fn start(&self, client: &ClientId, recording: TraceSettings) -> bool {
+    pub(super) fn start(&self, client: &ClientId, settings: TraceSettings) -> bool {
         let now = self.clock.shared();
         let mut traces = self.traces.write();
-        let known = traces
+        let existing = traces
             .get_mut(client.as_str())
             .map(|trace| trace.get_mut().recording);
-        if known.is_some_and(|known| known.started_at == recording.started_at) {
+        if existing.is_some_and(|existing| existing.started_at == settings.started_at) {
             return true;
         }
-        if known.is_none() && traces.len() >= TRACES_MAX {
-            let ends = traces
+
+        if existing.is_none() && traces.len() >= TRACES_MAX {
+            let end_times = traces
                 .iter_mut()
                 .map(|(name, trace)| (trace.get_mut().recording.until, name.clone()));
-            let Some((_, oldest)) = ends.min().filter(|(until, _)| *until <= now) else {
+            let Some((_, oldest)) = end_times.min().filter(|(until, _)| *until <= now) else {
                 return false;
             };
             traces.remove(&oldest);
         }
+
         let trace = Trace {
-            recording,
+            recording: settings,
             entries: VecDeque::new(),
             overwritten: 0,
         };
         traces.insert(client.as_str().to_owned(), Mutex::new(trace));
         self.until
-            .fetch_max(recording.until.millis(), Ordering::Relaxed);
+            .fetch_max(settings.until.millis(), Ordering::Relaxed);
         true
     }
 
@@ -187,11 +189,11 @@ impl Tracer {
             let until = &mut trace.get_mut().recording.until;
             *until = self.clock.shared().min(*until);
         }
-        let ends = traces
+        let end_times = traces
             .values_mut()
             .map(|trace| trace.get_mut().recording.until.millis());
         self.until
-            .store(ends.max().unwrap_or_default(), Ordering::Relaxed);
+            .store(end_times.max().unwrap_or_default(), Ordering::Relaxed);
     }
 
     pub(super) fn read(&self, client: &ClientId, after: u64) -> Option<NodeTrace> {
@@ -208,7 +210,7 @@ impl Tracer {
     }
 
     /// Records an event if the client is traced.
-    pub(crate) fn record<'a>(&self, client: &str, seen: impl FnOnce() -> TraceInput<'a>) {
+    pub(crate) fn record<'a>(&self, client: &str, input: impl FnOnce() -> TraceInput<'a>) {
         let until = self.until.load(Ordering::Relaxed);
         if until == 0 {
             return;
@@ -221,13 +223,15 @@ impl Tracer {
                     .compare_exchange(until, 0, Ordering::Relaxed, Ordering::Relaxed);
             return;
         }
+
         let traces = self.traces.read();
         let trace = traces.get(client).map(Mutex::lock);
         let Some(mut trace) = trace.filter(|trace| now < trace.recording.until) else {
             return;
         };
-        let seen = seen();
-        let payload = seen.payload.filter(|_| trace.recording.has_payloads);
+
+        let input = input();
+        let payload = input.payload.filter(|_| trace.recording.has_payloads);
         if trace.entries.len() == ENTRIES_MAX {
             trace.entries.pop_front();
             trace.overwritten += 1;
@@ -235,9 +239,9 @@ impl Tracer {
         trace.entries.push_back(TraceEntry {
             number: self.numbers.fetch_add(1, Ordering::Relaxed),
             at: now,
-            event: seen.event,
-            topic: seen.topic.chars().take(TEXT_MAX).collect(),
-            detail: seen.detail.chars().take(TEXT_MAX).collect(),
+            event: input.event,
+            topic: input.topic.chars().take(TEXT_MAX).collect(),
+            detail: input.detail.chars().take(TEXT_MAX).collect(),
             payload: payload.map(|bytes| bytes.iter().copied().take(TEXT_MAX).collect()),
         });
     }
@@ -247,6 +251,7 @@ impl Tracer {
         if self.until.load(Ordering::Relaxed) == 0 {
             return;
         }
+
         let client = client.as_str();
         match packet {
             Packet::Publish(publish) => self.record(client, || {
@@ -259,10 +264,10 @@ impl Tracer {
                 )
             }),
             Packet::Subscribe(subscribe) => {
-                for wanted in &subscribe.filters {
+                for subscription in &subscribe.filters {
                     self.record(client, || {
-                        let detail = format!("QoS {}", wanted.options.qos as u8);
-                        TraceInput::new(TraceEvent::Subscribe, &wanted.filter, detail)
+                        let detail = format!("QoS {}", subscription.options.qos as u8);
+                        TraceInput::new(TraceEvent::Subscribe, &subscription.filter, detail)
                     });
                 }
             },

@@ -61,6 +61,7 @@ impl Broker {
             legacy_principal: None,
             is_attached: false,
         };
+
         let peer = Peer {
             address: SocketAddr::from(([0, 0, 0, 0], 0)),
             target: None,
@@ -69,8 +70,9 @@ impl Broker {
             certificates: None,
             upgrade: None,
         };
+
         let opened = self.connect(connect(name), identity, peer).await;
-        let (session, _) = opened.map_err(|refused| refused.reason)?;
+        let (session, _) = opened.map_err(|connack| connack.reason)?;
         let mut watch = Watch {
             session: Some(session),
             out: Outgoing::new(VERSION, None, false),
@@ -105,30 +107,33 @@ impl Watch {
             }],
             user: Vec::new(),
         }));
+
         let session = self.session.as_mut().ok_or(ReasonCode::UnspecifiedError)?;
-        let asked = session.handle(subscribe, self.clock.tick(), &mut self.out);
-        asked.map_err(|close| close.reason)?;
+        let result = session.handle(subscribe, self.clock.tick(), &mut self.out);
+        result.map_err(|close| close.reason)?;
+
         // Messages may precede the SUBACK. Leave them in the buffer.
-        let mut from = 0;
+        let mut offset = 0;
         loop {
-            let rest = self.out.bytes().get(from..).unwrap_or_default();
+            let rest = self.out.bytes().get(offset..).unwrap_or_default();
             if let Some(&[first, .., code]) = rest.get(..SUBACK_BYTES)
                 && first >> 4 == SUBACK
             {
-                let mut after = self.out.buffer_mut().split_off(from);
-                after.advance(SUBACK_BYTES);
-                self.out.buffer_mut().unsplit(after);
+                let mut tail = self.out.buffer_mut().split_off(offset);
+                tail.advance(SUBACK_BYTES);
+                self.out.buffer_mut().unsplit(tail);
                 return (code == 0)
                     .then_some(())
                     .ok_or(ReasonCode::TopicFilterInvalid);
             }
+
             match Decoder::opened(VERSION, u32::MAX).decode(rest) {
-                Ok(Decoded::Packet(_, length)) => from += length,
+                Ok(Decoded::Packet(_, length)) => offset += length,
                 // A busy topic filled the buffer before the SUBACK. Discarding is safe, because the
                 // subscription is not confirmed yet.
                 Ok(Decoded::Incomplete { .. }) | Err(_) if self.out.is_full() => {
                     self.out.buffer_mut().clear();
-                    from = 0;
+                    offset = 0;
                 },
                 Ok(Decoded::Incomplete { .. }) | Err(_) => self.fill().await?,
             }
@@ -141,8 +146,8 @@ impl Watch {
         poll_fn(|cx| {
             let now = self.clock.tick();
             session.touch(now);
-            let said = ready!(session.poll_output(cx, now, &mut self.out));
-            Poll::Ready(said.map_err(|close| close.reason))
+            let result = ready!(session.poll_output(cx, now, &mut self.out));
+            Poll::Ready(result.map_err(|close| close.reason))
         })
         .await
     }

@@ -178,17 +178,17 @@ impl Mailbox {
         client: ClientId,
         summary: Arc<ShardSummary>,
         term: Term,
-        began: SessionEpoch,
-        first: u64,
+        start_epoch: SessionEpoch,
+        first_sequence: u64,
     ) -> Self {
         Self {
             term,
-            began,
-            ..Self::new(client, summary, Role::Durable, first)
+            began: start_epoch,
+            ..Self::new(client, summary, Role::Durable, first_sequence)
         }
     }
 
-    fn new(client: ClientId, summary: Arc<ShardSummary>, role: Role, first: u64) -> Self {
+    fn new(client: ClientId, summary: Arc<ShardSummary>, role: Role, first_sequence: u64) -> Self {
         Self {
             client,
             summary,
@@ -216,7 +216,7 @@ impl Mailbox {
                 policy: None,
                 backfill: None,
                 outbound: None,
-                next_sequence: first.max(1),
+                next_sequence: first_sequence.max(1),
             }),
         }
     }
@@ -272,6 +272,7 @@ impl Mailbox {
     ) {
         self.epoch.store(epoch.0, Ordering::Release);
         self.connected.store(true, Ordering::Release);
+
         state.outbound = None;
         state.next_sequence = 1;
         state.backfill = None;
@@ -280,6 +281,7 @@ impl Mailbox {
         state.eviction = None;
         state.window = connection.window;
         state.connection = Some(connection);
+
         self.update_busy(state);
         state.wake();
     }
@@ -294,15 +296,18 @@ impl Mailbox {
         state.waker = None;
         state.inbound = BTreeMap::new();
         state.backfill = None;
+
         let outbound = state.outbound.take();
         let outbound = outbound.map_or_else(Outbound::default, |outbound| *outbound);
-        let (sent, qos0) = (outbound.highest_sent(), outbound.waiting().1);
-        let mut leavings = outbound.into_undelivered();
+        let sent = outbound.highest_sent();
+        let qos0 = outbound.waiting().1;
+        let mut undelivered = outbound.into_undelivered();
         if self.is_proxy() {
-            leavings.lost = qos0; // The durable session still has the others.
+            undelivered.lost = qos0; // The durable session still has the others.
         }
+
         Some(DetachedConnection {
-            leavings,
+            leavings: undelivered,
             sent,
             link: state.link.take(),
         })
@@ -331,6 +336,7 @@ impl Mailbox {
             state.policy = None;
         }
         self.busy.store(false, Ordering::Release);
+
         let lost = state
             .outbound
             .as_mut()
@@ -348,17 +354,20 @@ impl Mailbox {
         if let Some(epoch) = superseded_by {
             self.epoch.store(epoch.0, Ordering::Release);
         }
+
         let outbound = state.outbound.take();
         let rows = outbound
             .as_ref()
             .map_or_else(RemainingRows::default, |outbound| outbound.rows_left());
         let outbound = outbound.filter(|_| self.role == Role::Clean);
+
         state.inbound = BTreeMap::new();
         state.backfill = None;
         state.connection = None;
         state.gateway = None;
         state.link = None;
         state.wake();
+
         EndedSession {
             subscriptions: std::mem::take(&mut state.subscriptions),
             rows,
@@ -381,29 +390,29 @@ impl Mailbox {
     /// Asks the connection of this epoch to read its pending input. The receiver resolves, with an
     /// error, when it has.
     pub(crate) fn request_catch_up(&self, epoch: SessionEpoch) -> Option<oneshot::Receiver<()>> {
-        let (asked, read) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let mut state = self.lock();
         if self.epoch() != epoch || state.connection.is_none() {
             return None;
         }
-        state.roll_call = Some(asked);
+        state.roll_call = Some(sender);
         state.wake();
-        Some(read)
+        Some(receiver)
     }
 
     /// Queues a message for the client.
     pub(crate) fn deliver(&self, delivery: Delivery, common: &Common) -> EnqueueResult {
         let mut state = self.lock();
-        if let Some(kept) = state.take_backfill_duplicate(&delivery) {
-            return EnqueueResult::Duplicate(kept);
+        if let Some(pending) = state.take_backfill_duplicate(&delivery) {
+            return EnqueueResult::Duplicate(pending);
         }
-        let is_noted = state.backfill.is_some() && delivery.share.is_none();
-        let message = is_noted.then(|| Arc::clone(&delivery.message));
-        let delivered = self.enqueue(&mut state, delivery, common);
-        if let Some(message) = message.filter(|_| delivered.is_accepted()) {
+        let should_record = state.backfill.is_some() && delivery.share.is_none();
+        let message = should_record.then(|| Arc::clone(&delivery.message));
+        let result = self.enqueue(&mut state, delivery, common);
+        if let Some(message) = message.filter(|_| result.is_accepted()) {
             state.record_live(&message);
         }
-        delivered
+        result
     }
 
     /// Like [`Self::deliver`], without deduplication against retained messages.
@@ -413,7 +422,7 @@ impl Mailbox {
         delivery: Delivery,
         common: &Common,
     ) -> EnqueueResult {
-        let bounds = &common.bounds;
+        let limits = &common.bounds;
         if state.ended {
             return EnqueueResult::Absent;
         }
@@ -422,18 +431,20 @@ impl Mailbox {
         if !connected && !is_durable {
             return EnqueueResult::Absent;
         }
+
         let size = cost(&delivery.message);
-        let offered = if is_durable {
-            state.outbound().offer_durable(delivery, bounds, connected)
+        let result = if is_durable {
+            state.outbound().offer_durable(delivery, limits, connected)
         } else {
             let has_rows = self.role != Role::Clean;
-            state.outbound().offer(delivery, bounds, has_rows)
+            state.outbound().offer(delivery, limits, has_rows)
         };
         state
             .outbound()
             .report_evicted(&self.client, &common.resends);
         self.update_busy(state);
-        match offered {
+
+        match result {
             OfferResult::Queued => {
                 state.wake();
                 EnqueueResult::Queued {
@@ -458,12 +469,12 @@ impl Mailbox {
         &self,
         state: &mut State,
         delivery: &Delivery,
-        bounds: &QueueLimits,
+        limits: &QueueLimits,
     ) -> bool {
         let is_durable = self.is_durable() && delivery.qos > Qos::AtMostOnce;
         state
             .outbound()
-            .has_capacity(cost(&delivery.message), bounds, is_durable)
+            .has_capacity(cost(&delivery.message), limits, is_durable)
     }
 
     /// Records the commit outcome of a message's row. If it is unknown, the message counts as
@@ -479,12 +490,14 @@ impl Mailbox {
         if state.ended {
             return false;
         }
+
         let outbound = state.outbound();
         outbound.settle(sequence, cost, outcome.is_ok());
         if outcome == Err(ProposeError::Unknown) {
             // The row is not counted, so reading it would displace one that is.
             outbound.begin_delete(sequence);
         }
+
         state.shrink_if_idle();
         self.update_busy(&state);
         state.wake();

@@ -69,14 +69,16 @@ impl State {
     }
 
     pub(crate) fn has_pending_retained(&self) -> bool {
-        self.backfill.as_ref().is_some_and(|owed| owed.is_due())
+        self.backfill
+            .as_ref()
+            .is_some_and(|backfill| backfill.is_due())
     }
 
     /// Returns whether further deliveries need a read from storage.
-    pub(crate) fn wants_refill(&self, bounds: &QueueLimits) -> bool {
+    pub(crate) fn wants_refill(&self, limits: &QueueLimits) -> bool {
         match &self.outbound {
             Some(outbound) => {
-                outbound.wants_page(bounds).is_some()
+                outbound.wants_page(limits).is_some()
                     || self.has_pending_retained() && outbound.queued() == 0
             },
             None => self.has_pending_retained(),

@@ -182,29 +182,33 @@ impl ShardSummary {
 impl Contribution {
     #[inline]
     fn of(role: Role, state: &State) -> Self {
-        let mut this = Self::default();
+        let mut contribution = Self::default();
         if state.ended {
-            return this;
+            return contribution;
         }
+
         if let Some(queue) = &state.outbound {
             // A proxy's messages are counted with its durable session.
             if role != Role::Proxy {
-                (this.inflight, this.queued) = state.backlog();
+                (contribution.inflight, contribution.queued) = state.backlog();
             }
             if role == Role::Durable {
-                this.entries.expiry = queue.first_expiry();
-                this.entries.is_offline_member = state.gateway.is_none() && queue.has_shared_rows();
+                contribution.entries.expiry = queue.first_expiry();
+                contribution.entries.is_offline_member =
+                    state.gateway.is_none() && queue.has_shared_rows();
             } else {
-                this.entries.is_backlogged = queue.backlog_head(BACKLOG_BYTES_MIN).is_some();
+                contribution.entries.is_backlogged =
+                    queue.backlog_head(BACKLOG_BYTES_MIN).is_some();
             }
         }
+
         if let Some(gateway) = &state.gateway {
-            this.entries.is_attached = true;
-            this.entries.progress = gateway.remote_progress();
+            contribution.entries.is_attached = true;
+            contribution.entries.progress = gateway.remote_progress();
         } else if let Some(link) = &state.link {
-            this.entries.progress = link.remote_progress();
+            contribution.entries.progress = link.remote_progress();
         }
-        this
+        contribution
     }
 }
 

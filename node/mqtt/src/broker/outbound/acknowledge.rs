@@ -14,7 +14,7 @@ impl Outbound {
             return AckEffect::Unknown;
         };
         match self.inflight.get(index) {
-            Some(found) if found.qos == qos && found.stage == Stage::Sent => self.remove(index),
+            Some(entry) if entry.qos == qos && entry.stage == Stage::Sent => self.remove(index),
             _ => AckEffect::Unknown,
         }
     }
@@ -24,7 +24,7 @@ impl Outbound {
         let index = self
             .inflight
             .iter()
-            .position(|found| found.sequence == sequence);
+            .position(|entry| entry.sequence == sequence);
         index.is_some_and(|index| self.remove(index) == AckEffect::Finished(sequence))
     }
 
@@ -39,19 +39,20 @@ impl Outbound {
     pub(crate) fn awaits_release(&self, sequence: u64) -> bool {
         self.inflight
             .iter()
-            .any(|found| found.sequence == sequence && found.stage != Stage::Released)
+            .any(|entry| entry.sequence == sequence && entry.stage != Stage::Released)
     }
 
     /// Handles PUBREC.
     pub(crate) fn receive(&mut self, id: NonZeroU16) -> AckEffect {
         let index = self.position(id);
-        let Some(found) = index.and_then(|index| self.inflight.get_mut(index)) else {
+        let Some(entry) = index.and_then(|index| self.inflight.get_mut(index)) else {
             return AckEffect::Unknown;
         };
-        match (found.qos, found.stage) {
+
+        match (entry.qos, entry.stage) {
             (Qos::ExactlyOnce, Stage::Sent) => {
-                found.stage = Stage::Received;
-                AckEffect::Received(found.sequence)
+                entry.stage = Stage::Received;
+                AckEffect::Received(entry.sequence)
             },
             (Qos::ExactlyOnce, Stage::Received | Stage::Released) => AckEffect::Duplicate,
             (Qos::AtMostOnce | Qos::AtLeastOnce, _) => AckEffect::Unknown,
@@ -60,20 +61,21 @@ impl Outbound {
 
     /// Records that PUBREC is persisted, so PUBREL may be sent.
     pub(crate) fn release(&mut self, sequence: u64) {
-        if let Some(found) = self
+        if let Some(entry) = self
             .inflight
             .iter_mut()
-            .find(|found| found.sequence == sequence)
+            .find(|entry| entry.sequence == sequence)
         {
-            found.stage = Stage::Released;
-            if found.shared.take().is_some() {
-                self.shared_bytes = self.shared_bytes.saturating_sub(found.cost);
+            entry.stage = Stage::Released;
+            if entry.shared.take().is_some() {
+                self.shared_bytes = self.shared_bytes.saturating_sub(entry.cost);
             }
+
             // The row no longer contains the message.
-            let saved = found.cost.saturating_sub(OVERHEAD_BYTES);
-            found.cost -= saved;
-            self.inflight_bytes = self.inflight_bytes.saturating_sub(saved);
-            self.stored_bytes = self.stored_bytes.saturating_sub(saved as u64);
+            let freed_bytes = entry.cost.saturating_sub(OVERHEAD_BYTES);
+            entry.cost -= freed_bytes;
+            self.inflight_bytes = self.inflight_bytes.saturating_sub(freed_bytes);
+            self.stored_bytes = self.stored_bytes.saturating_sub(freed_bytes as u64);
         }
     }
 
@@ -83,7 +85,7 @@ impl Outbound {
             return AckEffect::Unknown;
         };
         match self.inflight.get(index) {
-            Some(found) if found.stage == Stage::Released => self.remove(index),
+            Some(entry) if entry.stage == Stage::Released => self.remove(index),
             _ => AckEffect::Unknown,
         }
     }
@@ -102,25 +104,27 @@ impl Outbound {
     pub(super) fn position(&self, id: NonZeroU16) -> Option<usize> {
         self.inflight
             .iter()
-            .position(|found| packet_id(found.sequence) == id)
+            .position(|entry| packet_id(entry.sequence) == id)
     }
 
     fn remove(&mut self, index: usize) -> AckEffect {
-        let Some(done) = self.inflight.remove(index) else {
+        let Some(entry) = self.inflight.remove(index) else {
             return AckEffect::Unknown;
         };
-        self.inflight_bytes = self.inflight_bytes.saturating_sub(done.cost);
-        if let Some(shared) = &done.shared {
-            self.shared_bytes = self.shared_bytes.saturating_sub(done.cost);
+
+        self.inflight_bytes = self.inflight_bytes.saturating_sub(entry.cost);
+        if let Some(shared) = &entry.shared {
+            self.shared_bytes = self.shared_bytes.saturating_sub(entry.cost);
             self.release_backup(shared);
         }
         if self.inflight.is_empty() {
             self.inflight = VecDeque::new();
         }
         if self.stored_messages > 0 {
-            self.uncount(done.cost);
+            self.uncount(entry.cost);
         }
-        AckEffect::Finished(done.sequence)
+
+        AckEffect::Finished(entry.sequence)
     }
 
     /// Removes a row from the storage counters.

@@ -30,30 +30,32 @@ impl Outbound {
     /// Records the expiry of a new row.
     pub(crate) fn note_expiry(&mut self, at: Option<Timestamp>) {
         self.first_expiry = match (self.first_expiry, at) {
-            (Some(known), Some(at)) => Some(known.min(at)),
-            (known, at) => known.or(at),
+            (Some(current), Some(at)) => Some(current.min(at)),
+            (current, at) => current.or(at),
         };
     }
 
     /// Drops expired memory-only messages and returns their number.
     pub(super) fn drop_expired(&mut self, now: Timestamp, has_rows: bool) -> usize {
-        let is_over = |at: Timestamp| at <= now;
-        let before = self.waiting.len();
-        let (mut bytes, mut qos0) = (0, 0);
-        let returned = &mut self.returned;
-        self.waiting.retain(|waiting| {
-            let has_to_stay = waiting.released || has_rows && waiting.sequence > 0;
-            let is_expired = !has_to_stay && waiting.message.expires_at.is_some_and(is_over);
+        let is_past = |at: Timestamp| at <= now;
+        let count_before = self.waiting.len();
+        let mut bytes = 0;
+        let mut qos0 = 0;
+        let released_backups = &mut self.returned;
+        self.waiting.retain(|delivery| {
+            let has_to_stay = delivery.released || has_rows && delivery.sequence > 0;
+            let is_expired = !has_to_stay && delivery.message.expires_at.is_some_and(is_past);
             if is_expired {
-                bytes += cost(&waiting.message);
-                qos0 += usize::from(waiting.qos == Qos::AtMostOnce);
-                returned.extend(waiting.share.as_ref().and_then(|share| share.lender));
+                bytes += cost(&delivery.message);
+                qos0 += usize::from(delivery.qos == Qos::AtMostOnce);
+                released_backups.extend(delivery.share.as_ref().and_then(|share| share.lender));
             }
             !is_expired
         });
+
         self.waiting_bytes = self.waiting_bytes.saturating_sub(bytes);
         self.waiting_qos0 -= qos0;
-        before - self.waiting.len()
+        count_before - self.waiting.len()
     }
 
     /// Whether no row below this sequence number waits for its commit.
@@ -66,7 +68,7 @@ impl Outbound {
     /// instead. Rows that an earlier connection may have been sent are resent despite expiry
     /// (MQTT-4.4.0-1), unless the queue is full.
     pub(crate) fn expire(&mut self, rows: &[Row], is_full: bool) -> Vec<u64> {
-        let mut gone = Vec::new();
+        let mut expired = Vec::new();
         for row in rows {
             let sequence = row.sequence;
             let is_stored_only = sequence > self.loaded
@@ -78,11 +80,11 @@ impl Outbound {
                 self.spilled = self.spilled.saturating_sub(1);
                 self.uncount(row.cost);
                 self.deleting.insert(sequence);
-                gone.push(sequence);
+                expired.push(sequence);
             } else {
                 self.keeps_expired |= is_stored_only;
             }
         }
-        gone
+        expired
     }
 }

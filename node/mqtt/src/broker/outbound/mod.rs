@@ -176,7 +176,7 @@ impl Outbound {
     /// sequence numbers start at `first` or above the rows.
     pub(crate) fn recovered(rows: &[(u64, usize)], window: usize, first: u64) -> Self {
         let last = rows.last().map_or(0, |(sequence, _)| *sequence);
-        let sent = rows
+        let sent_before = rows
             .iter()
             .take(window)
             .next_back()
@@ -187,7 +187,7 @@ impl Outbound {
             spilled: count,
             stored_messages: count,
             stored_bytes: rows.iter().map(|(_, cost)| *cost as u64).sum(),
-            sent,
+            sent: sent_before,
             ..Self::default()
         }
     }
@@ -198,22 +198,23 @@ impl Outbound {
     pub(crate) fn offer(
         &mut self,
         mut delivery: Delivery,
-        bounds: &QueueLimits,
+        limits: &QueueLimits,
         has_rows: bool,
     ) -> OfferResult {
         let size = cost(&delivery.message);
         let mut dropped = 0;
-        let expired = if self.is_full(size, bounds) {
+        let expired = if self.is_full(size, limits) {
             self.drop_expired(delivery.message.received_at, has_rows)
         } else {
             0
         };
-        while self.is_full(size, bounds) {
+        while self.is_full(size, limits) {
             if delivery.qos == Qos::AtMostOnce || !self.drop_oldest_qos0() {
                 return OfferResult::Full;
             }
             dropped += 1;
         }
+
         if delivery.qos > Qos::AtMostOnce {
             delivery.sequence = self.next_sequence;
             self.next_sequence += 1;
@@ -231,13 +232,14 @@ impl Outbound {
     pub(crate) fn offer_durable(
         &mut self,
         mut delivery: Delivery,
-        bounds: &QueueLimits,
+        limits: &QueueLimits,
         connected: bool,
     ) -> OfferResult {
         let size = cost(&delivery.message);
-        if self.is_store_full(size, bounds) {
+        if self.is_store_full(size, limits) {
             return OfferResult::Full;
         }
+
         let sequence = self.next_sequence;
         self.next_sequence += 1;
         self.stored_messages += 1;
@@ -245,7 +247,8 @@ impl Outbound {
         self.uncommitted.push_back(sequence);
         self.note_expiry(delivery.message.expires_at);
         self.has_shared |= delivery.share.is_some();
-        if connected && self.spilled == 0 && !self.is_full(size, bounds) {
+
+        if connected && self.spilled == 0 && !self.is_full(size, limits) {
             delivery.sequence = sequence;
             self.loaded = sequence;
             self.push(delivery, size);
@@ -263,15 +266,16 @@ impl Outbound {
         if is_stored {
             return;
         }
+
         self.stored_messages = self.stored_messages.saturating_sub(1);
         self.stored_bytes = self.stored_bytes.saturating_sub(size as u64);
         if let Some(index) = self
             .waiting
             .iter()
-            .position(|waiting| waiting.sequence == sequence)
+            .position(|delivery| delivery.sequence == sequence)
         {
-            if let Some(gone) = self.waiting.remove(index) {
-                self.forget(&gone);
+            if let Some(removed) = self.waiting.remove(index) {
+                self.forget(&removed);
             }
         } else if sequence > self.loaded {
             self.spilled = self.spilled.saturating_sub(1);
@@ -285,10 +289,11 @@ impl Outbound {
         if head.qos > Qos::AtMostOnce && !self.may_send(head.sequence, window) {
             return None;
         }
-        let is_kept = head.share.is_some() && self.shared_bytes > 0;
-        if is_kept && self.shared_bytes + cost(&head.message) > SHARED_BYTES_MAX {
+        let is_shared_limited = head.share.is_some() && self.shared_bytes > 0;
+        if is_shared_limited && self.shared_bytes + cost(&head.message) > SHARED_BYTES_MAX {
             return None;
         }
+
         let delivery = self.waiting.pop_front()?;
         self.forget(&delivery);
         if delivery.qos == Qos::ExactlyOnce {
@@ -296,6 +301,7 @@ impl Outbound {
             // (MQTT-4.8.2-5).
             self.release_backup(&delivery);
         }
+
         if delivery.qos > Qos::AtMostOnce {
             self.add_inflight(InFlight {
                 sequence: delivery.sequence,
@@ -318,8 +324,8 @@ impl Outbound {
     }
 
     /// Returns the next page to read, if memory is available and storage has more rows.
-    pub(crate) fn wants_page(&self, bounds: &QueueLimits) -> Option<PageRequest> {
-        let room = bounds.window_messages.saturating_sub(self.waiting.len());
+    pub(crate) fn wants_page(&self, limits: &QueueLimits) -> Option<PageRequest> {
+        let free_slots = limits.window_messages.saturating_sub(self.waiting.len());
         let before = self
             .uncommitted
             .front()
@@ -327,12 +333,13 @@ impl Outbound {
             .unwrap_or(self.next_sequence);
         let is_due = self.spilled > 0
             && before > self.loaded + 1
-            && room > bounds.window_messages / 2
-            && self.waiting_bytes <= bounds.window_bytes / 2;
+            && free_slots > limits.window_messages / 2
+            && self.waiting_bytes <= limits.window_bytes / 2;
+
         is_due.then_some(PageRequest {
             after: self.loaded,
             before,
-            limit: room.min(PAGE_MAX),
+            limit: free_slots.min(PAGE_MAX),
             deleting: self.deleting.clone(),
             turn: self.turn,
         })
@@ -345,24 +352,26 @@ impl Outbound {
         request: &PageRequest,
         rows: Vec<Delivery>,
         is_last: bool,
-        bounds: &QueueLimits,
+        limits: &QueueLimits,
     ) {
         if (request.turn, request.after) != (self.turn, self.loaded) {
             return; // the connection changed meanwhile
         }
+
         for row in rows {
             let size = cost(&row.message);
-            if row.sequence >= request.before || self.is_full(size, bounds) {
+            if row.sequence >= request.before || self.is_full(size, limits) {
                 return;
             }
             self.loaded = row.sequence;
-            let is_done = |deleting: &BTreeSet<u64>| deleting.contains(&row.sequence);
-            if is_done(&self.deleting) || is_done(&request.deleting) {
+            let is_deleted = |deleting: &BTreeSet<u64>| deleting.contains(&row.sequence);
+            if is_deleted(&self.deleting) || is_deleted(&request.deleting) {
                 continue; // acknowledged, and not counted any more
             }
             self.spilled = self.spilled.saturating_sub(1);
             self.push(row, size);
         }
+
         // A drifted count must not cause endless reads of an empty table.
         if is_last && request.before == self.next_sequence {
             self.spilled = 0;
@@ -430,7 +439,10 @@ impl Outbound {
         let id = packet_id(sequence);
         is_near
             || self.position(id).is_none()
-                && !self.deleting.iter().any(|gone| packet_id(*gone) == id)
+                && !self
+                    .deleting
+                    .iter()
+                    .any(|deleted| packet_id(*deleted) == id)
     }
 
     /// Returns whether the next message is blocked by a packet identifier in use.
@@ -440,9 +452,9 @@ impl Outbound {
             .is_some_and(|head| head.sequence > 0 && !self.is_packet_id_free(head.sequence))
     }
 
-    fn release_backup(&mut self, done: &Delivery) {
-        let lender = done.share.as_ref().and_then(|share| share.lender);
-        self.returned.extend(lender);
+    fn release_backup(&mut self, delivery: &Delivery) {
+        let backup = delivery.share.as_ref().and_then(|share| share.lender);
+        self.returned.extend(backup);
     }
 
     /// Takes the backups that other nodes can release.
@@ -450,26 +462,26 @@ impl Outbound {
         std::mem::take(&mut self.returned)
     }
 
-    fn add_inflight(&mut self, one: InFlight) {
-        self.inflight_bytes += one.cost;
-        self.shared_bytes += one.shared.as_ref().map_or(0, |_| one.cost);
-        self.highest = self.highest.max(one.sequence);
-        self.inflight.push_back(one);
+    fn add_inflight(&mut self, entry: InFlight) {
+        self.inflight_bytes += entry.cost;
+        self.shared_bytes += entry.shared.as_ref().map_or(0, |_| entry.cost);
+        self.highest = self.highest.max(entry.sequence);
+        self.inflight.push_back(entry);
     }
 
     /// Returns whether a message of this size fits.
-    pub(crate) fn has_capacity(&self, size: usize, bounds: &QueueLimits, durable: bool) -> bool {
-        !(self.is_full(size, bounds) || durable && self.is_store_full(size, bounds))
+    pub(crate) fn has_capacity(&self, size: usize, limits: &QueueLimits, durable: bool) -> bool {
+        !(self.is_full(size, limits) || durable && self.is_store_full(size, limits))
     }
 
-    const fn is_store_full(&self, size: usize, bounds: &QueueLimits) -> bool {
-        self.stored_messages >= bounds.stored_messages
-            || self.stored_bytes + size as u64 > bounds.stored_bytes
+    const fn is_store_full(&self, size: usize, limits: &QueueLimits) -> bool {
+        self.stored_messages >= limits.stored_messages
+            || self.stored_bytes + size as u64 > limits.stored_bytes
     }
 
-    fn is_full(&self, size: usize, bounds: &QueueLimits) -> bool {
-        self.waiting.len() >= bounds.window_messages
-            || self.waiting_bytes + size > bounds.window_bytes && !self.waiting.is_empty()
+    fn is_full(&self, size: usize, limits: &QueueLimits) -> bool {
+        self.waiting.len() >= limits.window_messages
+            || self.waiting_bytes + size > limits.window_bytes && !self.waiting.is_empty()
     }
 
     fn push(&mut self, delivery: Delivery, size: usize) {

@@ -10,11 +10,11 @@ use crate::broker::{
 
 impl Outbound {
     /// Returns whether at most half of each limit is in use.
-    pub(crate) fn is_half_empty(&self, bounds: &QueueLimits) -> bool {
-        self.waiting.len() <= bounds.window_messages / 2
-            && self.waiting_bytes <= bounds.window_bytes / 2
-            && self.stored_messages <= bounds.stored_messages / 2
-            && self.stored_bytes <= bounds.stored_bytes / 2
+    pub(crate) fn is_half_empty(&self, limits: &QueueLimits) -> bool {
+        self.waiting.len() <= limits.window_messages / 2
+            && self.waiting_bytes <= limits.window_bytes / 2
+            && self.stored_messages <= limits.stored_messages / 2
+            && self.stored_bytes <= limits.stored_bytes / 2
     }
 
     /// Schedules the resend of evicted messages. Call after each offer or push.
@@ -31,10 +31,11 @@ impl Outbound {
         let oldest = self
             .waiting
             .iter()
-            .position(|waiting| waiting.qos == Qos::AtMostOnce);
+            .position(|delivery| delivery.qos == Qos::AtMostOnce);
         let Some(oldest) = oldest.and_then(|index| self.waiting.remove(index)) else {
             return false;
         };
+
         self.forget(&oldest);
         self.record_evicted(oldest);
         true

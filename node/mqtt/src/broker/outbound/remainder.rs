@@ -56,14 +56,14 @@ impl Outbound {
     /// Like [`Self::reassign_row`], but can be [undone](Self::restore_row). Returns false if the
     /// row is uncommitted, in memory or already reassigned.
     pub(crate) fn try_reassign_row(&mut self, sequence: u64, cost: usize) -> bool {
-        let is_there = sequence > self.loaded
+        let is_stored_only = sequence > self.loaded
             && sequence < self.next_sequence
             && !self.deleting.contains(&sequence)
             && self.uncommitted.binary_search(&sequence).is_err();
-        if is_there {
+        if is_stored_only {
             self.reassign_row(sequence, cost);
         }
-        is_there
+        is_stored_only
     }
 
     /// Restores a row that no other member accepted.
@@ -96,21 +96,21 @@ impl Outbound {
     /// Ends the queue. Only in-memory messages are returned for redelivery. The durable session
     /// handles stored rows.
     pub(crate) fn into_undelivered(self) -> Undelivered {
-        let mut left = Undelivered {
+        let mut undelivered = Undelivered {
             returned: self.returned,
             ..Undelivered::default()
         };
-        for one in self.inflight {
+        for entry in self.inflight {
             // After PUBREC, the client owns the message.
-            let Some(delivery) = one.shared.filter(|_| one.stage == Stage::Sent) else {
+            let Some(delivery) = entry.shared.filter(|_| entry.stage == Stage::Sent) else {
                 continue;
             };
-            left.add(*delivery, true);
+            undelivered.add(*delivery, true);
         }
         for delivery in self.waiting {
-            left.add(delivery, false);
+            undelivered.add(delivery, false);
         }
-        left
+        undelivered
     }
 }
 

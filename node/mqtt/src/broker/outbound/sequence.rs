@@ -9,11 +9,11 @@ pub(super) const fn continue_sequence(last: u64, first: u64) -> u64 {
     if first <= next {
         return next;
     }
-    let ahead = (first - next) % PACKET_ID_COUNT;
-    if ahead == 0 {
+    let offset = (first - next) % PACKET_ID_COUNT;
+    if offset == 0 {
         first
     } else {
-        first + (PACKET_ID_COUNT - ahead)
+        first + (PACKET_ID_COUNT - offset)
     }
 }
 

@@ -10,10 +10,10 @@ use crate::broker::delivery::{Delivery, QueueLimits, cost};
 impl Outbound {
     /// Like [`Self::next`], but also limits the unacknowledged bytes, which the proxy holds in
     /// memory.
-    pub(crate) fn next_within(&mut self, window: usize, bytes: usize) -> Option<Delivery> {
+    pub(crate) fn next_within(&mut self, window: usize, bytes_max: usize) -> Option<Delivery> {
         let head = self.waiting.front()?;
-        let is_bound = head.qos > Qos::AtMostOnce && !self.inflight.is_empty();
-        if is_bound && self.inflight_bytes + cost(&head.message) > bytes {
+        let is_limited = head.qos > Qos::AtMostOnce && !self.inflight.is_empty();
+        if is_limited && self.inflight_bytes + cost(&head.message) > bytes_max {
             return None;
         }
         // The row keeps a shared message, so it needs no copy while it is in flight.
@@ -25,7 +25,7 @@ impl Outbound {
 
     /// Queues a pushed message in a proxy, ignoring duplicates. The owner limits numbered messages.
     /// If the queue is full, the oldest QoS 0 messages are dropped. Returns the number dropped.
-    pub(crate) fn accept_pushed(&mut self, delivery: Delivery, bounds: &QueueLimits) -> usize {
+    pub(crate) fn accept_pushed(&mut self, delivery: Delivery, limits: &QueueLimits) -> usize {
         let size = cost(&delivery.message);
         let mut dropped = 0;
         if delivery.qos > Qos::AtMostOnce {
@@ -34,7 +34,7 @@ impl Outbound {
             }
             self.next_sequence = delivery.sequence + 1;
         } else {
-            while self.is_full(size, bounds) {
+            while self.is_full(size, limits) {
                 if !self.drop_oldest_qos0() {
                     self.record_evicted(delivery);
                     return 1;
@@ -42,22 +42,26 @@ impl Outbound {
                 dropped += 1;
             }
         }
+
         self.push(delivery, size);
         dropped
     }
 
     /// Returns the sequence number and stage of each unfinished message.
     pub(crate) fn unacknowledged(&self) -> Vec<(u64, Stage)> {
-        let waiting = self.waiting.iter().filter(|one| one.sequence > 0);
-        let waiting = waiting.map(|one| {
-            let stage = if one.released {
+        let waiting = self.waiting.iter().filter(|entry| entry.sequence > 0);
+        let waiting = waiting.map(|entry| {
+            let stage = if entry.released {
                 Stage::Released
             } else {
                 Stage::Sent
             };
-            (one.sequence, stage)
+            (entry.sequence, stage)
         });
-        let inflight = self.inflight.iter().map(|one| (one.sequence, one.stage));
+        let inflight = self
+            .inflight
+            .iter()
+            .map(|entry| (entry.sequence, entry.stage));
         inflight.chain(waiting).collect()
     }
 
@@ -73,7 +77,8 @@ impl Outbound {
         highest: u64,
     ) -> Vec<u64> {
         let unacknowledged: BTreeMap<_, _> = unacknowledged.iter().copied().collect();
-        let mut done = Vec::new();
+        let mut acknowledged = Vec::new();
+
         for row in rows {
             if self.deleting.contains(&row.sequence) || deleting.contains(&row.sequence) {
                 continue;
@@ -94,13 +99,14 @@ impl Outbound {
             } else {
                 self.uncount(row.cost);
                 self.deleting.insert(row.sequence);
-                done.push(row.sequence);
+                acknowledged.push(row.sequence);
             }
         }
+
         self.loaded = self.loaded.max(highest);
         // Never reuse a number that the client may know, regardless of what was recovered.
         self.next_sequence = self.next_sequence.max(highest + 1);
-        done
+        acknowledged
     }
 
     /// Acknowledged rows that may still be there to be read.
@@ -135,12 +141,14 @@ impl Outbound {
         let lost = self.waiting_qos0;
         self.sent = self.sent.max(sent.unwrap_or(self.highest));
         self.highest = 0;
+
         self.waiting = VecDeque::new();
         self.inflight = VecDeque::new();
         self.inflight_bytes = 0;
         self.shared_bytes = 0;
         self.waiting_bytes = 0;
         self.waiting_qos0 = 0;
+
         self.loaded = self.base;
         self.turn += 1;
         self.spilled = self.stored_messages;

@@ -244,8 +244,8 @@ impl From<Outcome> for CommitOutcome {
 }
 
 impl From<CommitOutcome> for Outcome {
-    fn from(settled: CommitOutcome) -> Self {
-        match settled {
+    fn from(outcome: CommitOutcome) -> Self {
+        match outcome {
             CommitOutcome::Done => Self::Done,
             CommitOutcome::QuotaExceeded => Self::QuotaExceeded,
             CommitOutcome::TooLarge => Self::TooLarge,

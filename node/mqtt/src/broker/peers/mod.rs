@@ -44,12 +44,12 @@ pub trait Peers: Send + Sync + 'static {
     fn request(
         &self,
         to: NodeId,
-        ask: PeerRequest,
-        within: Duration,
+        request: PeerRequest,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<PeerResponse, PeerError>>;
 
     /// Sends a notification. `Ok` means that it was enqueued.
-    fn notify(&self, to: NodeId, tell: PeerNotification) -> Result<(), PeerError>;
+    fn notify(&self, to: NodeId, notification: PeerNotification) -> Result<(), PeerError>;
 
     /// Returns whether this node can never have peers. The broker then keeps no state for them.
     fn is_standalone(&self) -> bool {
@@ -65,13 +65,13 @@ impl Peers for NoPeers {
     fn request(
         &self,
         to: NodeId,
-        _ask: PeerRequest,
-        _within: Duration,
+        _request: PeerRequest,
+        _timeout: Duration,
     ) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
         Box::pin(std::future::ready(Err(PeerError::NotConnected(to))))
     }
 
-    fn notify(&self, to: NodeId, _tell: PeerNotification) -> Result<(), PeerError> {
+    fn notify(&self, to: NodeId, _notification: PeerNotification) -> Result<(), PeerError> {
         Err(PeerError::NotConnected(to))
     }
 

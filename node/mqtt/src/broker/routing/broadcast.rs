@@ -61,7 +61,7 @@ impl Enqueued {
     pub(super) fn all(self) -> Pending {
         self.rows
             .into_iter()
-            .fold(self.queued, |all, (_, commit)| all.and(commit))
+            .fold(self.queued, |combined, (_, commit)| combined.and(commit))
     }
 }
 
@@ -186,7 +186,7 @@ impl Routing {
         self: &Arc<Self>,
         message: &Arc<Message>,
         receivers: Vec<Receiver>,
-        policy: RetryPolicy,
+        retry_policy: RetryPolicy,
         origin: Origin,
     ) -> Enqueued {
         let is_broadcast = is_broadcast(message, &receivers);
@@ -198,14 +198,15 @@ impl Routing {
                 policy: if is_broadcast {
                     RetryPolicy::WhileBusy
                 } else {
-                    policy
+                    retry_policy
                 },
                 origin,
                 is_broadcast,
             };
             return fan_out.start(receivers);
         }
-        let mut batch = self.batch(policy).with_receipts(origin);
+
+        let mut batch = self.batch(retry_policy).with_receipts(origin);
         for receiver in receivers {
             self.enqueue_for(message, receiver, &mut batch);
         }
@@ -227,15 +228,15 @@ impl DeferredFanOut {
             let group = groups.entry(shard).or_insert_with(|| Group {
                 receivers: Vec::new(),
                 committed: shard.map(|shard| {
-                    let (committed, ticket) = Ticket::pair();
+                    let (commit_completer, ticket) = Ticket::pair();
                     rows.push((shard, Pending::Waiting(ticket)));
-                    committed
+                    commit_completer
                 }),
             });
             group.receivers.push(receiver);
         }
 
-        let (finished, ticket) = Ticket::pair();
+        let (queue_completer, ticket) = Ticket::pair();
         let queued = Pending::Waiting(ticket);
         let Some(predecessors) = self
             .routing
@@ -246,7 +247,7 @@ impl DeferredFanOut {
             for completer in groups
                 .into_values()
                 .filter_map(|group| group.committed)
-                .chain([finished])
+                .chain([queue_completer])
             {
                 completer.complete(Outcome::QuotaExceeded);
             }
@@ -260,7 +261,7 @@ impl DeferredFanOut {
             stream::iter(groups.into_values())
                 .for_each_concurrent(SHARDS_AT_ONCE, |group| self.deliver(group))
                 .await;
-            finished.complete(Outcome::Done);
+            queue_completer.complete(Outcome::Done);
             self.routing.broadcasts.release(&self.message, bytes);
         }));
         Enqueued { rows, queued }
@@ -268,7 +269,7 @@ impl DeferredFanOut {
 
     async fn deliver(&self, group: Group) {
         let mut receivers = group.receivers.into_iter();
-        let Some(committed) = group.committed else {
+        let Some(completer) = group.committed else {
             while receivers.len() > SLICE_RECEIVERS {
                 self.enqueue(receivers.by_ref().take(SLICE_RECEIVERS));
                 yield_now().await;
@@ -276,24 +277,28 @@ impl DeferredFanOut {
             self.enqueue(receivers);
             return;
         };
+
         if !self.is_broadcast {
             // The log keeps the order from here on, so the next message need not wait for the commit.
             self.enqueue(receivers).then(|outcome| {
-                committed.complete(outcome);
+                completer.complete(outcome);
                 outcome
             });
             return;
         }
 
-        let slice = (SLICE_BYTES / cost(&self.message)).clamp(1, SLICE_RECEIVERS);
+        let slice_size = (SLICE_BYTES / cost(&self.message)).clamp(1, SLICE_RECEIVERS);
         let mut outcome = Outcome::Done;
         while receivers.len() > 0 && outcome.is_done() {
             let _permit = self.routing.broadcasts.slices.acquire().await;
-            outcome = self.enqueue(receivers.by_ref().take(slice)).outcome().await;
+            outcome = self
+                .enqueue(receivers.by_ref().take(slice_size))
+                .outcome()
+                .await;
             yield_now().await;
         }
         metrics::dropped(DropReason::NotStored, receivers.len());
-        committed.complete(outcome);
+        completer.complete(outcome);
     }
 
     /// Fails if a session has moved since the lookup, so that its next owner gets the message.
@@ -302,13 +307,15 @@ impl DeferredFanOut {
         if self.is_broadcast {
             batch.mark_split();
         }
+
         let mut outcome = Outcome::Done;
         for receiver in receivers {
-            let home = needs_row(&self.message, &receiver).then(|| Arc::clone(&receiver.mailbox));
+            let session =
+                needs_row(&self.message, &receiver).then(|| Arc::clone(&receiver.mailbox));
             let is_present = self
                 .routing
                 .enqueue_for(&self.message, receiver, &mut batch);
-            if !is_present && home.is_some_and(|home| !home.is_terminated()) {
+            if !is_present && session.is_some_and(|session| !session.is_terminated()) {
                 outcome = Outcome::Unavailable;
             }
         }

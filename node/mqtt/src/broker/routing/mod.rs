@@ -71,6 +71,7 @@ impl Routing {
             },
             trusted: common.config.trusted_clients.clone(),
         };
+
         Arc::new_cyclic(|this| Self {
             retained: retained::RetainedStore::new(Arc::clone(&common), quota),
             routes: routes::Routes::new(&common),
@@ -90,12 +91,12 @@ impl Routing {
     pub(super) fn handle_request(
         self: &Arc<Self>,
         from: NodeId,
-        ask: RouteRequest,
+        request: RouteRequest,
     ) -> BoxFuture<'static, Result<RouteResponse, String>> {
-        match ask {
+        match request {
             RouteRequest::Advertise(advertisement) => {
-                let reply = self.apply_advertisement(from, &advertisement);
-                Box::pin(std::future::ready(Ok(reply)))
+                let response = self.apply_advertisement(from, &advertisement);
+                Box::pin(std::future::ready(Ok(response)))
             },
             RouteRequest::Deliver(deliver) => self.handle_delivery_request(from, &deliver),
             RouteRequest::AwaitDelivery(id) => self.poll_delivery(from, id),
@@ -114,8 +115,8 @@ impl Routing {
                 should_retry,
                 epoch,
             } => self.handle_retain(&with_epoch(message, epoch), should_retry, Attempt::Retry),
-            RouteRequest::RetainedPage(asked) => {
-                let page = self.retained_page(&asked);
+            RouteRequest::RetainedPage(page_request) => {
+                let page = self.retained_page(&page_request);
                 Box::pin(std::future::ready(Ok(RouteResponse::RetainedPage(page))))
             },
             RouteRequest::RetainedPages(requests) => {
@@ -126,8 +127,8 @@ impl Routing {
                 let cleared = Arc::clone(self).clear_local(client, shards);
                 Box::pin(async move { Ok(RouteResponse::Kept(cleared.await.into())) })
             },
-            RouteRequest::Returned(names) => {
-                self.lent.forget(from, &names);
+            RouteRequest::Returned(backups) => {
+                self.lent.forget(from, &backups);
                 Box::pin(std::future::ready(Ok(RouteResponse::Heard)))
             },
         }

@@ -56,24 +56,24 @@ impl RejectedMessages {
     /// Frees the place of a message, and returns whether an earlier one still has a place.
     fn is_behind(&self, source: &Source, shard: ShardId, count: u64) -> bool {
         let now = Instant::now();
-        let mut places = self.places.lock();
-        if places.sweep_at <= Some(now) {
-            places.sweep_at = Some(now + PLACE_TIMEOUT);
-            places.expiries.retain(|_, expiry| *expiry > now);
+        let mut positions = self.places.lock();
+        if positions.sweep_at <= Some(now) {
+            positions.sweep_at = Some(now + PLACE_TIMEOUT);
+            positions.expiries.retain(|_, expiry| *expiry > now);
         }
 
         let key = (source.clone(), shard, count);
-        places.expiries.remove(&key);
+        positions.expiries.remove(&key);
         self.has_places
-            .store(!places.expiries.is_empty(), Ordering::Release);
-        let mut earlier = places.expiries.range((source.clone(), shard, 0)..key);
+            .store(!positions.expiries.is_empty(), Ordering::Release);
+        let mut earlier = positions.expiries.range((source.clone(), shard, 0)..key);
         earlier.any(|(_, expiry)| *expiry > now)
     }
 
     fn insert(&self, source: Source, shard: ShardId, count: u64) {
-        let mut places = self.places.lock();
-        if places.expiries.len() < PLACES_MAX {
-            places
+        let mut positions = self.places.lock();
+        if positions.expiries.len() < PLACES_MAX {
+            positions
                 .expiries
                 .insert((source, shard, count), Instant::now() + PLACE_TIMEOUT);
             self.has_places.store(true, Ordering::Release);
@@ -92,7 +92,7 @@ impl Routing {
         let Envelope {
             id,
             message,
-            policy,
+            policy: retry_policy,
             ..
         } = envelope;
         let origin = Origin::new(message, gateway, *id);
@@ -101,7 +101,7 @@ impl Routing {
             .as_ref()
             .filter(|_| id.is_retried_by_session())
         else {
-            return self.enqueue_all(message, receivers, *policy, origin);
+            return self.enqueue_all(message, receivers, *retry_policy, origin);
         };
         let source = || (gateway, client.clone(), message.epoch);
         let shard_of =
@@ -115,7 +115,7 @@ impl Routing {
                 shard_of(receiver).is_none_or(|shard| !blocked.contains(&shard))
             });
         }
-        let mut enqueued = self.enqueue_all(message, receivers, *policy, origin);
+        let mut enqueued = self.enqueue_all(message, receivers, *retry_policy, origin);
         let rejection = |shard| (shard, Pending::Ready(Outcome::QuotaExceeded));
         enqueued.rows.extend(blocked.into_iter().map(rejection));
 

@@ -34,34 +34,39 @@ impl Routing {
     pub(super) fn route_to_subscribers(
         self: &Arc<Self>,
         message: Message,
-        policy: RetryPolicy,
+        retry_policy: RetryPolicy,
     ) -> Pending {
-        let message = match self.queue_behind_retain(message, policy) {
+        let message = match self.queue_behind_retain(message, retry_policy) {
             Ok(pending) => return pending,
             Err(message) => message,
         };
+
         // Retain before looking up subscribers, so that a concurrent subscriber gets the message
         // one way or the other.
         let retained = if message.retain && allows_retained(&message.topic) {
-            match self.retain(&message, policy, policy.retain_attempt()) {
-                Ok(pending) => self.retry_at_new_owner(pending, &message, policy),
-                Err(_full) if is_never_resent(&message, policy) => {
+            match self.retain(&message, retry_policy, retry_policy.retain_attempt()) {
+                Ok(pending) => self.retry_at_new_owner(pending, &message, retry_policy),
+                Err(_full) if is_never_resent(&message, retry_policy) => {
                     self.common.report_not_retained(&message);
                     Pending::Ready(Outcome::QuotaExceeded)
                 },
-                Err(_full) => return self.or_route_again(Outcome::QuotaExceeded, policy).into(),
+                Err(_full) => {
+                    return self
+                        .or_route_again(Outcome::QuotaExceeded, retry_policy)
+                        .into();
+                },
             }
         } else {
             Pending::Ready(Outcome::NoMatch)
         };
-        self.fan_out(message, policy, retained)
+        self.fan_out(message, retry_policy, retained)
     }
 
     /// Settles a retained write. A retry routes the message with `policy`.
     pub(super) fn or_route_again(
         self: &Arc<Self>,
         outcome: Outcome,
-        policy: RetryPolicy,
+        retry_policy: RetryPolicy,
     ) -> Settled {
         let routing = Arc::clone(self);
         let settled = Settled::or_retry(outcome, move |context| {
@@ -70,7 +75,7 @@ impl Routing {
                 is_logged: false,
                 ..context.message.clone()
             };
-            routing.route_to_subscribers(message, policy)
+            routing.route_to_subscribers(message, retry_policy)
         });
         settled.writing_state()
     }
@@ -79,19 +84,21 @@ impl Routing {
     /// messages that are never resent.
     fn retry_at_new_owner(
         self: &Arc<Self>,
-        kept: Pending,
+        pending: Pending,
         message: &Message,
-        policy: RetryPolicy,
+        retry_policy: RetryPolicy,
     ) -> Pending {
-        let is_kept = matches!(&kept, Pending::Ready(outcome) if outcome.is_done());
-        if is_kept || !policy.retries() || self.common.is_standalone() {
-            return kept;
+        let is_retained = matches!(&pending, Pending::Ready(outcome) if outcome.is_done());
+        if is_retained || !retry_policy.retries() || self.common.is_standalone() {
+            return pending;
         }
-        let (routing, message) = (Arc::clone(self), message.clone());
+
+        let routing = Arc::clone(self);
+        let message = message.clone();
         start(Box::pin(async move {
-            match kept.outcome().await {
+            match pending.outcome().await {
                 Outcome::Unavailable => routing
-                    .retain_at_owner(message, policy, Attempt::Retry)
+                    .retain_at_owner(message, retry_policy, Attempt::Retry)
                     .await
                     .unwrap_or(Outcome::QuotaExceeded),
                 outcome @ (Outcome::Done
@@ -106,15 +113,16 @@ impl Routing {
     pub(super) fn fan_out(
         self: &Arc<Self>,
         message: Message,
-        policy: RetryPolicy,
+        retry_policy: RetryPolicy,
         retained: Pending,
     ) -> Pending {
-        if policy == RetryPolicy::RetainOnly {
+        if retry_policy == RetryPolicy::RetainOnly {
             return retained;
         }
         if !self.common.is_standalone() {
-            return self.route_in_cluster(message, policy, retained);
+            return self.route_in_cluster(message, retry_policy, retained);
         }
+
         let mut shared = Vec::new();
         let publisher = message.publisher.as_ref();
         let receivers = self
@@ -128,6 +136,7 @@ impl Routing {
                 other @ (Pending::Ready(_) | Pending::Waiting(_)) => other,
             };
         }
+
         let message = Arc::new(message);
         let matched = if receivers.is_empty() {
             Outcome::NoMatch
@@ -135,8 +144,8 @@ impl Routing {
             Outcome::Done
         };
         let committed = Pending::Ready(matched)
-            .and(self.enqueue_standalone(self.new_envelope(&message, policy), receivers));
-        let shared = self.share(&message, shared, policy, matched);
+            .and(self.enqueue_standalone(self.new_envelope(&message, retry_policy), receivers));
+        let shared = self.share(&message, shared, retry_policy, matched);
         committed.and(shared).and(retained)
     }
 
@@ -162,6 +171,7 @@ impl Routing {
                 failed.extend((!committed.is_done()).then_some(shard));
                 outcome = outcome.and(committed);
             }
+
             Settled::or_retry(outcome, move |_| {
                 let message = &envelope.message;
                 let publisher = message.publisher.as_ref();
@@ -169,8 +179,9 @@ impl Routing {
                     routing
                         .router
                         .receivers(&message.topic, publisher, &Scope::ALL, |_| {});
-                receivers
-                    .retain(|one| needs_row(message, one) && failed.contains(&one.mailbox.shard()));
+                receivers.retain(|receiver| {
+                    needs_row(message, receiver) && failed.contains(&receiver.mailbox.shard())
+                });
                 let origin = Origin::new(message, routing.common.nodes.me(), envelope.id);
                 routing.skip_delivered(message, origin, &mut receivers);
                 routing.enqueue_standalone(envelope, receivers)
@@ -179,8 +190,8 @@ impl Routing {
     }
 
     /// Starts a fan-out to local sessions.
-    pub(super) fn batch(&self, policy: RetryPolicy) -> Batch {
-        Batch::new(self.queues.upgrade(), policy)
+    pub(super) fn batch(&self, retry_policy: RetryPolicy) -> Batch {
+        Batch::new(self.queues.upgrade(), retry_policy)
     }
 
     /// Queues a message for one receiver, and adds its row to the batch if needed. Returns false if
@@ -218,20 +229,25 @@ impl Routing {
     pub(super) fn retain(
         self: &Arc<Self>,
         message: &Message,
-        policy: RetryPolicy,
+        retry_policy: RetryPolicy,
         attempt: Attempt,
     ) -> Result<Pending, RetainQuotaError> {
-        let mut change = self.retained.change(message, attempt).inspect_err(|full| {
-            if let (RetainQuotaError::Client(quota, limit), Some(client)) = (*full, holder(message))
-            {
-                self.common
-                    .quota_exceeded(&client, &message.topic, quota, limit);
-            }
-        })?;
-        let again = policy.retries().then(|| message.clone());
+        let mut change = self
+            .retained
+            .change(message, attempt)
+            .inspect_err(|error| {
+                if let (RetainQuotaError::Client(quota, limit), Some(client)) =
+                    (*error, holder(message))
+                {
+                    self.common
+                        .quota_exceeded(&client, &message.topic, quota, limit);
+                }
+            })?;
+
+        let retry_message = retry_policy.retries().then(|| message.clone());
         let routing = Arc::clone(self);
         Ok(start_settled(Box::pin(async move {
-            let mut tries = RetryPolicy::attempts();
+            let mut attempts = RetryPolicy::attempts();
             loop {
                 let write_receipt = change.write_receipt.take();
                 let (receipt, topic, version) = change.into_parts();
@@ -243,13 +259,15 @@ impl Routing {
                     routing.retained.mark_committed(&topic, version);
                     return Settled::DONE;
                 }
+
                 routing.retained.undo(&topic, version);
-                let again = again
+                let retry_message = retry_message
                     .as_ref()
-                    .filter(|_| outcome == Err(ProposeError::Busy) && tries.next().is_some());
-                let Some(message) = again else {
+                    .filter(|_| outcome == Err(ProposeError::Busy) && attempts.next().is_some());
+                let Some(message) = retry_message else {
                     return routing.or_route_again(outcome.into(), RetryPolicy::RetainOnly);
                 };
+
                 // A retried will must not replace a message that its device published after
                 // reconnecting.
                 loop {
@@ -257,12 +275,13 @@ impl Routing {
                     match routing.retained.is_replaced(&topic, version) {
                         Some(true) => return Settled::DONE,
                         Some(false) => break,
-                        None if tries.next().is_some() => {},
+                        None if attempts.next().is_some() => {},
                         None => {
                             return routing.or_route_again(outcome.into(), RetryPolicy::RetainOnly);
                         },
                     }
                 }
+
                 change = match routing.retained.change(message, Attempt::Retry) {
                     Ok(change) => change,
                     Err(_full) => return Settled::new(Outcome::QuotaExceeded),
@@ -274,6 +293,6 @@ impl Routing {
 
 /// Returns whether the message is never resent. Such a message is delivered even if the retained
 /// store is full.
-pub(crate) fn is_never_resent(message: &Message, policy: RetryPolicy) -> bool {
-    message.qos == Qos::AtMostOnce || policy.retries()
+pub(crate) fn is_never_resent(message: &Message, retry_policy: RetryPolicy) -> bool {
+    message.qos == Qos::AtMostOnce || retry_policy.retries()
 }

@@ -148,6 +148,7 @@ impl RetainedStore {
                 version: 0,
             });
         }
+
         if message.payload.is_empty() {
             inner.remove(&message.topic);
             inner.begin_deletion(message);
@@ -165,6 +166,7 @@ impl RetainedStore {
         if inner.writers.may_forget(Instant::now()) {
             inner.sweep_trigger.notify_one();
         }
+
         let shard = self.shard(&message.topic);
         let term = self.common.ledger.term(shard);
         let write_receipt = term.and_then(|term| self.add_receipt(message, term, &mut writes));
@@ -235,12 +237,12 @@ impl RetainedStore {
         let mut inner = self.inner.write();
         let slice: Vec<_> = inner.index.topics_after(after).take(SCAN_STEPS).collect();
         let next = slice.get(SCAN_STEPS - 1).copied().map(str::to_owned);
-        let lost: Vec<_> = slice
+        let shard_topics: Vec<_> = slice
             .into_iter()
             .filter(|topic| self.shard(topic) == shard)
             .map(str::to_owned)
             .collect();
-        for topic in lost {
+        for topic in shard_topics {
             inner.remove(&topic);
         }
         next
@@ -292,16 +294,18 @@ impl RetainedStore {
         client: &ClientId,
         after: Option<&str>,
     ) -> (Vec<String>, Option<String>) {
-        let (inner, mut topics) = (self.inner.read(), Vec::new());
-        let all = Filter::parse("#", &umbel_core::topic::Limits::default());
-        let Some(all) = all.ok().filter(|_| inner.usage.has(client)) else {
+        let inner = self.inner.read();
+        let mut topics = Vec::new();
+        let match_all = Filter::parse("#", &umbel_core::topic::Limits::default());
+        let Some(match_all) = match_all.ok().filter(|_| inner.usage.has(client)) else {
             return (topics, None);
         };
+
         let limit = ScanLimit {
             matches: usize::MAX,
             steps: SCAN_STEPS,
         };
-        let next = inner.index.scan(&all, after, limit, |topic, entry| {
+        let next = inner.index.scan(&match_all, after, limit, |topic, entry| {
             if entry.holder.as_ref() == Some(client) {
                 topics.push(topic.to_owned());
             }
@@ -330,6 +334,7 @@ impl RetainedStore {
         if !self.inner.read().writers.may_forget(now) {
             return;
         }
+
         let mut inner = self.inner.write();
         for topic in inner.writers.forget(PURGE_MAX, now) {
             let shard = self.shard(&topic);
@@ -359,18 +364,20 @@ impl RetainedStore {
     }
 
     fn fits(&self, inner: &Inner, message: &Message) -> Result<(), RetainQuotaError> {
-        let (before, bytes) = (inner.index.get(&message.topic), cost(message) as u64);
-        let count = inner.index.len() + usize::from(before.is_none());
-        let total = inner.bytes - before.map_or(0, |entry| entry.bytes) + bytes;
+        let existing = inner.index.get(&message.topic);
+        let bytes = cost(message) as u64;
+        let count = inner.index.len() + usize::from(existing.is_none());
+        let total = inner.bytes - existing.map_or(0, |entry| entry.bytes) + bytes;
         if count > self.quota.node.messages || total > self.quota.node.bytes {
             return Err(RetainQuotaError::Node);
         }
+
         let Some(holder) = holder(message).filter(|_| !is_trusted(message, &self.quota.trusted))
         else {
             return Ok(());
         };
-        let own = before.filter(|entry| entry.holder.as_ref() == Some(&holder));
-        let sizes = (bytes, own.map(|entry| entry.bytes));
+        let own_entry = existing.filter(|entry| entry.holder.as_ref() == Some(&holder));
+        let sizes = (bytes, own_entry.map(|entry| entry.bytes));
         inner.usage.admit(&holder, sizes, self.quota.client)
     }
 
@@ -383,10 +390,10 @@ impl RetainedStore {
             .take_while(|(at, _)| *at <= now)
             .map(|(_, topic)| topic)
             .filter(|topic| self.common.ledger.term(self.shard(topic)).is_some());
-        let first = expired.by_ref().take(PURGE_MAX).cloned().collect();
-        let rest = expired.count();
-        self.remove_expired(inner, first);
-        rest
+        let batch = expired.by_ref().take(PURGE_MAX).cloned().collect();
+        let remaining = expired.count();
+        self.remove_expired(inner, batch);
+        remaining
     }
 
     /// A failed deletion leaves an invisible row, until the next start or the topic's next message.
@@ -457,9 +464,9 @@ impl Inner {
     }
 
     fn remove(&mut self, topic: &str) {
-        if let Some(gone) = self.index.remove(topic) {
-            self.release(&gone);
-            if let Some(at) = gone.expires_at {
+        if let Some(entry) = self.index.remove(topic) {
+            self.release(&entry);
+            if let Some(at) = entry.expires_at {
                 self.expiries.remove(&(at, topic.to_owned()));
             }
         }

@@ -26,31 +26,36 @@ impl Routing {
         client: &ClientId,
     ) -> Result<(), RetainedUnavailable> {
         let common = &self.common;
-        let mut left = (0..common.ledger.shards()).map(ShardId).collect();
-        for (node, shards) in self.by_owner(&left) {
-            left.retain(|shard| !shards.contains(shard));
+        let mut remaining = (0..common.ledger.shards()).map(ShardId).collect();
+
+        for (node, shards) in self.by_owner(&remaining) {
+            remaining.retain(|shard| !shards.contains(shard));
             let client = client.clone();
             let outcome = if node == common.nodes.me() {
                 Arc::clone(self).clear_local(client, shards).await
             } else if common.nodes.oldest_release() >= Release::V0_3 {
-                let ask = peers::PeerRequest::Routes(routes::RouteRequest::ClearRetained {
+                let request = peers::PeerRequest::Routes(routes::RouteRequest::ClearRetained {
                     client,
                     shards,
                 });
-                match common.peers.request(node, ask, TIMEOUT).await {
-                    Ok(peers::PeerResponse::Routes(routes::RouteResponse::Kept(kept))) => {
-                        kept.into()
+                match common.peers.request(node, request, TIMEOUT).await {
+                    Ok(peers::PeerResponse::Routes(routes::RouteResponse::Kept(result))) => {
+                        result.into()
                     },
                     Ok(_) | Err(_) => Outcome::Unavailable,
                 }
             } else {
                 Outcome::Unavailable
             };
+
             if !outcome.is_done() {
                 return Err(RetainedUnavailable);
             }
         }
-        left.is_empty().then_some(()).ok_or(RetainedUnavailable)
+        remaining
+            .is_empty()
+            .then_some(())
+            .ok_or(RetainedUnavailable)
     }
 
     pub(super) async fn clear_local(
@@ -73,6 +78,7 @@ impl Routing {
                     return Outcome::Unavailable;
                 }
             }
+
             if next.is_none() {
                 return Outcome::Done;
             }

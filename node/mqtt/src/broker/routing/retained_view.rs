@@ -50,8 +50,9 @@ impl Routing {
         after: Option<&str>,
         limit: usize,
     ) -> Result<RetainedPage, RetainedUnavailable> {
-        let all = (0..self.common.ledger.shards()).map(ShardId).collect();
-        self.gather("#", all, after, limit.clamp(1, PAGE_MAX)).await
+        let shards = (0..self.common.ledger.shards()).map(ShardId).collect();
+        self.gather("#", shards, after, limit.clamp(1, PAGE_MAX))
+            .await
     }
 
     /// Queries the owners of the shards and merges their pages.
@@ -62,41 +63,47 @@ impl Routing {
         after: Option<&str>,
         limit: usize,
     ) -> Result<RetainedPage, RetainedUnavailable> {
-        let until = Instant::now() + self.common.config.timeout_scale.apply(OWNER_TIMEOUT);
+        let deadline = Instant::now() + self.common.config.timeout_scale.apply(OWNER_TIMEOUT);
         let mut changes = self.common.nodes.changes();
-        let mut found = Vec::new();
+        let mut messages = Vec::new();
         // The smallest cursor. Results beyond it are incomplete.
-        let mut horizon: Option<String> = None;
+        let mut min_cursor: Option<String> = None;
+
         loop {
             changes.mark_unchanged();
-            let asked = self.by_owner(&shards).into_iter().map(|(node, shards)| {
-                let asked = RetainedPageRequest {
+            let request = self.by_owner(&shards).into_iter().map(|(node, shards)| {
+                let request = RetainedPageRequest {
                     filter: filter.to_owned(),
                     shards,
                     after: after.map(str::to_owned),
                     limit,
                     committed: true,
                 };
-                let of = asked.shards.clone();
-                (of, self.request_page(node, asked))
+                let requested_shards = request.shards.clone();
+                (requested_shards, self.request_page(node, request))
             });
+
             // Send all requests first, so that they run concurrently.
-            let asked: Vec<_> = asked.collect();
-            for (of, answer) in asked {
-                let Some(page) = answer.await else { continue };
-                for shard in of.iter().filter(|shard| !page.refused.contains(shard)) {
+            let request: Vec<_> = request.collect();
+            for (requested_shards, response) in request {
+                let Some(page) = response.await else { continue };
+                for shard in requested_shards
+                    .iter()
+                    .filter(|shard| !page.refused.contains(shard))
+                {
                     shards.remove(shard);
                 }
-                found.extend(page.messages);
-                horizon = match (horizon, page.next) {
-                    (Some(one), Some(other)) => Some(one.min(other)),
-                    (one, other) => one.or(other),
+                messages.extend(page.messages);
+                min_cursor = match (min_cursor, page.next) {
+                    (Some(current), Some(other)) => Some(current.min(other)),
+                    (current, other) => current.or(other),
                 };
             }
+
             if shards.is_empty() {
-                return Ok(merge_page(found, horizon, limit));
+                return Ok(merge_page(messages, min_cursor, limit));
             }
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 return Err(RetainedUnavailable);
             }
             drop(time::timeout(RETRY_DELAY, changes.changed()).await);
@@ -115,13 +122,17 @@ impl Routing {
 }
 
 /// Sorts the messages and truncates them at `horizon` and `limit`.
-fn merge_page(mut messages: Vec<Message>, horizon: Option<String>, limit: usize) -> RetainedPage {
-    messages.sort_by(|one, other| one.topic.cmp(&other.topic));
-    messages.dedup_by(|one, other| one.topic == other.topic);
-    if let Some(horizon) = &horizon {
-        messages.retain(|message| message.topic <= *horizon);
+fn merge_page(
+    mut messages: Vec<Message>,
+    min_cursor: Option<String>,
+    limit: usize,
+) -> RetainedPage {
+    messages.sort_by(|a, b| a.topic.cmp(&b.topic));
+    messages.dedup_by(|a, b| a.topic == b.topic);
+    if let Some(min_cursor) = &min_cursor {
+        messages.retain(|message| message.topic <= *min_cursor);
     }
-    let mut next = horizon;
+    let mut next = min_cursor;
     if messages.len() > limit {
         messages.truncate(limit);
         next = messages.last().map(|message| message.topic.clone());

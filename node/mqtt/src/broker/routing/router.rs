@@ -91,17 +91,17 @@ impl Scope<'_> {
 }
 
 impl Shards<'_> {
-    fn includes(&self, home: &Mailbox) -> bool {
-        let shard = home.shard();
-        let (homes, choice) = match self {
+    fn includes(&self, mailbox: &Mailbox) -> bool {
+        let shard = mailbox.shard();
+        let (loaded_shards, choice) = match self {
             Self::All => return true,
-            Self::Of(homes, choice) => (homes, choice),
+            Self::Of(loaded_shards, choice) => (loaded_shards, choice),
         };
         let is_chosen = match choice {
             Choice::Only(shards) => shards.contains(&shard),
             Choice::AllBut(shards) => !shards.contains(&shard),
         };
-        is_chosen && homes.get(&shard) == Some(&home.term())
+        is_chosen && loaded_shards.get(&shard) == Some(&mailbox.term())
     }
 }
 
@@ -132,9 +132,10 @@ impl Router {
             client_level,
             shared: filter.group().map(|_| Arc::new(filter.clone())),
         };
-        let new = target(client_level);
+
+        let new_target = target(client_level);
         let mut trie = self.trie.write();
-        let Some(replaced) = trie.insert(filter, mailbox.client().clone(), new) else {
+        let Some(replaced) = trie.insert(filter, mailbox.client().clone(), new_target) else {
             return true;
         };
         if replaced.client_level != client_level {
@@ -158,9 +159,9 @@ impl Router {
 
     /// Returns whether any subscription matches the topic.
     pub(crate) fn has_subscribers(&self, topic: &str) -> bool {
-        let mut wanted = false;
-        self.trie.read().for_each_match(topic, |_| wanted = true);
-        wanted
+        let mut has_match = false;
+        self.trie.read().for_each_match(topic, |_| has_match = true);
+        has_match
     }
 
     /// Returns the receivers of a message, with one read lock and no allocation if there are none.
@@ -172,32 +173,37 @@ impl Router {
         topic: &str,
         publisher: Option<&ClientId>,
         scope: &Scope<'_>,
-        mut shared: impl FnMut(&Filter),
+        mut on_group: impl FnMut(&Filter),
     ) -> Vec<Receiver> {
         let mut receivers = Vec::new();
-        self.trie.read().for_each_match(topic, |found| match found {
-            Match::Direct(client, target) => {
-                // MQTT-3.8.3-3
-                let is_echo = target.options.no_local && publisher == Some(client);
-                if scope.includes(target) && !is_echo {
-                    receivers.push(Receiver::new(target));
-                }
-            },
-            Match::Shared(group) => {
-                let mut filters = group
-                    .iter()
-                    .filter_map(|(_, target)| target.shared.as_deref());
-                if let Some(filter) = filters.next() {
-                    shared(filter);
-                }
-            },
-        });
+        self.trie
+            .read()
+            .for_each_match(topic, |matched| match matched {
+                Match::Direct(client, target) => {
+                    // MQTT-3.8.3-3
+                    let is_echo = target.options.no_local && publisher == Some(client);
+                    if scope.includes(target) && !is_echo {
+                        receivers.push(Receiver::new(target));
+                    }
+                },
+                Match::Shared(group) => {
+                    let mut filters = group
+                        .iter()
+                        .filter_map(|(_, target)| target.shared.as_deref());
+                    if let Some(filter) = filters.next() {
+                        on_group(filter);
+                    }
+                },
+            });
+
         if receivers.len() > 1 {
             receivers.sort_unstable_by_key(|receiver| Arc::as_ptr(&receiver.mailbox).addr());
             receivers.dedup_by(Receiver::absorb);
             if umbel_storage::simulation::hooks().is_some() {
                 // Addresses differ between two runs of a seed.
-                receivers.sort_by_key(|one| (one.mailbox.client().clone(), one.mailbox.epoch()));
+                receivers.sort_by_key(|receiver| {
+                    (receiver.mailbox.client().clone(), receiver.mailbox.epoch())
+                });
             }
         }
         receivers
@@ -207,16 +213,16 @@ impl Router {
     pub(crate) fn free_member(
         &self,
         filter: &Filter,
-        mut holds: impl FnMut(&Mailbox) -> bool,
+        mut is_eligible: impl FnMut(&Mailbox) -> bool,
     ) -> Option<Receiver> {
-        let draw = self.next_turn();
+        let turn = self.next_turn();
         let trie = self.trie.read();
         let mut is_free = |target: &Target| {
-            target.mailbox.readiness() == MemberReadiness::Free && holds(&target.mailbox)
+            target.mailbox.readiness() == MemberReadiness::Free && is_eligible(&target.mailbox)
         };
         let (_, picked) = trie
             .group(filter)?
-            .pick(draw, |_, target| is_free(target))?;
+            .pick(turn, |_, target| is_free(target))?;
         // `pick` falls back to any member if none is free.
         is_free(picked).then(|| Receiver::new(picked))
     }
@@ -224,8 +230,8 @@ impl Router {
     /// Returns the shared subscriptions that match a topic.
     pub(crate) fn groups(&self, topic: &str) -> Vec<Filter> {
         let mut groups = Vec::new();
-        self.trie.read().for_each_match(topic, |found| {
-            if let Match::Shared(group) = found {
+        self.trie.read().for_each_match(topic, |matched| {
+            if let Match::Shared(group) = matched {
                 groups.extend(
                     group
                         .iter()
@@ -242,19 +248,22 @@ impl Router {
     pub(crate) fn members(
         &self,
         filter: &Filter,
-        mut holds: impl FnMut(&Mailbox) -> bool,
-        worst: MemberReadiness,
+        mut is_eligible: impl FnMut(&Mailbox) -> bool,
+        worst_readiness: MemberReadiness,
     ) -> Vec<Receiver> {
-        let draw = self.next_turn();
+        let turn = self.next_turn();
         let trie = self.trie.read();
         let members = trie.group(filter).into_iter().flat_map(Group::iter);
         let mut members: Vec<_> = members
             .map(|(_, target)| (target.mailbox.readiness(), target))
-            .filter(|(standing, target)| *standing <= worst && holds(&target.mailbox))
+            .filter(|(readiness, target)| {
+                *readiness <= worst_readiness && is_eligible(&target.mailbox)
+            })
             .collect();
-        let first = mix(draw, 0).checked_rem(members.len() as u64);
-        members.rotate_left(usize::try_from(first.unwrap_or_default()).unwrap_or_default());
-        members.sort_by_key(|(standing, _)| *standing);
+
+        let offset = mix(turn, 0).checked_rem(members.len() as u64);
+        members.rotate_left(usize::try_from(offset.unwrap_or_default()).unwrap_or_default());
+        members.sort_by_key(|(readiness, _)| *readiness);
         let receivers = members.into_iter().map(|(_, target)| Receiver::new(target));
         receivers.collect()
     }
@@ -264,12 +273,12 @@ impl Router {
     pub(crate) fn count_members(
         &self,
         filter: &Filter,
-        counts: impl Fn(&Mailbox) -> bool,
+        predicate: impl Fn(&Mailbox) -> bool,
     ) -> Option<u32> {
         let trie = self.trie.read();
         let members = trie.group(filter)?.iter();
-        let counted = members.filter(|(_, target)| counts(&target.mailbox));
-        u32::try_from(counted.take(MEMBERS_COUNTED).count()).ok()
+        let matching = members.filter(|(_, target)| predicate(&target.mailbox));
+        u32::try_from(matching.take(MEMBERS_COUNTED).count()).ok()
     }
 
     /// Advances the round-robin counter.
@@ -290,13 +299,13 @@ impl Receiver {
     }
 
     /// Adds another subscription of the same client to `kept`; false if it is another client.
-    fn absorb(other: &mut Self, kept: &mut Self) -> bool {
-        if !Arc::ptr_eq(&other.mailbox, &kept.mailbox) {
+    fn absorb(other: &mut Self, target: &mut Self) -> bool {
+        if !Arc::ptr_eq(&other.mailbox, &target.mailbox) {
             return false;
         }
-        kept.qos = kept.qos.max(other.qos);
-        kept.retain_as_published |= other.retain_as_published;
-        kept.ids.append(&mut other.ids);
+        target.qos = target.qos.max(other.qos);
+        target.retain_as_published |= other.retain_as_published;
+        target.ids.append(&mut other.ids);
         true
     }
 }

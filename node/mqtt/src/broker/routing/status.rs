@@ -36,6 +36,7 @@ impl Routing {
             let connected = self.router.members(filter, |_| true, MemberReadiness::Busy);
             receivers.extend(connected.into_iter().next());
         }
+
         let message = Message::from_cluster(
             topic,
             Bytes::from(value),
@@ -43,6 +44,7 @@ impl Routing {
             self.common.now(),
         );
         let message = Arc::new(message);
+
         let mut batch = self.batch(RetryPolicy::Never);
         for receiver in receivers {
             self.enqueue_for(&message, receiver, &mut batch);

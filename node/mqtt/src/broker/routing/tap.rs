@@ -27,27 +27,33 @@ struct Tapped {
 
 impl Routing {
     /// Routes a message of the cluster, or a will.
-    pub(crate) fn route(self: &Arc<Self>, mut message: Message, policy: RetryPolicy) -> Pending {
+    pub(crate) fn route(
+        self: &Arc<Self>,
+        mut message: Message,
+        retry_policy: RetryPolicy,
+    ) -> Pending {
         self.common.extensions.fill_notification(&mut message);
-        self.route_from(message, Author::Unverified, policy)
+        self.route_from(message, Author::Unverified, retry_policy)
     }
 
     fn apply_rules(&self, message: &Message, author: Author<'_>, tapped: &mut Tapped) {
         let rules = self.common.extensions.rules.get();
         let Some(RuleEffects {
-            is_taken,
+            is_taken: is_matched,
             is_consumed,
             pending,
         }) = rules.and_then(|rules| rules.apply(message, author))
         else {
             return;
         };
-        tapped.is_taken |= is_taken;
+
+        tapped.is_taken |= is_matched;
         tapped.is_consumed |= is_consumed;
         if pending.is_empty() {
             return;
         }
-        let done = start_settled(Box::pin(async {
+
+        let completion = start_settled(Box::pin(async {
             let mut settled = Settled::DONE;
             for actions in pending {
                 settled = settled.and(actions.await);
@@ -58,8 +64,9 @@ impl Routing {
             }
             settled
         }));
+
         if message.qos > Qos::AtMostOnce && !matches!(author, Author::Unverified) {
-            tapped.stored = std::mem::replace(&mut tapped.stored, NOTHING).and(done);
+            tapped.stored = std::mem::replace(&mut tapped.stored, NOTHING).and(completion);
         }
     }
 
@@ -83,10 +90,10 @@ impl Routing {
         self: &Arc<Self>,
         mut message: Message,
         author: Author<'_>,
-        policy: RetryPolicy,
+        retry_policy: RetryPolicy,
     ) -> Pending {
         let Some(fleet) = self.common.fleet() else {
-            return self.route_to_subscribers(message, policy);
+            return self.route_to_subscribers(message, retry_policy);
         };
         let is_awaited = message.qos > Qos::AtMostOnce;
         let outcome = fleet.tap(&message, author);
@@ -96,6 +103,7 @@ impl Routing {
             is_taken: outcome.is_taken,
             is_consumed: outcome.is_consumed,
         };
+
         self.apply_rules(&message, author, &mut tapped);
         if parse_basic_ingest(&message.topic).is_some()
             && !std::mem::replace(&mut tapped.is_taken, true)
@@ -106,7 +114,7 @@ impl Routing {
 
         // Queues do not account for the memory of a cause.
         message.cause = None;
-        let taken = match (tapped.stored, outcome.committed.filter(|_| is_awaited)) {
+        let tap_result = match (tapped.stored, outcome.committed.filter(|_| is_awaited)) {
             (stored, Some(committed)) => start_settled(Box::pin(async move {
                 settle_profile(committed.await).and(stored.settled().await)
             })),
@@ -114,18 +122,19 @@ impl Routing {
                 Pending::Ready(Outcome::Done)
             },
             (Pending::Ready(Outcome::NoMatch), None) => {
-                return self.route_to_subscribers(message, policy);
+                return self.route_to_subscribers(message, retry_policy);
             },
             (stored, None) => stored,
         };
+
         if tapped.is_consumed {
-            return taken;
+            return tap_result;
         }
-        match (self.route_to_subscribers(message, policy), taken) {
-            (routed @ Pending::Waiting(_), Pending::Ready(done)) => {
-                routed.then(move |routed| routed.and(done))
+        match (self.route_to_subscribers(message, retry_policy), tap_result) {
+            (routed @ Pending::Waiting(_), Pending::Ready(tap_outcome)) => {
+                routed.then(move |routed| routed.and(tap_outcome))
             },
-            (routed, taken) => routed.and(taken),
+            (routed, tap_result) => routed.and(tap_result),
         }
     }
 }

@@ -52,9 +52,9 @@ impl Writers {
         let (Some(client), Some(epoch)) = (&message.publisher, message.publisher_epoch()) else {
             return false;
         };
-        let known = self.writer(&message.topic);
-        known
-            .and_then(|known| known.connection.as_ref())
+        let entry = self.writer(&message.topic);
+        entry
+            .and_then(|entry| entry.connection.as_ref())
             .is_some_and(|(writer, newest)| writer == client && *newest > epoch)
     }
 
@@ -64,9 +64,10 @@ impl Writers {
             (Some(client), Some(epoch)) => Some((client.clone(), epoch)),
             _ if message.payload.is_empty() => self
                 .writer(&message.topic)
-                .and_then(|known| known.connection.clone()),
+                .and_then(|existing| existing.connection.clone()),
             _ => return,
         };
+
         if self.is_due(now) || self.recent.len() >= TOPICS_MAX {
             self.rotate(now);
         }
@@ -75,7 +76,7 @@ impl Writers {
             has_cleared: message.payload.is_empty(),
         };
         match self.recent.get_mut(&message.topic) {
-            Some(known) => *known = writer,
+            Some(existing) => *existing = writer,
             None => {
                 self.recent.insert(message.topic.clone(), writer);
             },

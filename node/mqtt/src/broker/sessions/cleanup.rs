@@ -29,40 +29,45 @@ struct Inner {
 
 impl PendingCleanups {
     /// Registers the pending deletion of a client's rows.
-    pub(super) fn add(&self, client: &ClientId, cleared: Pending) {
-        if cleared.known().is_some_and(Outcome::is_done) {
+    pub(super) fn add(&self, client: &ClientId, cleanup: Pending) {
+        if cleanup.known().is_some_and(Outcome::is_done) {
             return;
         }
         let mut inner = self.0.lock();
-        let Inner { sessions, tidy_at } = &mut *inner;
-        if sessions.len() >= *tidy_at {
-            sessions.retain(|_, cleared| cleared.known().is_none());
-            *tidy_at = (sessions.len() * 2).max(PRUNE_THRESHOLD_MIN);
+        let Inner {
+            sessions,
+            tidy_at: prune_threshold,
+        } = &mut *inner;
+        if sessions.len() >= *prune_threshold {
+            sessions.retain(|_, cleanup| cleanup.known().is_none());
+            *prune_threshold = (sessions.len() * 2).max(PRUNE_THRESHOLD_MIN);
         }
-        sessions.insert(client.clone(), cleared);
+        sessions.insert(client.clone(), cleanup);
     }
 
     fn for_client(&self, client: &ClientId) -> Option<Pending> {
         let mut inner = self.0.lock();
-        let cleared = inner.sessions.get(client).cloned()?;
-        if cleared.known().is_some() {
+        let cleanup = inner.sessions.get(client).cloned()?;
+        if cleanup.known().is_some() {
             inner.sessions.remove(client);
         }
-        Some(cleared)
+        Some(cleanup)
     }
 }
 
 impl Sessions {
     /// Completes when all rows of the client's earlier sessions are deleted.
-    pub(super) fn wait_for_cleanup(&self, home: &Mailbox) -> Pending {
-        let Some(cleared) = self.clearing.for_client(home.client()) else {
+    pub(super) fn wait_for_cleanup(&self, session: &Mailbox) -> Pending {
+        let Some(cleanup) = self.clearing.for_client(session.client()) else {
             return Pending::Ready(Outcome::Done);
         };
-        let is_refused = cleared.known().is_some_and(|outcome| !outcome.is_done());
-        if !is_refused || self.leftovers.has_rows_of(home.client()) {
-            return cleared;
+        let has_failed = cleanup.known().is_some_and(|outcome| !outcome.is_done());
+        if !has_failed || self.leftovers.has_rows_of(session.client()) {
+            return cleanup;
         }
-        self.purge(home);
-        self.clearing.for_client(home.client()).unwrap_or(cleared)
+        self.purge(session);
+        self.clearing
+            .for_client(session.client())
+            .unwrap_or(cleanup)
     }
 }

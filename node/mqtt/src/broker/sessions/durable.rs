@@ -37,6 +37,7 @@ impl Sessions {
         self.deletions.prepend_in_doubt(term, &mut writes);
         let generation = self.homes.unwritten_generation(shard);
         writes.extend(generation.map(rows::generation));
+
         let term = if self.homes.is_following() {
             Some(term)
         } else {
@@ -49,18 +50,19 @@ impl Sessions {
     }
 
     /// Returns whether the shard is still in the term in which the session was loaded.
-    pub(super) fn may_write(&self, home: &Mailbox) -> bool {
-        !self.homes.is_following() || self.common.ledger.term(home.shard()) == Some(home.term())
+    pub(super) fn may_write(&self, session: &Mailbox) -> bool {
+        !self.homes.is_following()
+            || self.common.ledger.term(session.shard()) == Some(session.term())
     }
 
     /// Proposes writes of a session.
-    pub(crate) fn propose_for(&self, home: &Mailbox, writes: Vec<Write>) -> Receipt {
-        self.propose(home.shard(), home.term(), writes)
+    pub(crate) fn propose_for(&self, session: &Mailbox, writes: Vec<Write>) -> Receipt {
+        self.propose(session.shard(), session.term(), writes)
     }
 
     /// Proposes writes of a session. Completes when they are committed.
-    pub(crate) fn write(&self, home: &Mailbox, writes: Vec<Write>) -> Pending {
-        let receipt = self.propose_for(home, writes);
+    pub(crate) fn write(&self, session: &Mailbox, writes: Vec<Write>) -> Pending {
+        let receipt = self.propose_for(session, writes);
         start(Box::pin(async move {
             match receipt.await {
                 // The gateway retries this outcome. A busy shard recovers soon, unlike a full disk.
@@ -80,9 +82,10 @@ impl Sessions {
         if outcome.is_err() {
             metrics::dropped(DropReason::NotStored, rows.len());
         }
+
         for row in rows {
             let is_shared = row.shared.is_some();
-            let is_known = row.mailbox.settle(row.sequence, row.cost, outcome);
+            let is_live = row.mailbox.settle(row.sequence, row.cost, outcome);
             if outcome == Err(ProposeError::Unknown) {
                 // The sender retries with a new row, so delete this one and its receipt in case they
                 // commit. This also applies if the session has ended.
@@ -90,7 +93,8 @@ impl Sessions {
                 self.deletions.in_doubt.lock().insert(key, receipt_slot);
                 self.delete_soon(&row.mailbox, row.sequence);
             }
-            if is_known {
+
+            if is_live {
                 self.feed(&row.mailbox);
             } else if outcome.is_ok() {
                 // The session ended between the offer and the commit, so its deletion missed this
@@ -120,8 +124,8 @@ impl Sessions {
 
         let receipt = self.propose_for(mailbox, writes.into());
         if tokio::runtime::Handle::try_current().is_ok() {
-            let cleared = start(Box::pin(async move { Outcome::from(receipt.await) }));
-            self.clearing.add(mailbox.client(), cleared);
+            let cleanup = start(Box::pin(async move { Outcome::from(receipt.await) }));
+            self.clearing.add(mailbox.client(), cleanup);
         }
     }
 }
@@ -224,8 +228,9 @@ impl Sessions {
         let mut waiting = mem::take(&mut *self.deletions.waiting.lock());
         let home = |mailbox: &Mailbox| (mailbox.shard(), mailbox.term());
         waiting.sort_by_key(|(mailbox, _)| home(mailbox));
+
         let mut proposals = Vec::new();
-        let by_shard = waiting.chunk_by(|one, other| home(&one.0) == home(&other.0));
+        let by_shard = waiting.chunk_by(|a, b| home(&a.0) == home(&b.0));
         for rows in by_shard.flat_map(|rows| rows.chunks(DELETIONS_MAX)) {
             let Some((mailbox, _)) = rows.first() else {
                 continue;
@@ -235,20 +240,21 @@ impl Sessions {
             });
             proposals.push((rows, self.propose_for(mailbox, writes.collect())));
         }
-        let mut refused = Vec::new();
+
+        let mut retries = Vec::new();
         for (rows, receipt) in proposals {
             if receipt.await.is_ok() {
                 for (mailbox, sequence) in rows {
                     self.deletions.finish(mailbox, *sequence);
                     let mut state = mailbox.lock();
-                    let mut is_waited_for = false;
+                    let mut is_blocked = false;
                     if let Some(outbound) = state.outbound_if_any() {
                         outbound.end_delete(*sequence);
-                        is_waited_for = outbound.waits_for_identifier();
+                        is_blocked = outbound.waits_for_identifier();
                     }
                     state.shrink_if_idle();
                     drop(state);
-                    if is_waited_for {
+                    if is_blocked {
                         self.feed(mailbox);
                     }
                 }
@@ -257,15 +263,16 @@ impl Sessions {
                 // queued messages. A lapsed lease can return in the same term.
                 for (home, sequence) in rows {
                     if self.may_write(home) || self.loaded_term(home.shard()) == home.term() {
-                        refused.push((Arc::clone(home), *sequence));
+                        retries.push((Arc::clone(home), *sequence));
                     } else {
                         self.deletions.finish(home, *sequence);
                     }
                 }
             }
         }
-        if !refused.is_empty() {
-            self.deletions.waiting.lock().append(&mut refused);
+
+        if !retries.is_empty() {
+            self.deletions.waiting.lock().append(&mut retries);
             self.schedule_deletions(DELETE_RETRY);
         }
     }

@@ -17,20 +17,22 @@ impl Sessions {
         if self.homes.get(client).is_none() {
             return; // most clients have none
         }
-        let mut place = self.homes.lock(client);
-        if place.get(client).is_some_and(|home| home.epoch() <= epoch)
-            && let Some(home) = place.remove(client)
+        let mut mailboxes = self.homes.lock(client);
+        if mailboxes
+            .get(client)
+            .is_some_and(|session| session.epoch() <= epoch)
+            && let Some(session) = mailboxes.remove(client)
         {
-            self.dispose(&home, None);
+            self.dispose(&session, None);
         }
     }
 
     /// Redistributes or drops the in-memory messages of an ended session. May be called under any
     /// lock.
-    pub(crate) fn handle_undelivered(&self, left: Undelivered) {
-        metrics::dropped(DropReason::ConnectionEnded, left.lost);
-        self.redistribute(left.shared);
-        self.routing.release_backups(left.returned);
+    pub(crate) fn handle_undelivered(&self, undelivered: Undelivered) {
+        metrics::dropped(DropReason::ConnectionEnded, undelivered.lost);
+        self.redistribute(undelivered.shared);
+        self.routing.release_backups(undelivered.returned);
     }
 
     /// Destroys a mailbox. The caller holds the client's table lock, so a newer session is not
@@ -41,13 +43,14 @@ impl Sessions {
         superseded_by: Option<SessionEpoch>,
     ) {
         mailbox.set_terminated();
-        let next = mailbox.lock().next_sequence();
+        let next_sequence = mailbox.lock().next_sequence();
         let ended = mailbox.end(superseded_by);
         self.routing
             .remove_subscriptions(&ended.subscriptions, mailbox);
         self.handle_undelivered(ended.leavings);
+
         if mailbox.is_durable() {
-            self.homes.raise_floor(mailbox.shard(), next);
+            self.homes.raise_floor(mailbox.shard(), next_sequence);
             // Rows of an earlier session may also await redistribution.
             if ended.rows.has_shared || self.leftovers.has_rows_of(mailbox.client()) {
                 self.redistribute_rows(Arc::clone(mailbox), ended.rows);

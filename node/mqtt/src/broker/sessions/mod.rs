@@ -74,9 +74,9 @@ impl Sessions {
     }
 
     /// Starts a fan-out to local sessions.
-    fn batch(&self, policy: RetryPolicy) -> Batch {
+    fn batch(&self, retry_policy: RetryPolicy) -> Batch {
         let queues = self.this.upgrade();
-        Batch::new(queues.map(|queues| queues as Arc<dyn Queues>), policy)
+        Batch::new(queues.map(|queues| queues as Arc<dyn Queues>), retry_policy)
     }
 }
 

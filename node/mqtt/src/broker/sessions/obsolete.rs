@@ -21,52 +21,59 @@ impl Sessions {
     /// See [`Outbox::drop_obsolete`](umbel_actors::ports::Outbox::drop_obsolete).
     pub(crate) async fn drop_obsolete(self: Arc<Self>, obsolete: Vec<Obsolete>) -> bool {
         let mut queues = Vec::new();
-        for one in obsolete {
-            if !self.is_shard_ready(self.common.shard_of(&one.device)) {
+        for entry in obsolete {
+            if !self.is_shard_ready(self.common.shard_of(&entry.device)) {
                 return false;
             }
-            let home = self.homes.get(&one.device);
-            let home = home.filter(|home| !home.is_connected());
-            let next = home.as_ref().and_then(|home| {
-                let mut state = home.lock();
+            let session = self.homes.get(&entry.device);
+            let session = session.filter(|session| !session.is_connected());
+            let next_sequence = session.as_ref().and_then(|session| {
+                let mut state = session.lock();
                 state.outbound_if_any().map(|queue| queue.next_sequence())
             });
-            if let (Some(home), Some(next)) = (home, next) {
-                queues.push((home, next, one));
+            if let (Some(session), Some(next_sequence)) = (session, next_sequence) {
+                queues.push((session, next_sequence, entry));
             }
         }
         if queues.is_empty() {
             return true;
         }
+
         // A message that was published a moment ago cannot be read before its row is committed.
         for _ in RetryPolicy::attempts() {
-            if queues.iter().all(|(home, next, _)| is_stored(home, *next)) {
+            if queues
+                .iter()
+                .all(|(session, next_sequence, _)| is_stored(session, *next_sequence))
+            {
                 break;
             }
             RetryPolicy::pause().await;
         }
+
         let sessions = Arc::clone(&self);
-        let dropped = spawn_blocking(move || {
-            for (home, _, obsolete) in &queues {
-                sessions.drop_from_queue(home, obsolete);
+        let task = spawn_blocking(move || {
+            for (session, _, obsolete) in &queues {
+                sessions.drop_from_queue(session, obsolete);
             }
         });
-        let is_done = dropped.await.is_ok();
+        let is_done = task.await.is_ok();
         self.delete_now().await;
         is_done
     }
 
-    fn drop_from_queue(&self, home: &Arc<Mailbox>, obsolete: &Obsolete) {
-        let base = home.lock().outbound_if_any().map(|queue| queue.base());
+    fn drop_from_queue(&self, session: &Arc<Mailbox>, obsolete: &Obsolete) {
+        let base = session.lock().outbound_if_any().map(|queue| queue.base());
         let Some(mut after) = base else {
             return;
         };
+
         loop {
-            let (page, is_last) = self.read_queue(home, after, PAGE);
+            let (page, is_last) = self.read_queue(session, after, PAGE);
             let Some(last) = page.last() else {
                 return;
             };
             after = last.sequence;
+
             let rows = page.iter().filter(|row| obsolete.matches(&row.message));
             let rows: Vec<_> = rows
                 .map(|row| Row {
@@ -76,8 +83,9 @@ impl Sessions {
                     released: row.released,
                 })
                 .collect();
+
             let removed = {
-                let mut state = home.lock();
+                let mut state = session.lock();
                 if state.ended {
                     return;
                 }
@@ -85,9 +93,10 @@ impl Sessions {
                 let queue = state.outbound_if_any();
                 queue.map_or_else(Vec::new, |queue| queue.expire(&rows, true))
             };
+
             metrics::dropped(DropReason::Withdrawn, removed.len());
             for sequence in removed {
-                self.delete_soon(home, sequence);
+                self.delete_soon(session, sequence);
             }
             if is_last {
                 return;
@@ -97,8 +106,8 @@ impl Sessions {
 }
 
 /// Whether all rows below this sequence number are committed.
-fn is_stored(home: &Mailbox, next: u64) -> bool {
-    let mut state = home.lock();
+fn is_stored(session: &Mailbox, next_sequence: u64) -> bool {
+    let mut state = session.lock();
     let queue = state.outbound_if_any();
-    queue.is_none_or(|queue| queue.is_settled_below(next))
+    queue.is_none_or(|queue| queue.is_settled_below(next_sequence))
 }

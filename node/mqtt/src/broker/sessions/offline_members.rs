@@ -54,41 +54,48 @@ struct OfflineMember {
 impl Sessions {
     /// Starts redistribution tasks. `away` holds the offline sessions with shared subscription
     /// messages.
-    pub(super) fn redistribute_offline(&self, away: Vec<Arc<Mailbox>>) {
-        let mut known = self.away.0.lock();
-        if away.is_empty() && known.is_empty() {
+    pub(super) fn redistribute_offline(&self, offline: Vec<Arc<Mailbox>>) {
+        let mut tracked = self.away.0.lock();
+        if offline.is_empty() && tracked.is_empty() {
             return;
         }
-        let mut offering = known.values().filter(|known| known.is_offering).count();
-        let mut still = BTreeMap::new();
-        for home in away {
-            let client = home.client().clone();
-            let mut one = known.remove(&client).unwrap_or_else(|| OfflineMember {
+
+        let mut offering = tracked
+            .values()
+            .filter(|tracked| tracked.is_offering)
+            .count();
+        let mut still_offline = BTreeMap::new();
+        for session in offline {
+            let client = session.client().clone();
+            let mut member = tracked.remove(&client).unwrap_or_else(|| OfflineMember {
                 since: Instant::now(),
                 is_offering: false,
             });
-            let may_begin = !one.is_offering && offering < OFFERING_MAX;
-            if may_begin && self.has_connected_group_member(&home) {
-                one.is_offering = true;
+
+            let may_begin = !member.is_offering && offering < OFFERING_MAX;
+            if may_begin && self.has_connected_group_member(&session) {
+                member.is_offering = true;
                 offering += 1;
-                let may_be_back = one.since.elapsed() < RECONNECT_GRACE;
-                let (sessions, home) = (Weak::clone(&self.this), Arc::clone(&home));
-                tokio::spawn(async move { offer(sessions, home, may_be_back).await });
+                let may_reconnect = member.since.elapsed() < RECONNECT_GRACE;
+                let sessions = Weak::clone(&self.this);
+                let session = Arc::clone(&session);
+                tokio::spawn(async move { offer(sessions, session, may_reconnect).await });
             }
-            still.insert(client, one);
+            still_offline.insert(client, member);
         }
+
         // Keep entries with a running task, which clears the flag when it ends.
-        still.extend(
-            std::mem::take(&mut *known)
+        still_offline.extend(
+            std::mem::take(&mut *tracked)
                 .into_iter()
-                .filter(|(_, one)| one.is_offering),
+                .filter(|(_, member)| member.is_offering),
         );
-        *known = still;
+        *tracked = still_offline;
     }
 
-    fn has_connected_group_member(&self, home: &Mailbox) -> bool {
+    fn has_connected_group_member(&self, session: &Mailbox) -> bool {
         let groups: Vec<Filter> = {
-            let state = home.lock();
+            let state = session.lock();
             let filters = state.subscriptions.iter().map(|(filter, _)| filter);
             filters
                 .filter(|filter| filter.group().is_some())
@@ -103,40 +110,46 @@ impl Sessions {
     /// was not accepted.
     async fn offer_from(
         &self,
-        home: &Arc<Mailbox>,
+        session: &Arc<Mailbox>,
         mut after: u64,
-        may_be_back: bool,
+        may_reconnect: bool,
     ) -> Option<u64> {
-        let (mut again, mut refused) = (None, Vec::<Arc<Filter>>::new());
+        let mut retry_after = None;
+        let mut failed_groups = Vec::<Arc<Filter>>::new();
         loop {
-            let (page, is_last) = self.read_queue(home, after, PAGE);
+            let (page, is_last) = self.read_queue(session, after, PAGE);
             for row in page {
-                let before = std::mem::replace(&mut after, row.sequence);
+                let previous = std::mem::replace(&mut after, row.sequence);
                 let Some(filter) = row.share.as_ref().map(|share| Arc::clone(&share.filter)) else {
                     continue;
                 };
-                let was_sent = home.lock().outbound().was_sent(row.sequence);
-                let is_own = row.released || was_sent && may_be_back;
-                if is_own || !share::should_reassign(row.qos, was_sent) || refused.contains(&filter)
+
+                let was_sent = session.lock().outbound().was_sent(row.sequence);
+                let must_keep = row.released || was_sent && may_reconnect;
+                if must_keep
+                    || !share::should_reassign(row.qos, was_sent)
+                    || failed_groups.contains(&filter)
                 {
                     continue;
                 }
-                if !self.offer_one(home, row, &filter).await {
-                    again = again.or(Some(before));
-                    refused.push(filter);
+                if !self.offer_one(session, row, &filter).await {
+                    retry_after = retry_after.or(Some(previous));
+                    failed_groups.push(filter);
                 }
             }
-            if is_last || home.readiness() != MemberReadiness::Offline {
-                return again;
+
+            if is_last || session.readiness() != MemberReadiness::Offline {
+                return retry_after;
             }
         }
     }
 
     /// Offers one message. On false, it and the later messages of its group stay queued.
-    async fn offer_one(&self, home: &Arc<Mailbox>, row: Delivery, filter: &Filter) -> bool {
-        let (sequence, size) = (row.sequence, cost(&row.message));
+    async fn offer_one(&self, session: &Arc<Mailbox>, row: Delivery, filter: &Filter) -> bool {
+        let sequence = row.sequence;
+        let size = cost(&row.message);
         {
-            let mut state = home.lock();
+            let mut state = session.lock();
             if state.ended
                 || state.gateway.is_some()
                 || !state.outbound().try_reassign_row(sequence, size)
@@ -144,27 +157,29 @@ impl Sessions {
                 return false;
             }
         }
+
         if self
             .routing
             .offer_to_free_member(&row.message, filter)
             .await
             == Outcome::Done
         {
-            self.delete_soon(home, sequence);
+            self.delete_soon(session, sequence);
             return true;
         }
-        let is_back = {
-            let mut state = home.lock();
-            let is_back = state.ended || state.gateway.is_some();
-            if !is_back {
+
+        let has_returned = {
+            let mut state = session.lock();
+            let has_returned = state.ended || state.gateway.is_some();
+            if !has_returned {
                 state.outbound().restore_row(sequence, size);
             }
-            is_back
+            has_returned
         };
-        if is_back {
+        if has_returned {
             // The returning client did not see this row, so offer it to all members, including that
             // client.
-            self.redistribute(vec![Leftover::with_row(row, home, sequence)]);
+            self.redistribute(vec![Leftover::with_row(row, session, sequence)]);
         }
         false
     }
@@ -172,18 +187,19 @@ impl Sessions {
 
 /// Offers an offline member's messages until it returns, no other member is connected, or none are
 /// left.
-async fn offer(sessions: Weak<Sessions>, home: Arc<Mailbox>, may_be_back: bool) {
-    let mut from = Some(0);
-    while let Some(after) = from {
+async fn offer(sessions: Weak<Sessions>, session: Arc<Mailbox>, may_reconnect: bool) {
+    let mut cursor = Some(0);
+    while let Some(after) = cursor {
         let Some(sessions) = sessions.upgrade() else {
             return;
         };
-        from = sessions.offer_from(&home, after, may_be_back).await;
-        let goes_on = home.readiness() == MemberReadiness::Offline
-            && sessions.has_connected_group_member(&home);
-        if from.is_none() || !goes_on {
-            if let Some(known) = sessions.away.0.lock().get_mut(home.client()) {
-                known.is_offering = false;
+        cursor = sessions.offer_from(&session, after, may_reconnect).await;
+
+        let should_continue = session.readiness() == MemberReadiness::Offline
+            && sessions.has_connected_group_member(&session);
+        if cursor.is_none() || !should_continue {
+            if let Some(member) = sessions.away.0.lock().get_mut(session.client()) {
+                member.is_offering = false;
             }
             return;
         }

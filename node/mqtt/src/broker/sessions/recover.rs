@@ -69,21 +69,22 @@ pub(crate) struct Queues {
 impl Sessions {
     /// See [`Broker::recover`](crate::broker::Broker::recover).
     pub(crate) fn recover(self: &Arc<Self>) -> Recovered {
-        let mut found = Recovered::default();
+        let mut recovered = Recovered::default();
         for shard in (0..self.common.ledger.shards()).map(ShardId) {
             let queues = self.read_queues(shard);
-            self.recover_shard(shard, Term::default(), queues, &mut found);
+            self.recover_shard(shard, Term::default(), queues, &mut recovered);
         }
-        found.sessions = self.homes.len();
+        recovered.sessions = self.homes.len();
+
         tracing::info!(
-            sessions = found.sessions,
-            subscriptions = found.subscriptions,
-            queued = found.queued,
-            retained = found.retained,
-            unreadable = found.unreadable,
+            sessions = recovered.sessions,
+            subscriptions = recovered.subscriptions,
+            queued = recovered.queued,
+            retained = recovered.retained,
+            unreadable = recovered.unreadable,
             "sessions and retained messages recovered"
         );
-        found
+        recovered
     }
 
     /// See [`Broker::end_orphans`](crate::broker::Broker::end_orphans).
@@ -91,22 +92,23 @@ impl Sessions {
         self: &Arc<Self>,
         is_known: impl Fn(&ClientId) -> Option<bool>,
     ) -> usize {
-        let mut recovered: Vec<_> = self
+        let mut orphans: Vec<_> = self
             .homes
             .iter()
-            .map(|home| home.client().clone())
+            .map(|mailbox| mailbox.client().clone())
             .collect();
-        recovered.retain(|client| is_known(client) == Some(false));
-        for client in &recovered {
+        orphans.retain(|client| is_known(client) == Some(false));
+        for client in &orphans {
             self.end_durable(client, SessionEpoch::default());
         }
-        if !recovered.is_empty() {
+
+        if !orphans.is_empty() {
             tracing::warn!(
-                sessions = recovered.len(),
+                sessions = orphans.len(),
                 "removed the stored data of ended sessions"
             );
         }
-        recovered.len()
+        orphans.len()
     }
 
     /// Loads the sessions and retained messages of a shard whose queues were already read.
@@ -115,47 +117,55 @@ impl Sessions {
         shard: ShardId,
         term: Term,
         queues: Queues,
-        found: &mut Recovered,
+        recovered: &mut Recovered,
     ) {
-        found.unreadable += queues.unreadable;
+        recovered.unreadable += queues.unreadable;
         self.common.receipts.load(shard, term, queues.receipts);
+
         let floor = self.homes.floor(shard);
         let window = usize::from(self.common.config.inflight_max);
         let mut members = Vec::new();
         for (client, queue) in queues.rows {
-            found.queued += queue.rows.len();
-            let home = self.get_or_create_session(&client, shard, term);
-            let mut state = home.lock();
+            recovered.queued += queue.rows.len();
+            let mailbox = self.get_or_create_session(&client, shard, term);
+            let mut state = mailbox.lock();
             let mut outbound = Outbound::recovered(&queue.rows, window, floor);
             outbound.set_first_expiry(queue.first_expiry);
             outbound.set_has_shared(!queue.groups.is_empty());
             state.restore(outbound);
             drop(state);
             if !queue.groups.is_empty() {
-                members.push((home, queue.groups));
+                members.push((mailbox, queue.groups));
             }
         }
-        self.recover_inbound(shard, term, found);
+
+        self.recover_inbound(shard, term, recovered);
         // Subscriptions come last, because they start the delivery of messages.
-        self.recover_subscriptions(shard, term, found);
-        for (home, groups) in members {
+        self.recover_subscriptions(shard, term, recovered);
+        for (mailbox, groups) in members {
             let is_member = {
-                let state = home.lock();
+                let state = mailbox.lock();
                 groups.iter().all(|filter| state.is_subscribed(filter))
             };
             if !is_member {
-                self.redistribute_orphaned_rows(&home);
+                self.redistribute_orphaned_rows(&mailbox);
             }
         }
-        self.recover_retained(shard, found);
+
+        self.recover_retained(shard, recovered);
     }
 
-    fn recover_subscriptions(self: &Arc<Self>, shard: ShardId, term: Term, found: &mut Recovered) {
+    fn recover_subscriptions(
+        self: &Arc<Self>,
+        shard: ShardId,
+        term: Term,
+        recovered: &mut Recovered,
+    ) {
         let mut subscriptions = 0;
         self.each_row(
             shard,
             Table::Subscription,
-            &mut found.unreadable,
+            &mut recovered.unreadable,
             |key, value| {
                 let Some((client, rest)) = rows::split(key) else {
                     return false;
@@ -166,23 +176,27 @@ impl Sessions {
                 let (Some(filter), Ok(options)) = (filter, rows::decode_subscription(value)) else {
                     return false;
                 };
-                let home = self.get_or_create_session(&client, shard, term);
-                home.lock().subscribe(&filter, options);
-                self.routing.add_subscription(&filter, &home, options);
+
+                let mailbox = self.get_or_create_session(&client, shard, term);
+                mailbox.lock().subscribe(&filter, options);
+                self.routing.add_subscription(&filter, &mailbox, options);
                 subscriptions += 1;
                 true
             },
         );
-        found.subscriptions += subscriptions;
+        recovered.subscriptions += subscriptions;
     }
 
     /// Scans the queues of a shard.
     pub(crate) fn read_queues(&self, shard: ShardId) -> Queues {
         let mut queues = Queues::default();
-        let (mut rows, mut generation, mut highest) = (BTreeMap::new(), 0, 0);
+        let mut rows = BTreeMap::new();
+        let mut generation = 0;
+        let mut max_sequence = 0;
         let generation_key = rows::generation_key();
         let unreadable = &mut queues.unreadable;
-        let is_whole = self.each_row(shard, Table::Queue, unreadable, |key, value| {
+
+        let is_complete = self.each_row(shard, Table::Queue, unreadable, |key, value| {
             if key == generation_key {
                 generation = rows::decode_generation(value).unwrap_or_default();
                 return generation > 0;
@@ -191,12 +205,14 @@ impl Sessions {
                 queues.receipts.push(receipt);
                 return true;
             }
-            let place =
+
+            let parsed_key =
                 rows::split(key).and_then(|(client, rest)| Some((client, rows::sequence(rest)?)));
-            let Some((client, sequence)) = place else {
+            let Some((client, sequence)) = parsed_key else {
                 return false;
             };
-            highest = highest.max(sequence);
+            max_sequence = max_sequence.max(sequence);
+
             // An undecodable row still reserves its sequence number.
             let row = rows::decode_queued(sequence, value);
             let size = row.as_ref().map_or(value.len(), |row| cost(&row.message));
@@ -210,65 +226,78 @@ impl Sessions {
             }
             row.is_ok()
         });
+
         Queues {
             rows,
-            is_whole,
+            is_whole: is_complete,
             generation,
-            highest,
+            highest: max_sequence,
             ..queues
         }
     }
 
-    fn recover_inbound(self: &Arc<Self>, shard: ShardId, term: Term, found: &mut Recovered) {
-        self.each_row(shard, Table::Inbound, &mut found.unreadable, |key, _| {
-            let place =
-                rows::split(key).and_then(|(client, rest)| Some((client, rows::identifier(rest)?)));
-            let Some((client, id)) = place else {
-                return false;
-            };
-            self.get_or_create_session(&client, shard, term)
-                .lock()
-                .inbound
-                .insert(id, Inbound::Received);
-            true
-        });
+    fn recover_inbound(self: &Arc<Self>, shard: ShardId, term: Term, recovered: &mut Recovered) {
+        self.each_row(
+            shard,
+            Table::Inbound,
+            &mut recovered.unreadable,
+            |key, _| {
+                let parsed_key = rows::split(key)
+                    .and_then(|(client, rest)| Some((client, rows::identifier(rest)?)));
+                let Some((client, id)) = parsed_key else {
+                    return false;
+                };
+                self.get_or_create_session(&client, shard, term)
+                    .lock()
+                    .inbound
+                    .insert(id, Inbound::Received);
+                true
+            },
+        );
     }
 
-    fn recover_retained(self: &Arc<Self>, shard: ShardId, found: &mut Recovered) {
-        let (mut retained, now) = (0, self.common.now());
-        self.each_row(shard, Table::Retained, &mut found.unreadable, |_, value| {
-            let Ok(message) = rows::decode_retained(value) else {
-                return false;
-            };
-            retained += usize::from(self.routing.retained.restore(&message, now));
-            true
-        });
-        found.retained += retained;
+    fn recover_retained(self: &Arc<Self>, shard: ShardId, recovered: &mut Recovered) {
+        let mut retained = 0;
+        let now = self.common.now();
+        self.each_row(
+            shard,
+            Table::Retained,
+            &mut recovered.unreadable,
+            |_, value| {
+                let Ok(message) = rows::decode_retained(value) else {
+                    return false;
+                };
+                retained += usize::from(self.routing.retained.restore(&message, now));
+                true
+            },
+        );
+        recovered.retained += retained;
     }
 
     /// Returns the session that a row belongs to, and creates it if necessary.
     fn get_or_create_session(&self, client: &ClientId, shard: ShardId, term: Term) -> Arc<Mailbox> {
-        let mut place = self.homes.lock(client);
-        if let Some(known) = place.get(client) {
-            if known.term() == term {
-                return Arc::clone(known);
+        let mut mailboxes = self.homes.lock(client);
+        if let Some(existing) = mailboxes.get(client) {
+            if existing.term() == term {
+                return Arc::clone(existing);
             }
             // A stale session, inserted after the sessions of its term were unloaded.
-            let old = Arc::clone(known);
+            let old = Arc::clone(existing);
             let ended = old.end(None);
             self.routing
                 .remove_subscriptions(&ended.subscriptions, &old);
         }
+
         let floor = self.homes.floor(shard);
-        let home = Arc::new(Mailbox::durable(
+        let mailbox = Arc::new(Mailbox::durable(
             client.clone(),
             self.common.summaries.of(shard),
             term,
             SessionEpoch::default(),
             floor,
         ));
-        place.insert(Arc::clone(&home));
-        home
+        mailboxes.insert(Arc::clone(&mailbox));
+        mailbox
     }
 
     /// Scans the client records to reauthorize stored wills and to load durable sessions without
@@ -278,14 +307,18 @@ impl Sessions {
         let Some(fleet) = self.common.fleet() else {
             return;
         };
-        let (mut rowless, mut unreadable, mut unjudged) = (Vec::new(), 0, Vec::new());
+
+        let mut rowless = Vec::new();
+        let mut unreadable = 0;
+        let mut will_checks = Vec::new();
         self.each_row(shard, Table::Device, &mut unreadable, |key, value| {
             let client = std::str::from_utf8(key).ok();
             let client = client.and_then(|text| ClientId::parse(text).ok());
             let (Some(client), Ok(record)) = (client, record::decode_device(value)) else {
                 return true; // The fleet reports unreadable records.
             };
-            unjudged.extend(self.reauthorize_wills(&client, &record));
+
+            will_checks.extend(self.reauthorize_wills(&client, &record));
             if record.session.is_some_and(|session| session.durable)
                 && self.homes.get(&client).is_none()
             {
@@ -293,22 +326,25 @@ impl Sessions {
             }
             true
         });
-        if !unjudged.is_empty() {
-            let judging =
-                stream::iter(unjudged).for_each_concurrent(WILL_CHECK_CONCURRENCY, |one| one);
-            drop(tokio::spawn(judging));
+
+        if !will_checks.is_empty() {
+            let all_checks = stream::iter(will_checks)
+                .for_each_concurrent(WILL_CHECK_CONCURRENCY, |check| check);
+            drop(tokio::spawn(all_checks));
         }
+
         for client in rowless {
-            let mut place = self.homes.lock(&client);
+            let mut mailboxes = self.homes.lock(&client);
             // The session may have ended since the scan. If it ends later, this mailbox is removed
             // with it.
-            let is_one = place.get(&client).is_none()
+            let should_adopt = mailboxes.get(&client).is_none()
                 && self.is_shard_ready(shard)
                 && fleet.lookup_session(&client) == SessionLookup::Session;
-            if is_one {
-                let (term, floor) = (self.loaded_term(shard), self.homes.floor(shard));
+            if should_adopt {
+                let term = self.loaded_term(shard);
+                let floor = self.homes.floor(shard);
                 let epoch = SessionEpoch::default();
-                place.insert(Arc::new(Mailbox::durable(
+                mailboxes.insert(Arc::new(Mailbox::durable(
                     client,
                     self.common.summaries.of(shard),
                     term,
@@ -337,12 +373,14 @@ impl Sessions {
                     return false;
                 },
             };
+
             for (key, value) in &page {
                 if !visit(key, value) {
                     *unreadable += 1;
                     tracing::warn!(%shard, ?table, "cannot decode a row");
                 }
             }
+
             if page.len() < PAGE {
                 return true;
             }
@@ -380,6 +418,7 @@ impl Sessions {
                 return (Vec::new(), false);
             },
         };
+
         let is_last = page.len() < limit;
         let queued = page.into_iter().filter_map(|(key, value)| {
             let (_, rest) = rows::split(&key)?;

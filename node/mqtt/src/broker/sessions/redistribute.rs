@@ -61,9 +61,9 @@ pub(crate) struct Leftover {
 }
 
 impl Leftover {
-    pub(crate) fn with_row(delivery: Delivery, home: &Arc<Mailbox>, sequence: u64) -> Self {
+    pub(crate) fn with_row(delivery: Delivery, mailbox: &Arc<Mailbox>, sequence: u64) -> Self {
         let row = Row {
-            home: Arc::clone(home),
+            home: Arc::clone(mailbox),
             sequence,
         };
         Self {
@@ -149,32 +149,36 @@ impl Leftovers {
 impl Sessions {
     /// Redistributes messages to other members. May be called under any lock, because the work runs
     /// in spawned tasks.
-    pub(crate) fn redistribute<T: Into<Leftover>>(&self, left: Vec<T>) {
-        if left.is_empty() {
+    pub(crate) fn redistribute<T: Into<Leftover>>(&self, leftovers: Vec<T>) {
+        if leftovers.is_empty() {
             return;
         }
-        let left = left.into_iter().map(Into::into);
-        let (left, gone): (Vec<Leftover>, Vec<_>) = left.partition(|one| self.leftovers.add(one));
-        metrics::dropped(DropReason::QueueFull, gone.len());
-        let lenders = gone
+
+        let leftovers = leftovers.into_iter().map(Into::into);
+        let (leftovers, dropped): (Vec<Leftover>, Vec<_>) =
+            leftovers.partition(|leftover| self.leftovers.add(leftover));
+        metrics::dropped(DropReason::QueueFull, dropped.len());
+        let lenders = dropped
             .into_iter()
-            .filter_map(|one| one.delivery.share?.lender);
+            .filter_map(|leftover| leftover.delivery.share?.lender);
         self.routing.release_backups(lenders.collect());
+
         let Ok(runtime) = tokio::runtime::Handle::try_current() else {
-            metrics::dropped(DropReason::ConnectionEnded, left.len());
+            metrics::dropped(DropReason::ConnectionEnded, leftovers.len());
             return; // the process ends
         };
+
         // One task per group, so that a full group blocks no other.
         let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for one in left {
-            let share = one.delivery.share.as_ref();
+        for leftover in leftovers {
+            let share = leftover.delivery.share.as_ref();
             let group = share.map(|share| share.filter.as_str().to_owned());
-            groups.entry(group).or_default().push(one);
+            groups.entry(group).or_default().push(leftover);
         }
-        for left in groups.into_values() {
+        for leftovers in groups.into_values() {
             runtime.spawn(critical(
                 "shared_redistribution",
-                redistribute_group(Weak::clone(&self.this), left),
+                redistribute_group(Weak::clone(&self.this), leftovers),
             ));
         }
     }
@@ -182,11 +186,12 @@ impl Sessions {
     /// Waits for pending redistributions before shutdown.
     pub(crate) async fn finish_redistribution(&self) {
         self.routing.lent.begin_shutdown();
-        let until = Instant::now() + SHUTDOWN_TIMEOUT;
+        let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
         let is_done = || self.leftovers.len() == 0 && self.routing.lent.is_settled();
-        while !is_done() && Instant::now() < until {
+        while !is_done() && Instant::now() < deadline {
             time::sleep(Duration::from_millis(10)).await;
         }
+
         if self.leftovers.len() > 0 {
             tracing::warn!(
                 messages = self.leftovers.len(),
@@ -198,14 +203,15 @@ impl Sessions {
     /// Tries to redistribute one message. Returns `None` if it must be retried.
     async fn redistribute_one(
         &self,
-        one: &Leftover,
-        orphaned: &mut Option<Instant>,
+        leftover: &Leftover,
+        orphaned_since: &mut Option<Instant>,
     ) -> Option<Outcome> {
-        let delivery = &one.delivery;
+        let delivery = &leftover.delivery;
         if self.common.moment().has_expired(&delivery.message) {
             metrics::dropped(DropReason::Expired, 1);
             return Some(Outcome::NoMatch);
         }
+
         let filter = &delivery.share.as_ref()?.filter;
         let outcome = self
             .routing
@@ -215,7 +221,7 @@ impl Sessions {
         match outcome {
             Outcome::NoMatch => {
                 // All messages of a group share one timeout while it has no member.
-                let since = orphaned.get_or_insert_with(Instant::now);
+                let since = orphaned_since.get_or_insert_with(Instant::now);
                 if !is_stopping && since.elapsed() <= NO_MEMBER_TIMEOUT {
                     return None;
                 }
@@ -223,11 +229,11 @@ impl Sessions {
                 Some(Outcome::NoMatch)
             },
             Outcome::Done => {
-                *orphaned = None;
+                *orphaned_since = None;
                 Some(Outcome::Done)
             },
             Outcome::QuotaExceeded | Outcome::TooLarge | Outcome::Unavailable => {
-                *orphaned = None;
+                *orphaned_since = None;
                 None
             },
         }
@@ -235,34 +241,38 @@ impl Sessions {
 
     /// Redistributes the shared subscription rows of an ended durable session and deletes the
     /// others. Reads the disk. Sequence numbers are never reused, so a new session is not affected.
-    pub(crate) fn redistribute_rows(self: &Arc<Self>, home: Arc<Mailbox>, rows: RemainingRows) {
+    pub(crate) fn redistribute_rows(self: &Arc<Self>, mailbox: Arc<Mailbox>, rows: RemainingRows) {
         let writes = [Table::Subscription, Table::Inbound]
-            .map(|table| Write::delete_prefix(table, rows::prefix(home.client())));
-        let receipt = self.propose_for(&home, writes.into());
+            .map(|table| Write::delete_prefix(table, rows::prefix(mailbox.client())));
+        let receipt = self.propose_for(&mailbox, writes.into());
         if tokio::runtime::Handle::try_current().is_err() {
             return; // the next owner of the shard finds them
         }
+
         let cleared = start(Box::pin(async move { Outcome::from(receipt.await) }));
-        let (settler, ticket) = Ticket::pair();
+        let (completer, ticket) = Ticket::pair();
         self.clearing
-            .add(home.client(), cleared.and(Pending::Waiting(ticket)));
-        self.leftovers.hold_row(home.client());
+            .add(mailbox.client(), cleared.and(Pending::Waiting(ticket)));
+
+        self.leftovers.hold_row(mailbox.client());
         let sessions = Arc::clone(self);
         drop(umbel_storage::spawn_blocking(move || {
-            let gone = sessions.triage_rows(&home, &rows);
-            sessions.leftovers.release_row(home.client());
-            drop(gone.then(|outcome| {
-                settler.complete(outcome);
+            let deletions = sessions.triage_rows(&mailbox, &rows);
+            sessions.leftovers.release_row(mailbox.client());
+            drop(deletions.then(|outcome| {
+                completer.complete(outcome);
                 outcome
             }));
         }));
     }
 
     /// Completes when the rows that are not redistributed are deleted.
-    fn triage_rows(&self, home: &Arc<Mailbox>, rows: &RemainingRows) -> Pending {
-        let mut all_gone = Pending::Ready(Outcome::Done);
-        let (shard, prefix) = (home.shard(), rows::prefix(home.client()));
-        let mut after = rows::queue_key(home.client(), rows.base);
+    fn triage_rows(&self, mailbox: &Arc<Mailbox>, rows: &RemainingRows) -> Pending {
+        let mut pending = Pending::Ready(Outcome::Done);
+        let shard = mailbox.shard();
+        let prefix = rows::prefix(mailbox.client());
+        let mut after = rows::queue_key(mailbox.client(), rows.base);
+
         loop {
             let page = self
                 .common
@@ -272,11 +282,13 @@ impl Sessions {
                 return Pending::Ready(Outcome::Unavailable); // the next owner of the shard finds them
             };
             let Some((last, _)) = page.last() else {
-                return all_gone;
+                return pending;
             };
             after.clone_from(last);
             let is_last = page.len() < PAGE;
-            let (mut left, mut gone) = (Vec::new(), Vec::new());
+
+            let mut leftovers = Vec::new();
+            let mut deletions = Vec::new();
             for (key, value) in page {
                 let Some(sequence) = rows::split(&key).and_then(|(_, rest)| rows::sequence(rest))
                 else {
@@ -285,97 +297,108 @@ impl Sessions {
                 if sequence >= rows.next || rows.unsettled.contains(&sequence) {
                     continue; // The row belongs to the next session, or is handled when it commits.
                 }
+
                 let delivery = rows::decode_queued(sequence, &value).ok();
                 let was_sent = sequence <= rows.sent;
-                let goes_on = |one: &Delivery| {
-                    one.share.is_some()
-                        && !one.released
-                        && share::should_reassign(one.qos, was_sent)
+                let is_reassignable = |queued: &Delivery| {
+                    queued.share.is_some()
+                        && !queued.released
+                        && share::should_reassign(queued.qos, was_sent)
                 };
                 match delivery.filter(|_| !rows.deleting.contains(&sequence)) {
-                    Some(delivery) if goes_on(&delivery) => {
-                        left.push(Leftover::with_row(delivery, home, sequence));
+                    Some(delivery) if is_reassignable(&delivery) => {
+                        leftovers.push(Leftover::with_row(delivery, mailbox, sequence));
                     },
                     unwanted => {
                         // The client may have received the message, so no other member may get it.
-                        let had_share = unwanted.is_some_and(|one| one.share.is_some());
+                        let had_share = unwanted.is_some_and(|queued| queued.share.is_some());
                         metrics::dropped(DropReason::ConnectionEnded, usize::from(had_share));
-                        gone.push(Write::delete(Table::Queue, key));
+                        deletions.push(Write::delete(Table::Queue, key));
                     },
                 }
             }
-            if !gone.is_empty() {
-                all_gone = all_gone.and(self.write(home, gone));
+
+            if !deletions.is_empty() {
+                pending = pending.and(self.write(mailbox, deletions));
             }
-            self.redistribute(left);
+            self.redistribute(leftovers);
             if is_last {
-                return all_gone;
+                return pending;
             }
         }
     }
 
     /// Redistributes the recovered rows from groups that the session does not subscribe to. They
     /// belong to an earlier session of the client. Call before a proxy attaches.
-    pub(crate) fn redistribute_orphaned_rows(&self, home: &Arc<Mailbox>) {
-        let (mut left, mut after) = (Vec::new(), 0);
+    pub(crate) fn redistribute_orphaned_rows(&self, mailbox: &Arc<Mailbox>) {
+        let mut leftovers = Vec::new();
+        let mut after = 0;
         loop {
-            let (page, is_last) = self.read_queue(home, after, PAGE);
+            let (page, is_last) = self.read_queue(mailbox, after, PAGE);
             let Some(last) = page.last() else { break };
             after = last.sequence;
-            let mut state = home.lock();
+
+            let mut state = mailbox.lock();
             for row in page {
                 let is_own = |share: &Share| state.is_subscribed(&share.filter);
                 if row.share.as_deref().is_none_or(is_own) {
                     continue;
                 }
+
                 let sequence = row.sequence;
                 let outbound = state.outbound();
                 let was_sent = outbound.was_sent(sequence);
                 outbound.reassign_row(sequence, cost(&row.message));
                 if share::should_reassign(row.qos, was_sent) {
-                    left.push(Leftover::with_row(row, home, sequence));
+                    leftovers.push(Leftover::with_row(row, mailbox, sequence));
                 } else {
                     metrics::dropped(DropReason::ConnectionEnded, 1);
-                    self.delete_soon(home, sequence);
+                    self.delete_soon(mailbox, sequence);
                 }
             }
             drop(state);
+
             if is_last {
                 break;
             }
         }
-        self.redistribute(left);
+
+        self.redistribute(leftovers);
     }
 }
 
 /// Redistributes the messages of one group.
-async fn redistribute_group(sessions: Weak<Sessions>, left: Vec<Leftover>) {
-    let mut orphaned = None;
-    for one in left {
+async fn redistribute_group(sessions: Weak<Sessions>, leftovers: Vec<Leftover>) {
+    let mut orphaned_since = None;
+    for leftover in leftovers {
         loop {
             let Some(sessions) = sessions.upgrade() else {
                 return;
             };
-            let is_mine = one
+            let is_owner = leftover
                 .row
                 .as_ref()
                 .is_none_or(|row| sessions.may_write(&row.home));
-            let outcome = if is_mine {
-                sessions.redistribute_one(&one, &mut orphaned).await
+            let outcome = if is_owner {
+                sessions
+                    .redistribute_one(&leftover, &mut orphaned_since)
+                    .await
             } else {
                 Some(Outcome::Unavailable) // the next owner of the shard has it
             };
+
             if outcome.is_some() {
-                sessions.leftovers.remove(&one);
-                if let Some(row) = one.row.filter(|_| is_mine) {
+                sessions.leftovers.remove(&leftover);
+                if let Some(row) = leftover.row.filter(|_| is_owner) {
                     sessions.delete_soon(&row.home, row.sequence);
                 }
-                let lender = one.delivery.share.and_then(|share| share.lender);
+                let lender = leftover.delivery.share.and_then(|share| share.lender);
                 sessions
                     .routing
                     .release_backups(lender.into_iter().collect());
                 break;
             }
+
             drop(sessions);
             time::sleep(RETRY_DELAY).await;
         }

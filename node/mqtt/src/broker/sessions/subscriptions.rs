@@ -37,47 +37,56 @@ impl Sessions {
         self: &Arc<Self>,
         mailbox: &Arc<Mailbox>,
         epoch: SessionEpoch,
-        asked: &[NewSubscription],
+        subscriptions: &[NewSubscription],
     ) -> Option<(Vec<bool>, Pending)> {
-        let mut granted = Vec::with_capacity(asked.len());
-        let mut replaced = Vec::with_capacity(asked.len());
-        let mut owed = Vec::new();
-        let known;
-        let kept = {
+        let mut granted = Vec::with_capacity(subscriptions.len());
+        let mut replaced = Vec::with_capacity(subscriptions.len());
+        let mut backfills = Vec::new();
+        let propagation;
+
+        let commit = {
             let mut state = mailbox.lock_as(epoch)?;
             let mut writes = Vec::new();
-            for one in asked {
+            for subscription in subscriptions {
                 let has_room = state.subscriptions.len() < self.common.config.subscriptions_max
-                    || state.is_subscribed(&one.filter);
+                    || state.is_subscribed(&subscription.filter);
                 granted.push(has_room);
                 if !has_room {
                     continue;
                 }
-                let before = state.subscribe(&one.filter, one.options);
-                self.routing.record_status_subscription(&one.filter);
+
+                let previous = state.subscribe(&subscription.filter, subscription.options);
+                self.routing
+                    .record_status_subscription(&subscription.filter);
                 // Under the mailbox's lock, so that a session that ends now also removes this
                 // entry.
                 self.routing
-                    .add_subscription(&one.filter, mailbox, one.options);
-                let wants_retained =
-                    one.retained_if_known || before.is_none() && one.retained_if_new;
-                if wants_retained && may_match_retained(one.filter.pattern()) {
+                    .add_subscription(&subscription.filter, mailbox, subscription.options);
+
+                let wants_retained = subscription.retained_if_known
+                    || previous.is_none() && subscription.retained_if_new;
+                if wants_retained && may_match_retained(subscription.filter.pattern()) {
                     let backfill = state.backfill.get_or_insert_default();
-                    owed.push(backfill.register(one.filter.clone(), one.options));
+                    backfills
+                        .push(backfill.register(subscription.filter.clone(), subscription.options));
                 }
+
                 if mailbox.is_durable() {
-                    let key = rows::subscription_key(mailbox.client(), one.filter.as_str());
-                    let row = rows::encode_subscription(one.options);
+                    let key =
+                        rows::subscription_key(mailbox.client(), subscription.filter.as_str());
+                    let row = rows::encode_subscription(subscription.options);
                     writes.push(Write::put(Table::Subscription, key, row));
                 }
-                replaced.push((one.filter.clone(), before));
+                replaced.push((subscription.filter.clone(), previous));
             }
-            known = self
+
+            propagation = self
                 .routing
                 .wait_for_propagation(mailbox, replaced.iter().map(|(filter, _)| filter));
-            if known.known().is_some() {
-                state.activate_backfill(&mem::take(&mut owed));
+            if propagation.known().is_some() {
+                state.activate_backfill(&mem::take(&mut backfills));
             }
+
             // Propose under the lock, so that the deletions of a session that ends now follow these
             // rows.
             if writes.is_empty() {
@@ -86,26 +95,30 @@ impl Sessions {
                 self.write(mailbox, writes)
             }
         };
+
         // Read retained messages only after every node knows the filter. Otherwise a message that
         // is stored after the read and routed by an unaware node would be missed.
-        let known = if owed.is_empty() {
-            known
+        let propagation = if backfills.is_empty() {
+            propagation
         } else {
-            let (sessions, mailbox) = (Arc::clone(self), Arc::clone(mailbox));
-            known.then(move |outcome| {
-                mailbox.lock().activate_backfill(&owed);
+            let sessions = Arc::clone(self);
+            let mailbox = Arc::clone(mailbox);
+            propagation.then(move |outcome| {
+                mailbox.lock().activate_backfill(&backfills);
                 sessions.resume_delivery(&mailbox);
                 outcome
             })
         };
-        let (sessions, mailbox) = (Arc::clone(self), Arc::clone(mailbox));
-        let kept = kept.then(move |outcome| {
+
+        let sessions = Arc::clone(self);
+        let mailbox = Arc::clone(mailbox);
+        let commit = commit.then(move |outcome| {
             if !outcome.is_done() {
                 sessions.roll_back_subscriptions(&mailbox, replaced);
             }
             outcome
         });
-        Some((granted, kept.and(known)))
+        Some((granted, commit.and(propagation)))
     }
 
     /// The inverse of [`Self::add_subscriptions`]. Returns which subscriptions existed.
@@ -117,16 +130,17 @@ impl Sessions {
     ) -> Option<(Vec<bool>, Pending)> {
         let mut existed = Vec::with_capacity(filters.len());
         let mut removed = Vec::new();
-        let forgotten = {
+        let commit = {
             let mut state = mailbox.lock_as(epoch)?;
             for filter in filters {
-                let before = filter.as_ref().and_then(|filter| state.unsubscribe(filter));
-                existed.push(before.is_some());
-                if let (Some(filter), Some(options)) = (filter, before) {
+                let previous = filter.as_ref().and_then(|filter| state.unsubscribe(filter));
+                existed.push(previous.is_some());
+                if let (Some(filter), Some(options)) = (filter, previous) {
                     self.routing.remove_subscription(filter, mailbox);
                     removed.push((filter.clone(), Some(options)));
                 }
             }
+
             // Propose under the lock, so that these deletions precede any row of the client's next
             // session.
             if !mailbox.is_durable() || removed.is_empty() {
@@ -139,28 +153,31 @@ impl Sessions {
                 self.write(mailbox, writes.collect())
             }
         };
-        let (sessions, mailbox) = (Arc::clone(self), Arc::clone(mailbox));
-        let forgotten = forgotten.then(move |outcome| {
+
+        let sessions = Arc::clone(self);
+        let mailbox = Arc::clone(mailbox);
+        let commit = commit.then(move |outcome| {
             if !outcome.is_done() {
                 sessions.roll_back_subscriptions(&mailbox, removed);
             }
             outcome
         });
-        Some((existed, forgotten))
+        Some((existed, commit))
     }
 
     /// Restores the previous subscriptions after a failed commit.
     fn roll_back_subscriptions(
         &self,
         mailbox: &Arc<Mailbox>,
-        before: Vec<(Filter, Option<Options>)>,
+        previous: Vec<(Filter, Option<Options>)>,
     ) {
         let mut state = mailbox.lock();
         if state.ended {
             return;
         }
+
         // Reverse order, so that a filter that appears twice gets its original state.
-        for (filter, options) in before.into_iter().rev() {
+        for (filter, options) in previous.into_iter().rev() {
             if let Some(options) = options {
                 state.subscribe(&filter, options);
                 self.routing.add_subscription(&filter, mailbox, options);
@@ -175,7 +192,7 @@ impl Sessions {
 impl State {
     pub(crate) fn is_subscribed(&self, filter: &Filter) -> bool {
         self.subscriptions
-            .binary_search_by(|(known, _)| known.cmp(filter))
+            .binary_search_by(|(existing, _)| existing.cmp(filter))
             .is_ok()
     }
 
@@ -183,11 +200,11 @@ impl State {
     pub(crate) fn subscribe(&mut self, filter: &Filter, options: Options) -> Option<Options> {
         match self
             .subscriptions
-            .binary_search_by(|(known, _)| known.cmp(filter))
+            .binary_search_by(|(existing, _)| existing.cmp(filter))
         {
             Ok(index) => {
-                let (_, known) = self.subscriptions.get_mut(index)?;
-                Some(mem::replace(known, options))
+                let (_, existing) = self.subscriptions.get_mut(index)?;
+                Some(mem::replace(existing, options))
             },
             Err(index) => {
                 if self.subscriptions.len() < EXACT_MAX {
@@ -206,7 +223,7 @@ impl State {
         }
         let index = self
             .subscriptions
-            .binary_search_by(|(known, _)| known.cmp(filter))
+            .binary_search_by(|(existing, _)| existing.cmp(filter))
             .ok()?;
         let (_, options) = self.subscriptions.remove(index);
         Some(options)

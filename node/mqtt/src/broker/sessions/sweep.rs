@@ -62,6 +62,7 @@ impl Sessions {
                 }
             }));
         }
+
         Task::new("mqtt_expiry")
             .every(IDLE_INTERVAL)
             .on(SweepTrigger(Arc::clone(
@@ -90,8 +91,9 @@ impl Sessions {
     pub(crate) fn sweep(&self) -> Backlog {
         let now = self.common.now();
         let mut due = Vec::new();
-        let mut away = Vec::new();
+        let mut offline = Vec::new();
         let mut queues = 0;
+
         for summary in self.common.summaries.iter() {
             let indexes = summary.indexes.lock();
             let expired = indexes.expiries.iter().take_while(|(at, _)| *at <= now);
@@ -101,23 +103,26 @@ impl Sessions {
                     .take(ROWS_PER_PASS - due.len())
                     .map(|(_, client)| client.clone()),
             );
-            let room = offline_members::MEMBERS_PER_PASS_MAX - away.len();
-            away.extend(indexes.offline_members.iter().take(room).cloned());
+            let room = offline_members::MEMBERS_PER_PASS_MAX - offline.len();
+            offline.extend(indexes.offline_members.iter().take(room).cloned());
         }
+
         self.redistribute_offline(
-            away.iter()
+            offline
+                .iter()
                 .filter_map(|client| self.homes.get(client))
                 .collect(),
         );
 
-        let mut read = 0;
-        for home in due.iter().filter_map(|client| self.homes.get(client)) {
-            if read >= ROWS_PER_PASS {
+        let mut rows_read = 0;
+        for mailbox in due.iter().filter_map(|client| self.homes.get(client)) {
+            if rows_read >= ROWS_PER_PASS {
                 break;
             }
-            read += self.sweep_queue(&home, false).1;
+            rows_read += self.sweep_queue(&mailbox, false).1;
             queues -= 1;
         }
+
         Backlog {
             queues,
             retained: self.routing.retained.sweep(now),
@@ -125,40 +130,43 @@ impl Sessions {
     }
 
     /// Removes expired messages from a full queue. Returns whether any were removed.
-    pub(crate) fn evict_expired(&self, home: &Arc<Mailbox>) -> bool {
+    pub(crate) fn evict_expired(&self, mailbox: &Arc<Mailbox>) -> bool {
         let now = self.common.now();
-        let may_help = home.is_durable() && {
-            let mut state = home.lock();
+        let has_expired = mailbox.is_durable() && {
+            let mut state = mailbox.lock();
             let outbound = state.outbound_if_any();
             outbound.is_some_and(|outbound| outbound.has_expired(now))
         };
-        may_help && self.sweep_queue(home, true).0 > 0
+        has_expired && self.sweep_queue(mailbox, true).0 > 0
     }
 
     /// Removes expired messages from one queue. Returns the numbers of removed messages and of rows
     /// read.
-    fn sweep_queue(&self, home: &Arc<Mailbox>, is_full: bool) -> (usize, usize) {
+    fn sweep_queue(&self, mailbox: &Arc<Mailbox>, is_full: bool) -> (usize, usize) {
         let moment = self.common.moment();
-        let (mut gone, mut read) = (0, 0);
+        let mut rows_removed = 0;
+        let mut rows_read = 0;
         let mut after = {
-            let mut state = home.lock();
+            let mut state = mailbox.lock();
             let Some(outbound) = state.outbound_if_any() else {
-                return (gone, read);
+                return (rows_removed, rows_read);
             };
             outbound.begin_sweep();
             outbound.base()
         };
+
         loop {
-            let (page, is_last) = self.read_queue(home, after, PAGE);
-            read += page.len();
+            let (page, is_last) = self.read_queue(mailbox, after, PAGE);
+            rows_read += page.len();
             let Some(last) = page.last() else {
-                return (gone, read);
+                return (rows_removed, rows_read);
             };
             after = last.sequence;
+
             let (expired, alive): (Vec<_>, Vec<_>) = page
                 .iter()
                 .partition(|row| moment.has_expired(&row.message));
-            let next = alive.iter().filter_map(|row| row.message.expires_at).min();
+            let next_expiry = alive.iter().filter_map(|row| row.message.expires_at).min();
             let expired: Vec<_> = expired
                 .into_iter()
                 .map(|row| Row {
@@ -168,22 +176,24 @@ impl Sessions {
                     released: row.released,
                 })
                 .collect();
+
             let removed = {
-                let mut state = home.lock();
+                let mut state = mailbox.lock();
                 if state.ended {
-                    return (gone, read);
+                    return (rows_removed, rows_read);
                 }
                 let outbound = state.outbound();
-                outbound.note_expiry(next);
+                outbound.note_expiry(next_expiry);
                 outbound.expire(&expired, is_full)
             };
+
             metrics::dropped(DropReason::Expired, removed.len());
-            gone += removed.len();
+            rows_removed += removed.len();
             for sequence in removed {
-                self.delete_soon(home, sequence);
+                self.delete_soon(mailbox, sequence);
             }
             if is_last {
-                return (gone, read);
+                return (rows_removed, rows_read);
             }
         }
     }
@@ -213,6 +223,7 @@ async fn sweep(sessions: &Weak<Sessions>) -> TaskResult {
         sessions.redistribute_offline(Vec::new());
         Backlog::default()
     };
+
     metrics::record_backlog(&backlog);
     Ok(match due {
         None => Next::Scheduled,

@@ -70,8 +70,8 @@ impl Sessions {
     }
 
     /// See [`Broker::set_will_authorizer`](crate::broker::Broker::set_will_authorizer).
-    pub(crate) fn set_will_authorizer(&self, rights: Box<PolicyResolver>) {
-        if self.wills.rights.set(rights).is_err() {
+    pub(crate) fn set_will_authorizer(&self, policy_resolver: Box<PolicyResolver>) {
+        if self.wills.rights.set(policy_resolver).is_err() {
             tracing::warn!("an authorizer for stored wills is already attached");
         }
     }
@@ -84,21 +84,25 @@ impl Sessions {
         record: &DeviceRecord,
     ) -> Option<BoxFuture<'static, ()>> {
         let session = record.session.as_ref()?;
-        let last = session.will.iter();
-        let last = last.map(|will| (session.epoch, &will.message));
+        let current = session.will.iter();
+        let current = current.map(|will| (session.epoch, &will.message));
         let pending = record.pending_wills.iter();
         let pending = pending.map(|pending| (pending.epoch, &pending.will.message));
-        let mut wills = last.chain(pending).peekable();
-        let rights = self.wills.rights.get();
-        let mut asked = rights.filter(|_| wills.peek().is_some())?(client, session);
-        if let Some(policy) = (&mut asked).now_or_never() {
+        let mut wills = current.chain(pending).peekable();
+
+        let policy_resolver = self.wills.rights.get();
+        let mut policy_lookup =
+            policy_resolver.filter(|_| wills.peek().is_some())?(client, session);
+        if let Some(policy) = (&mut policy_lookup).now_or_never() {
             self.forbid(client, policy.as_deref(), wills);
             return None;
         }
+
         let wills: Vec<_> = wills.map(|(epoch, will)| (epoch, will.clone())).collect();
-        let (sessions, client) = (Arc::clone(self), client.clone());
+        let sessions = Arc::clone(self);
+        let client = client.clone();
         Some(Box::pin(async move {
-            let policy = asked.await;
+            let policy = policy_lookup.await;
             let wills = wills.iter().map(|(epoch, will)| (*epoch, will));
             sessions.forbid(&client, policy.as_deref(), wills);
         }))
@@ -114,6 +118,7 @@ impl Sessions {
         let Some(policy) = policy else {
             return;
         };
+
         let is_allowed = |will: &Message| {
             // As at CONNECT, a bridge's state message needs no permission.
             is_bridge_state(client.as_str(), &will.topic, &will.payload)
@@ -134,16 +139,18 @@ impl Sessions {
         let Some(author) = &will.publisher else {
             return false;
         };
+
         let forbidden = self.wills.forbidden.lock();
-        let is_it = forbidden
+        let is_forbidden = forbidden
             .get(author)
             .is_some_and(|epochs| epochs.contains(&epoch));
         drop(forbidden);
-        if is_it {
+
+        if is_forbidden {
             metrics::refused("will");
             tracing::warn!(client = %author, topic = will.topic, "a stored will is not published: the policy denies it");
         }
-        is_it
+        is_forbidden
     }
 }
 

@@ -75,13 +75,13 @@ async fn an_unauthorized_publish_gets_a_reason_code_or_a_disconnect() {
 #[tokio::test]
 async fn an_alias_does_not_get_around_the_policy() {
     let world = Fixture::new();
-    let mut five = world.connect(connect_as("five", V5).policy(narrow())).await;
+    let mut client = world.connect(connect_as("five", V5).policy(narrow())).await;
     for topic in ["other", ""] {
-        let publish = five.message_with(topic, "x", Qos::AtLeastOnce, |said| {
-            said.topic_alias = std::num::NonZeroU16::new(1);
+        let publish = client.message_with(topic, "x", Qos::AtLeastOnce, |properties| {
+            properties.topic_alias = std::num::NonZeroU16::new(1);
         });
         assert!(matches!(
-            five.send(Packet::Publish(publish))[..],
+            client.send(Packet::Publish(publish))[..],
             [ServerPacket::PubAck(_, 0x87)]
         ));
     }
@@ -161,6 +161,7 @@ async fn no_policy_allows_publishing_to_server_topics() {
     watcher.subscribe("$aws/#", Qos::AtMostOnce);
     watcher.subscribe("$SYS/#", Qos::AtMostOnce);
     watcher.receive();
+
     let mut writer = world.connect(connect_as("writer", V5)).await;
     for topic in [
         "$SYS/uptime",
@@ -170,9 +171,9 @@ async fn no_policy_allows_publishing_to_server_topics() {
         "$aws/things/d1/shadow/update/documents",
         "$aws/things/d1/shadow/get/rejected",
     ] {
-        let said = writer.publish(topic, "lie", Qos::AtLeastOnce);
+        let packets = writer.publish(topic, "lie", Qos::AtLeastOnce);
         assert!(
-            matches!(said[..], [ServerPacket::PubAck(_, 0x87)]),
+            matches!(packets[..], [ServerPacket::PubAck(_, 0x87)]),
             "{topic}"
         );
     }
@@ -208,14 +209,15 @@ async fn shadow_requests_reach_the_fleet_and_nothing_else_does() {
         ("$aws/things/d2/shadow/delete", Qos::AtLeastOnce, 0),
         ("aws/things/d1/shadow/update", Qos::AtLeastOnce, 0x10),
     ] {
-        let said = device.publish(topic, "{}", qos);
+        let reply = device.publish(topic, "{}", qos);
         if qos > Qos::AtMostOnce {
             assert!(
-                matches!(said[..], [ServerPacket::PubAck(_, said)] if said == code),
-                "{topic} {said:?}"
+                matches!(reply[..], [ServerPacket::PubAck(_, reply)] if reply == code),
+                "{topic} {reply:?}"
             );
         }
     }
+
     assert_eq!(world.fleet.requests.lock().len(), 3);
     let client = ClientId::parse("d1").expect("valid");
     let epoch = device.session.as_ref().expect("connected").epoch();

@@ -157,15 +157,16 @@ async fn a_publish_to_own_topics_bypasses_the_owner() {
         Qos::AtLeastOnce,
     )
     .await;
+
     let before = net.sent_count();
-    let mut heard = 0;
+    let mut received = 0;
     for number in 0..50 {
         let topic = format!("umbel/devices/{name}/telemetry");
-        let said = device.publish(&topic, &number.to_string(), Qos::AtMostOnce);
-        heard += messages(said).len();
+        let packets = device.publish(&topic, &number.to_string(), Qos::AtMostOnce);
+        received += messages(packets).len();
     }
-    heard += device.messages().len();
-    assert_eq!(heard, 50);
+    received += device.messages().len();
+    assert_eq!(received, 50);
     assert!(
         net.sent_count() - before < 10,
         "{}",
@@ -182,15 +183,16 @@ async fn messages_from_the_owner_arrive_in_order() {
     subscribe(&mut device, &topic, Qos::AtMostOnce).await;
     let mut watcher = net.connect(2, connect_as("watcher", V5)).await;
     subscribe(&mut watcher, "$aws/things/+/shadow/#", Qos::AtMostOnce).await;
-    let said: Vec<_> = (0..100).map(|number| number.to_string()).collect();
-    for payload in &said {
+
+    let payloads: Vec<_> = (0..100).map(|number| number.to_string()).collect();
+    for payload in &payloads {
         drop(
             net.broker(1)
                 .publish(message(&topic, payload, Qos::AtLeastOnce).into()),
         );
     }
-    assert_eq!(payloads_of(&mut device, 100).await, said);
-    assert_eq!(payloads_of(&mut watcher, 100).await, said);
+    assert_eq!(payloads_of(&mut device, 100).await, payloads);
+    assert_eq!(payloads_of(&mut watcher, 100).await, payloads);
 }
 
 #[tokio::test]
@@ -282,10 +284,11 @@ async fn a_delta_is_delivered_after_a_gateway_partition() {
     let mut device = net.connect(2, connect_as(&name, V5)).await;
     let topic = format!("$aws/things/{name}/shadow/update/delta");
     subscribe(&mut device, &topic, Qos::AtLeastOnce).await;
+
     net.break_link(1, 2, Reachability::Unreachable);
     for version in ["1", "2"] {
-        let said = message(&topic, version, Qos::AtLeastOnce);
-        assert_eq!(net.broker(1).publish_external(said).await, Ok(()));
+        let delta = message(&topic, version, Qos::AtLeastOnce);
+        assert_eq!(net.broker(1).publish_external(delta).await, Ok(()));
     }
     net.heal(1, 2);
     assert_eq!(payloads_of(&mut device, 2).await, ["1", "2"]);
@@ -382,6 +385,7 @@ async fn a_message_whose_answer_was_lost_is_delivered_once() {
     let mut reader = net.connect(2, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::ExactlyOnce).await;
     let mut writer = net.connect(1, connect_as("writer", V5)).await;
+
     // the message arrives, its answer does not
     net.ledger.hold();
     writer.publish("a", "once", Qos::ExactlyOnce);
@@ -389,18 +393,23 @@ async fn a_message_whose_answer_was_lost_is_delivered_once() {
     net.break_link(1, 2, Reachability::Unreachable);
     net.ledger.release();
     net.heal(1, 2);
-    let mut said = Vec::new();
+
+    let mut packets = Vec::new();
     eventually("the message is received", || {
-        said.extend(writer.receive());
-        !said.is_empty()
+        packets.extend(writer.receive());
+        !packets.is_empty()
     })
     .await;
+
     net.broker(1)
         .publish_external(message("a", "end", Qos::AtLeastOnce))
         .await
         .expect("published");
-    let got = take(&mut reader, 2).await;
-    let payloads: Vec<_> = got.iter().map(|got| got.payload.as_str()).collect();
+    let received = take(&mut reader, 2).await;
+    let payloads: Vec<_> = received
+        .iter()
+        .map(|received| received.payload.as_str())
+        .collect();
     assert_eq!(payloads, ["once", "end"]);
 }
 
@@ -424,17 +433,18 @@ async fn a_client_that_connects_elsewhere_ends_its_older_connection() {
 async fn events_are_published_for_remote_subscribers() {
     let net = TestCluster::new(2).await;
     let mut watcher = net.connect(2, connect_as("watcher", V5)).await;
-    let mut said = messages(watcher.subscribe("$aws/events/subscriptions/#", Qos::AtMostOnce));
+    let mut received = messages(watcher.subscribe("$aws/events/subscriptions/#", Qos::AtMostOnce));
     eventually("the watcher's own subscription event arrives", || {
-        said.extend(watcher.messages());
-        !said.is_empty()
+        received.extend(watcher.messages());
+        !received.is_empty()
     })
     .await;
     net.converged().await;
+
     let mut client = net.connect(1, connect_as("client", V5)).await;
     subscribe(&mut client, "x", Qos::AtMostOnce).await;
-    let got = take(&mut watcher, 1).await.remove(0);
-    assert_eq!(got.topic, "$aws/events/subscriptions/subscribed/client");
+    let event = take(&mut watcher, 1).await.remove(0);
+    assert_eq!(event.topic, "$aws/events/subscriptions/subscribed/client");
 }
 
 #[tokio::test]

@@ -82,24 +82,25 @@ impl Reader {
         let Some(client) = &mut self.client else {
             return Ok(());
         };
-        let mut said = client.try_receive()?;
-        while !said.is_empty() {
-            match said.remove(0) {
-                ServerPacket::Publish(got) => {
-                    if got.retain {
-                        self.backfilled.push(got.payload);
+
+        let mut packets = client.try_receive()?;
+        while !packets.is_empty() {
+            match packets.remove(0) {
+                ServerPacket::Publish(message) => {
+                    if message.retain {
+                        self.backfilled.push(message.payload);
                     } else {
-                        self.got.push(got.payload);
+                        self.got.push(message.payload);
                     }
-                    let answer = match got.qos {
-                        1 => Packet::PubAck(ack(got.id)),
-                        2 => Packet::PubRec(ack(got.id)),
+                    let response = match message.qos {
+                        1 => Packet::PubAck(ack(message.id)),
+                        2 => Packet::PubRec(ack(message.id)),
                         _ => continue,
                     };
-                    said.extend(client.try_send(answer)?);
+                    packets.extend(client.try_send(response)?);
                 },
                 ServerPacket::PubRel(id, _) => {
-                    said.extend(client.try_send(Packet::PubComp(ack(id)))?);
+                    packets.extend(client.try_send(Packet::PubComp(ack(id)))?);
                 },
                 other => panic!("{other:?}"),
             }
@@ -198,18 +199,20 @@ impl Run {
     }
 
     /// Publishes without waiting for the result.
-    async fn publish(&mut self, node: u64, qos: Qos, is_kept: bool) {
+    async fn publish(&mut self, node: u64, qos: Qos, retain: bool) {
         let number = self.sent.entry(node).or_default();
         *number += 1;
         let payload = format!("{node}-{number:04}");
-        let mut said = message(TOPIC, &payload, qos);
-        said.retain = is_kept;
+        let mut outgoing = message(TOPIC, &payload, qos);
+        outgoing.retain = retain;
+
         let broker = Arc::clone(self.net.broker(node));
-        let mut publishing = Box::pin(async move { broker.publish_external(said).await.is_ok() });
-        let first = futures_util::poll!(&mut publishing);
+        let mut publishing =
+            Box::pin(async move { broker.publish_external(outgoing).await.is_ok() });
+        let first_poll = futures_util::poll!(&mut publishing);
         let task = tokio::spawn(async move {
-            match first {
-                Poll::Ready(is_done) => is_done,
+            match first_poll {
+                Poll::Ready(is_ok) => is_ok,
                 Poll::Pending => publishing.await,
             }
         });

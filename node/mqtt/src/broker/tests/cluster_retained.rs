@@ -32,41 +32,45 @@ async fn a_retained_message_is_found_from_every_node() {
             .publish_external(retained(&topic, &format!("{number}")));
         assert_eq!(published.await, Ok(()));
     }
+
     for node in 1..=3 {
-        let told = net.broker(node).retained_get("kept/07").await;
-        assert_eq!(told.expect("readable").expect("there").payload, "7");
+        let stored = net.broker(node).retained_get("kept/07").await;
+        assert_eq!(stored.expect("readable").expect("there").payload, "7");
+
         let mut literal = net.connect(node, connect_as(&format!("l{node}"), V5)).await;
-        let mut said = messages(literal.subscribe("kept/05", Qos::AtLeastOnce));
+        let mut received = messages(literal.subscribe("kept/05", Qos::AtLeastOnce));
         eventually("the retained message comes", || {
-            said.extend(literal.messages());
-            !said.is_empty()
+            received.extend(literal.messages());
+            !received.is_empty()
         })
         .await;
-        let got = said.remove(0);
-        assert_eq!((got.payload.as_str(), got.retain), ("5", true));
+        let message = received.remove(0);
+        assert_eq!((message.payload.as_str(), message.retain), ("5", true));
+
         let mut wildcard = net.connect(node, connect_as(&format!("w{node}"), V5)).await;
-        let mut said = messages(wildcard.subscribe("kept/+", Qos::AtLeastOnce));
+        let mut received = messages(wildcard.subscribe("kept/+", Qos::AtLeastOnce));
         eventually("all retained messages come", || {
-            said.extend(wildcard.messages());
-            said.len() >= 12
+            received.extend(wildcard.messages());
+            received.len() >= 12
         })
         .await;
-        let payloads = said
+        let payloads = received
             .iter()
-            .map(|got| got.payload.parse().expect("a number"));
+            .map(|message| message.payload.parse().expect("a number"));
         let mut numbers: Vec<u32> = payloads.collect();
         numbers.sort_unstable();
         assert_eq!(numbers, (0..12).collect::<Vec<_>>());
     }
+
     let name = net.name_at(2, "keeper");
-    let mut kept = net.connect(1, durable(&name)).await;
-    let mut said = messages(kept.subscribe("kept/#", Qos::AtLeastOnce));
+    let mut durable_client = net.connect(1, durable(&name)).await;
+    let mut received = messages(durable_client.subscribe("kept/#", Qos::AtLeastOnce));
     eventually("the durable session gets all retained messages", || {
-        said.extend(kept.messages());
-        said.len() >= 12
+        received.extend(durable_client.messages());
+        received.len() >= 12
     })
     .await;
-    assert_eq!(said.len(), 12);
+    assert_eq!(received.len(), 12);
 }
 
 #[tokio::test]
@@ -102,8 +106,8 @@ async fn an_empty_payload_from_any_node_deletes_the_retained_message() {
         let published = net.broker(1 + node % 3).publish_external(retained("a", ""));
         assert_eq!(published.await, Ok(()));
         for reader in 1..=3 {
-            let told = net.broker(reader).retained_get("a").await;
-            assert_eq!(told, Ok(None));
+            let stored = net.broker(reader).retained_get("a").await;
+            assert_eq!(stored, Ok(None));
         }
     }
 }
@@ -112,19 +116,21 @@ async fn an_empty_payload_from_any_node_deletes_the_retained_message() {
 async fn retained_and_other_messages_of_a_topic_keep_their_order() {
     let net = TestCluster::new(2).await;
     let topic = net.name_at(2, "topic");
-    let mut there = net.connect(2, connect_as("there", V5)).await;
-    subscribe(&mut there, &topic, Qos::AtMostOnce).await;
+    let mut reader = net.connect(2, connect_as("there", V5)).await;
+    subscribe(&mut reader, &topic, Qos::AtMostOnce).await;
+
     let mut sent = Vec::new();
     for number in 0..60 {
         let payload = number.to_string();
-        let mut said = message(&topic, &payload, ALL[number % 2]);
-        said.retain = number % 3 == 0;
-        drop(net.broker(1).publish(said.into()));
+        let mut outgoing = message(&topic, &payload, ALL[number % 2]);
+        outgoing.retain = number % 3 == 0;
+        drop(net.broker(1).publish(outgoing.into()));
         sent.push(payload);
     }
-    assert_eq!(payloads_of(&mut there, 60).await, sent);
-    let told = net.broker(1).retained_get(&topic).await;
-    assert_eq!(told.expect("readable").expect("there").payload, "57");
+
+    assert_eq!(payloads_of(&mut reader, 60).await, sent);
+    let stored = net.broker(1).retained_get(&topic).await;
+    assert_eq!(stored.expect("readable").expect("there").payload, "57");
 }
 
 #[tokio::test]
@@ -133,19 +139,21 @@ async fn retained_messages_move_with_their_shard() {
     let topic = net.name_at(1, "topic");
     let published = net.broker(2).publish_external(retained(&topic, "x"));
     assert_eq!(published.await, Ok(()));
+
     net.move_shard(shard_of(&topic), 2);
     for node in 1..=2 {
-        let told = net.broker(node).retained_get(&topic).await;
-        assert_eq!(told.expect("readable").expect("there").payload, "x");
+        let stored = net.broker(node).retained_get(&topic).await;
+        assert_eq!(stored.expect("readable").expect("there").payload, "x");
     }
     eventually("the previous owner unloads the message", || {
         net.broker(1).totals().retained == 0 && net.broker(2).totals().retained == 1
     })
     .await;
+
     let published = net.broker(1).publish_external(retained(&topic, "y"));
     assert_eq!(published.await, Ok(()));
-    let told = net.broker(1).retained_get(&topic).await;
-    assert_eq!(told.expect("readable").expect("there").payload, "y");
+    let stored = net.broker(1).retained_get(&topic).await;
+    assert_eq!(stored.expect("readable").expect("there").payload, "y");
 }
 
 /// The old connection's gateway is partitioned with a message in flight, and the client reconnects
@@ -153,28 +161,35 @@ async fn retained_messages_move_with_their_shard() {
 #[tokio::test]
 async fn g8_a_late_write_from_an_old_connection_replaces_nothing_newer() {
     let cases = ["off", ""].map(|newest| [(newest, false), (newest, true)]);
-    for (newest, moves) in cases.into_iter().flatten() {
+    for (newest, shard_moves) in cases.into_iter().flatten() {
         let net = TestCluster::new(3).await;
         let topic = net.name_at(3, "topic");
         let mut older = net.connect(1, connect_as("lamp", V5)).await;
         net.hold(1, 3);
         assert_eq!(older.retain(&topic, "on"), []);
+
         let mut newer = net.connect(2, connect_as("lamp", V5)).await;
-        let mut said = newer.retain(&topic, newest);
+        let mut packets = newer.retain(&topic, newest);
         eventually("the newer message is kept", || {
-            said.extend(newer.receive());
-            matches!(said[..], [ServerPacket::PubAck(..)])
+            packets.extend(newer.receive());
+            matches!(packets[..], [ServerPacket::PubAck(..)])
         })
         .await;
-        if moves {
+
+        if shard_moves {
             net.move_shard(shard_of(&topic), 2);
         }
         net.release(1, 3);
-        let behind = message(&topic, "behind", Qos::AtLeastOnce);
-        assert_eq!(net.broker(1).publish_external(behind).await, Ok(()));
-        let told = net.broker(3).retained_get(&topic).await;
-        let told = told.expect("readable").map(|message| message.payload);
-        assert_eq!(told.unwrap_or_default(), newest, "the topic moves: {moves}");
+        let marker = message(&topic, "behind", Qos::AtLeastOnce);
+        assert_eq!(net.broker(1).publish_external(marker).await, Ok(()));
+
+        let stored = net.broker(3).retained_get(&topic).await;
+        let stored = stored.expect("readable").map(|message| message.payload);
+        assert_eq!(
+            stored.unwrap_or_default(),
+            newest,
+            "the topic moves: {shard_moves}"
+        );
     }
 }
 

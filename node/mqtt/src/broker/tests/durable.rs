@@ -266,22 +266,27 @@ async fn packet_identifiers_never_collide() {
 #[tokio::test]
 async fn a_message_that_expires_while_it_waits_is_not_sent() {
     let world = Fixture::new();
-    let mut away = world.connect(connect_as("away", V5).persistent()).await;
-    away.subscribe("a", Qos::AtLeastOnce);
-    away.lose_connection().await;
+    let mut reader = world.connect(connect_as("away", V5).persistent()).await;
+    reader.subscribe("a", Qos::AtLeastOnce);
+    reader.lose_connection().await;
+
     let mut writer = world.connect(connect_as("writer", V5)).await;
     for (payload, seconds) in [("short", 5), ("long", 60)] {
-        let publish = writer.message_with("a", payload, Qos::AtLeastOnce, |said| {
-            said.message_expiry = Some(seconds);
+        let publish = writer.message_with("a", payload, Qos::AtLeastOnce, |properties| {
+            properties.message_expiry = Some(seconds);
         });
         writer.send(Packet::Publish(publish));
     }
+
     world.clock.advance_seconds(10);
-    let mut back = world.connect(connect_as("away", V5).persistent()).await;
-    let got = back.messages();
-    assert_eq!(got.len(), 1);
-    assert_eq!((got[0].payload.as_str(), got[0].expiry), ("long", Some(50)));
-    back.puback(got[0].id);
+    let mut resumed = world.connect(connect_as("away", V5).persistent()).await;
+    let received = resumed.messages();
+    assert_eq!(received.len(), 1);
+    assert_eq!(
+        (received[0].payload.as_str(), received[0].expiry),
+        ("long", Some(50))
+    );
+    resumed.puback(received[0].id);
     world.broker.delete_now().await;
     assert_eq!(world.crash().broker.totals().queued, 0);
 }
@@ -431,19 +436,20 @@ async fn refused_for_a_moment(world: &Fixture, qos: Qos) -> super::fixture::Clie
 async fn a_v3_client_waits_while_storage_is_full() {
     for qos in [Qos::AtLeastOnce, Qos::ExactlyOnce] {
         let world = Fixture::new();
-        let mut old = refused_for_a_moment(&world, qos).await;
+        let mut v3_client = refused_for_a_moment(&world, qos).await;
         world.ledger.refuse(None);
-        let mut said = Vec::new();
+        let mut packets = Vec::new();
         for _ in 0..10 {
             tokio::time::sleep(Duration::from_millis(300)).await;
-            said.extend(old.receive());
+            packets.extend(v3_client.receive());
         }
+
         let expected = if qos == Qos::AtLeastOnce {
             [ServerPacket::PubAck(1, 0), ServerPacket::PubAck(2, 0)]
         } else {
             [ServerPacket::PubRec(1, 0), ServerPacket::PubRec(2, 0)]
         };
-        assert_eq!(said, expected);
+        assert_eq!(packets, expected);
         let mut reader = world.connect(connect_as("reader", V5).persistent()).await;
         assert_eq!(reader.payloads(), ["1", "2"]);
     }
@@ -469,16 +475,18 @@ async fn a_refused_subscribe_that_names_a_filter_twice_leaves_nothing() {
     if let Packet::Subscribe(subscribe) = &mut packet {
         subscribe.filters.extend(subscribe.filters.clone());
     }
+
     world.ledger.refuse(Some(ProposeError::StorageFull));
-    let mut said = app.send(packet);
+    let mut packets = app.send(packet);
     world.settle().await;
-    said.extend(app.receive());
-    assert_eq!(said, [ServerPacket::SubAck(1, vec![0x97, 0x97])]);
+    packets.extend(app.receive());
+    assert_eq!(packets, [ServerPacket::SubAck(1, vec![0x97, 0x97])]);
+
     world.ledger.refuse(None);
     let mut writer = world.connect(connect_as("writer", V5)).await;
-    let said = writer.publish("a", "x", Qos::AtLeastOnce);
+    let packets = writer.publish("a", "x", Qos::AtLeastOnce);
     assert_eq!(
-        said,
+        packets,
         [ServerPacket::PubAck(1, 0x10)],
         "no subscription remains"
     );

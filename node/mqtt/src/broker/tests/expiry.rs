@@ -14,8 +14,8 @@ use crate::packet::Packet;
 /// Publishes `count` messages that expire soon.
 fn publish_briefly(writer: &mut Client, count: usize) {
     for _ in 0..count {
-        let publish = writer.message_with("a", "old", Qos::AtLeastOnce, |said| {
-            said.message_expiry = Some(5);
+        let publish = writer.message_with("a", "old", Qos::AtLeastOnce, |properties| {
+            properties.message_expiry = Some(5);
         });
         writer.send(Packet::Publish(publish));
     }
@@ -52,22 +52,25 @@ async fn expired_messages_are_evicted_for_new_ones() {
 #[tokio::test]
 async fn messages_stay_expired_when_the_clock_is_set_back() {
     let world = Fixture::new();
-    let mut away = world.connect(connect_as("away", V5).persistent()).await;
-    away.subscribe("a", Qos::AtLeastOnce);
-    away.lose_connection().await;
+    let mut subscriber = world.connect(connect_as("away", V5).persistent()).await;
+    subscriber.subscribe("a", Qos::AtLeastOnce);
+    subscriber.lose_connection().await;
+
     let mut writer = world.connect(connect_as("writer", V5)).await;
     publish_briefly(&mut writer, 1);
-    let mut retained = writer.message_with("b", "old", Qos::AtLeastOnce, |said| {
-        said.message_expiry = Some(5);
+    let mut retained = writer.message_with("b", "old", Qos::AtLeastOnce, |properties| {
+        properties.message_expiry = Some(5);
     });
     retained.retain = true;
     writer.send(Packet::Publish(retained));
+
     world.clock.set_back_seconds(900);
     world.clock.advance_seconds(6);
     writer.publish("a", "new", Qos::AtLeastOnce);
-    let mut back = world.connect(connect_as("away", V5).persistent()).await;
-    let got = take(&mut back, 1).await;
-    assert_eq!(got[0].payload, "new");
+
+    let mut resumed = world.connect(connect_as("away", V5).persistent()).await;
+    let received = take(&mut resumed, 1).await;
+    assert_eq!(received[0].payload, "new");
     let mut reader = world.connect(connect_as("reader", V5)).await;
     assert!(messages(reader.subscribe("b", Qos::AtLeastOnce)).is_empty());
 }
@@ -75,14 +78,15 @@ async fn messages_stay_expired_when_the_clock_is_set_back() {
 #[tokio::test]
 async fn a_sweep_removes_what_expired_in_queues_and_among_retained_messages() {
     let world = Fixture::new();
-    let mut away = world.connect(connect_as("away", V5).persistent()).await;
-    away.subscribe("a/#", Qos::AtLeastOnce);
-    away.lose_connection().await;
+    let mut reader = world.connect(connect_as("away", V5).persistent()).await;
+    reader.subscribe("a/#", Qos::AtLeastOnce);
+    reader.lose_connection().await;
+
     let mut writer = world.connect(connect_as("writer", V5)).await;
     for number in 0..300 {
         let topic = format!("a/{number}");
-        let mut publish = writer.message_with(&topic, "x", Qos::AtLeastOnce, |said| {
-            said.message_expiry = Some(if number < 290 { 5 } else { 500 });
+        let mut publish = writer.message_with(&topic, "x", Qos::AtLeastOnce, |properties| {
+            properties.message_expiry = Some(if number < 290 { 5 } else { 500 });
         });
         publish.retain = true;
         writer.send(Packet::Publish(publish));
@@ -101,6 +105,7 @@ async fn a_sweep_removes_what_expired_in_queues_and_among_retained_messages() {
     assert_eq!((backlog.queues, backlog.retained), (0, 0));
     let totals = world.broker.totals();
     assert_eq!((totals.queued, totals.retained), (10, 10));
+
     world.broker.delete_now().await;
     let totals = world.crash().broker.totals();
     assert_eq!((totals.queued, totals.retained), (10, 10));

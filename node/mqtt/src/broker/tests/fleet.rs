@@ -140,10 +140,11 @@ async fn receive_until(
     panic!("timed out after receiving {heard:?}");
 }
 
-fn messages(said: &[ServerPacket]) -> Vec<&ReceivedMessage> {
-    said.iter()
-        .filter_map(|said| match said {
-            ServerPacket::Publish(got) => Some(got),
+fn messages(packets: &[ServerPacket]) -> Vec<&ReceivedMessage> {
+    packets
+        .iter()
+        .filter_map(|packets| match packets {
+            ServerPacket::Publish(message) => Some(message),
             _ => None,
         })
         .collect()
@@ -155,28 +156,30 @@ async fn a_shadow_update_is_answered_and_acknowledged() {
     let mut device = node.connect(connect_as("d1", V5)).await;
     let shadow = "$aws/things/d1/shadow";
     device.subscribe(&format!("{shadow}/update/+"), Qos::AtLeastOnce);
+
     device.publish(
         &format!("{shadow}/update"),
         r#"{"state":{"desired":{"on":true}},"clientToken":"t"}"#,
         Qos::AtLeastOnce,
     );
-    let heard = receive_until(&mut device, |heard| {
-        messages(heard).len() == 3
-            && heard
+    let packets = receive_until(&mut device, |packets| {
+        messages(packets).len() == 3
+            && packets
                 .iter()
-                .any(|said| matches!(said, ServerPacket::PubAck(2, 0)))
+                .any(|packet| matches!(packet, ServerPacket::PubAck(2, 0)))
     })
     .await;
-    let topics: Vec<_> = messages(&heard)
+    let topics: Vec<_> = messages(&packets)
         .iter()
-        .map(|got| got.topic.clone())
+        .map(|message| message.topic.clone())
         .collect();
     let order = ["delta", "documents", "accepted"];
     assert_eq!(topics, order.map(|last| format!("{shadow}/update/{last}")));
+
     device.publish(&format!("{shadow}/update"), "no json", Qos::AtMostOnce);
-    let heard = receive_until(&mut device, |heard| !messages(heard).is_empty()).await;
+    let packets = receive_until(&mut device, |packets| !messages(packets).is_empty()).await;
     assert_eq!(
-        messages(&heard)[0].topic,
+        messages(&packets)[0].topic,
         format!("{shadow}/update/rejected")
     );
 }

@@ -10,38 +10,39 @@ use crate::{close::CloseCause, packet::Packet, reason::ReasonCode};
 
 /// Receives at least `count` packets.
 pub(super) async fn receive_at_least(client: &mut Client, count: usize) -> Vec<ServerPacket> {
-    let mut said = Vec::new();
+    let mut packets = Vec::new();
     eventually("the client receives enough packets", || {
-        said.extend(client.receive());
-        said.len() >= count
+        packets.extend(client.receive());
+        packets.len() >= count
     })
     .await;
-    said
+    packets
 }
 
 /// Subscribes and waits until that is granted.
 pub(super) async fn subscribe(client: &mut Client, filter: &str, qos: Qos) {
-    let mut said = client.subscribe(filter, qos);
-    if said.is_empty() {
-        said = receive_at_least(client, 1).await;
+    let mut packets = client.subscribe(filter, qos);
+    if packets.is_empty() {
+        packets = receive_at_least(client, 1).await;
     }
-    let granted = matches!(&said[..], [ServerPacket::SubAck(_, codes)] if codes == &[qos as u8]);
-    assert!(granted, "{said:?}");
+    let granted = matches!(&packets[..], [ServerPacket::SubAck(_, codes)] if codes == &[qos as u8]);
+    assert!(granted, "{packets:?}");
 }
 
 /// Publishes and completes the acknowledgment flow.
 pub(super) async fn publish(client: &mut Client, topic: &str, payload: &str, qos: Qos) {
-    let mut said = client.publish(topic, payload, qos);
+    let mut packets = client.publish(topic, payload, qos);
     if qos == Qos::AtMostOnce {
         return;
     }
+
     loop {
-        if said.is_empty() {
-            said = receive_at_least(client, 1).await;
+        if packets.is_empty() {
+            packets = receive_at_least(client, 1).await;
         }
-        match said.remove(0) {
+        match packets.remove(0) {
             ServerPacket::PubAck(_, 0) | ServerPacket::PubComp(_, 0) => return,
-            ServerPacket::PubRec(id, 0) => said = client.pubrel(id),
+            ServerPacket::PubRec(id, 0) => packets = client.pubrel(id),
             other => panic!("{other:?}"),
         }
     }
@@ -49,36 +50,37 @@ pub(super) async fn publish(client: &mut Client, topic: &str, payload: &str, qos
 
 /// Receives `count` messages and completes their acknowledgment flows.
 pub(super) async fn take(client: &mut Client, count: usize) -> Vec<ReceivedMessage> {
-    let mut got = Vec::new();
-    let mut open = 0;
-    let mut said = client.receive();
+    let mut received = Vec::new();
+    let mut unreleased = 0;
+    let mut packets = client.receive();
+
     eventually("the client gets its messages", || {
-        said.extend(client.receive());
-        while !said.is_empty() {
-            match said.remove(0) {
+        packets.extend(client.receive());
+        while !packets.is_empty() {
+            match packets.remove(0) {
                 ServerPacket::Publish(message) => {
                     let next = match message.qos {
                         1 => client.puback(message.id),
                         2 => {
-                            open += 1;
+                            unreleased += 1;
                             client.pubrec(message.id)
                         },
                         _ => Vec::new(),
                     };
-                    said.extend(next);
-                    got.push(message);
+                    packets.extend(next);
+                    received.push(message);
                 },
                 ServerPacket::PubRel(id, _) => {
-                    open -= 1;
-                    said.extend(client.pubcomp(id));
+                    unreleased -= 1;
+                    packets.extend(client.pubcomp(id));
                 },
                 other => panic!("{other:?}"),
             }
         }
-        got.len() >= count && open == 0
+        received.len() >= count && unreleased == 0
     })
     .await;
-    got
+    received
 }
 
 pub(super) fn payloads(got: &[ReceivedMessage]) -> Vec<&str> {
@@ -129,18 +131,21 @@ async fn a_remote_session_supports_every_qos_and_disconnect() {
     let mut reader = net.connect(1, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::ExactlyOnce).await;
     net.converged().await;
+
     let mut writer = net.connect(3, connect_as("writer", V5)).await;
     for qos in [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce] {
         publish(&mut writer, "a", "x", qos).await;
         assert_eq!(take(&mut reader, 1).await[0].qos, qos as u8);
     }
-    let said = reader.unsubscribe("never");
-    let said = if said.is_empty() {
+
+    let packets = reader.unsubscribe("never");
+    let packets = if packets.is_empty() {
         receive_at_least(&mut reader, 1).await
     } else {
-        said
+        packets
     };
-    assert!(matches!(&said[..], [ServerPacket::UnsubAck(_, codes)] if codes == &[0x11]));
+    assert!(matches!(&packets[..], [ServerPacket::UnsubAck(_, codes)] if codes == &[0x11]));
+
     reader.disconnect().await;
     eventually("the owner sees the disconnect", || {
         net.broker(2).totals().offline == 1 && net.broker(1).totals().connected == 0
@@ -211,20 +216,22 @@ async fn a_received_exactly_once_message_has_no_second_effect_on_another_node() 
     let net = TestCluster::new(3).await;
     let mut reader = net.connect(2, connect_as("reader", V5)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
+
     let name = net.name_at(2, "writer");
     let mut writer = net.connect(1, durable(&name)).await;
     let message = writer.message("a", "x", Qos::ExactlyOnce);
-    let mut said = writer.send(Packet::Publish(message.clone()));
-    if said.is_empty() {
-        said = receive_at_least(&mut writer, 1).await;
+    let mut packets = writer.send(Packet::Publish(message.clone()));
+    if packets.is_empty() {
+        packets = receive_at_least(&mut writer, 1).await;
     }
-    assert_eq!(said, [ServerPacket::PubRec(1, 0)]);
+    assert_eq!(packets, [ServerPacket::PubRec(1, 0)]);
+
     writer.lose_connection().await;
     let mut writer = net.connect(3, durable(&name)).await;
-    let mut again = message.clone();
-    again.dup = true;
+    let mut duplicate = message.clone();
+    duplicate.dup = true;
     assert_eq!(
-        writer.send(Packet::Publish(again)),
+        writer.send(Packet::Publish(duplicate)),
         [ServerPacket::PubRec(1, 0)]
     );
     assert!(writer.pubrel(1).is_empty());
@@ -232,6 +239,7 @@ async fn a_received_exactly_once_message_has_no_second_effect_on_another_node() 
         receive_at_least(&mut writer, 1).await,
         [ServerPacket::PubComp(1, 0)]
     );
+
     // the identifier belongs to the next message
     writer.send(Packet::Publish(message));
     assert_eq!(
@@ -273,16 +281,18 @@ async fn a_remote_owner_limits_subscriptions_and_queued_messages() {
     let mut reader = net.connect(1, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
     reader.subscribe("b", Qos::AtLeastOnce);
-    let said = receive_at_least(&mut reader, 1).await;
+    let packets = receive_at_least(&mut reader, 1).await;
     assert!(
-        matches!(&said[..], [ServerPacket::SubAck(_, codes)] if codes == &[0x97]),
-        "{said:?}"
+        matches!(&packets[..], [ServerPacket::SubAck(_, codes)] if codes == &[0x97]),
+        "{packets:?}"
     );
+
     reader.lose_connection().await;
     let mut writer = net.connect(2, connect_as("writer", V5)).await;
     for number in 0..9 {
         publish(&mut writer, "a", &number.to_string(), Qos::AtLeastOnce).await;
     }
+
     let mut reader = net.connect(1, durable(&name)).await;
     assert_eq!(
         payloads(&take(&mut reader, 5).await),
@@ -351,22 +361,25 @@ async fn requests_fail_promptly_without_an_owner() {
     let name = net.name_at(2, "reader");
     let mut reader = net.connect(1, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
+
     net.break_link(1, 2, umbel_storage::Reachability::Unreachable);
-    let began = tokio::time::Instant::now();
+    let started_at = tokio::time::Instant::now();
     assert!(reader.subscribe("b", Qos::AtLeastOnce).is_empty());
-    let said = receive_at_least(&mut reader, 1).await;
+    let packets = receive_at_least(&mut reader, 1).await;
     assert!(
-        matches!(&said[..], [ServerPacket::SubAck(_, codes)] if codes == &[0x83]),
-        "{said:?}"
+        matches!(&packets[..], [ServerPacket::SubAck(_, codes)] if codes == &[0x83]),
+        "{packets:?}"
     );
-    assert!(began.elapsed() < std::time::Duration::from_secs(5));
+    assert!(started_at.elapsed() < std::time::Duration::from_secs(5));
+
     let other = net.name_at(2, "other");
     let refused = net.try_connect(1, durable(&other)).await.err();
     assert_eq!(
         refused.map(|refused| refused.reason),
         Some(ReasonCode::ServerUnavailable)
     );
-    assert!(began.elapsed() < std::time::Duration::from_secs(10));
+    assert!(started_at.elapsed() < std::time::Duration::from_secs(10));
+
     // G7: the client will retry on some node, so it must not be reported offline.
     let fleet = &net.node(1).fleet;
     assert_eq!(*fleet.moved.lock(), [other.as_str()]);
@@ -376,6 +389,7 @@ async fn requests_fail_promptly_without_an_owner() {
             .client(&umbel_core::ids::ClientId::parse(&other).expect("valid"))
             .is_none()
     );
+
     // Publishing still works, and deliveries resume when the link heals.
     publish(&mut reader, "x", "to nobody", Qos::AtMostOnce).await;
     net.heal(1, 2);

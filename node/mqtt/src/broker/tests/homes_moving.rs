@@ -17,60 +17,70 @@ async fn an_owner_failure_mid_stream_loses_and_repeats_nothing() {
     let mut reader = net.connect(1, durable(&name).receive_maximum(6)).await;
     subscribe(&mut reader, "a", Qos::ExactlyOnce).await;
     net.converged().await;
+
     let mut writer = net.connect(3, connect_as("writer", V5)).await;
     for number in 0..12 {
         let qos = [Qos::ExactlyOnce, Qos::AtLeastOnce][number % 2];
         publish(&mut writer, "a", &number.to_string(), qos).await;
     }
+
     // in every stage: received and not acknowledged, PUBREC sent, PUBREL sent, done
-    let mut said = receive_at_least(&mut reader, 6).await;
-    let first: Vec<_> = publishes(&said);
-    said.extend(reader.pubrec(first[0].id));
-    said.extend(reader.puback(first[1].id));
+    let mut packets = receive_at_least(&mut reader, 6).await;
+    let first: Vec<_> = publishes(&packets);
+    packets.extend(reader.pubrec(first[0].id));
+    packets.extend(reader.puback(first[1].id));
     eventually("the release comes", || {
-        said.extend(reader.receive());
-        said.contains(&ServerPacket::PubRel(first[0].id, 0))
+        packets.extend(reader.receive());
+        packets.contains(&ServerPacket::PubRel(first[0].id, 0))
     })
     .await;
-    said.extend(reader.pubrec(first[2].id));
+    packets.extend(reader.pubrec(first[2].id));
+
     net.kill(2, 3);
     for number in 12..16 {
         publish(&mut writer, "a", &number.to_string(), Qos::ExactlyOnce).await;
     }
-    said.extend(reader.pubcomp(first[0].id));
-    said.extend(reader.puback(first[3].id));
-    let mut answered = 0;
-    let answered_already: Vec<_> = first[..4].iter().map(|got| got.payload.clone()).collect();
+    packets.extend(reader.pubcomp(first[0].id));
+    packets.extend(reader.puback(first[3].id));
+
+    let mut handled = 0;
+    let acknowledged: Vec<_> = first[..4]
+        .iter()
+        .map(|received| received.payload.clone())
+        .collect();
     eventually("all comes to its end", || {
-        said.extend(reader.receive());
-        while let Some(next) = said.get(answered).cloned() {
-            answered += 1;
+        packets.extend(reader.receive());
+        while let Some(next) = packets.get(handled).cloned() {
+            handled += 1;
             match next {
-                ServerPacket::Publish(got) if answered_already.contains(&got.payload) => {},
-                ServerPacket::Publish(got) if got.qos == 1 => said.extend(reader.puback(got.id)),
-                ServerPacket::Publish(got) => said.extend(reader.pubrec(got.id)),
-                ServerPacket::PubRel(id, 0) => said.extend(reader.pubcomp(id)),
+                ServerPacket::Publish(received) if acknowledged.contains(&received.payload) => {},
+                ServerPacket::Publish(received) if received.qos == 1 => {
+                    packets.extend(reader.puback(received.id))
+                },
+                ServerPacket::Publish(received) => packets.extend(reader.pubrec(received.id)),
+                ServerPacket::PubRel(id, 0) => packets.extend(reader.pubcomp(id)),
                 other => panic!("{other:?}"),
             }
         }
-        publishes(&said).len() >= 16 && net.broker(3).totals().inflight == 0
+        publishes(&packets).len() >= 16 && net.broker(3).totals().inflight == 0
     })
     .await;
-    let got = publishes(&said);
-    let mut numbers: Vec<u32> = got
+
+    let received = publishes(&packets);
+    let mut numbers: Vec<u32> = received
         .iter()
-        .map(|got| got.payload.parse().expect("a number"))
+        .map(|received| received.payload.parse().expect("a number"))
         .collect();
     assert!(numbers.is_sorted(), "{numbers:?}");
     numbers.dedup();
     assert_eq!(numbers, (0..16).collect::<Vec<_>>());
     // In-flight messages are not resent on a live connection.
-    assert!(got.len() == 16 && got.iter().all(|got| !got.dup));
+    assert!(received.len() == 16 && received.iter().all(|received| !received.dup));
 }
 
-fn publishes(said: &[ServerPacket]) -> Vec<ReceivedMessage> {
-    let publishes = said.iter().filter_map(|said| match said {
-        ServerPacket::Publish(got) => Some(got.clone()),
+fn publishes(packets: &[ServerPacket]) -> Vec<ReceivedMessage> {
+    let publishes = packets.iter().filter_map(|packets| match packets {
+        ServerPacket::Publish(message) => Some(message.clone()),
         _ => None,
     });
     publishes.collect()

@@ -83,7 +83,7 @@ impl Reader {
             return Vec::new();
         };
         match client.try_send(packet) {
-            Ok(said) => said,
+            Ok(packets) => packets,
             Err(close) => {
                 self.end(close).await;
                 Vec::new()
@@ -92,22 +92,23 @@ impl Reader {
     }
 
     /// Receives and acknowledges packets. Those without a bit in `at_once` are acknowledged later.
-    async fn receive(&mut self, at_once: u8) {
-        let heard = match &mut self.client {
+    async fn receive(&mut self, immediate_mask: u8) {
+        let received = match &mut self.client {
             Some(client) => client.try_receive(),
             None => return,
         };
-        let mut said = match heard {
-            Ok(said) => said,
+        let mut packets = match received {
+            Ok(packets) => packets,
             Err(close) => return self.end(close).await,
         };
+
         let mut count = 0;
-        while !said.is_empty() {
-            let answer = self.answer_to(said.remove(0));
-            if at_once >> (count % 8) & 1 == 1 {
-                said.extend(self.send(answer).await);
+        while !packets.is_empty() {
+            let response = self.answer_to(packets.remove(0));
+            if immediate_mask >> (count % 8) & 1 == 1 {
+                packets.extend(self.send(response).await);
             } else {
-                self.late.push(answer);
+                self.late.push(response);
             }
             count += 1;
         }
@@ -115,28 +116,28 @@ impl Reader {
 
     async fn acknowledge_late(&mut self) {
         for packet in std::mem::take(&mut self.late) {
-            let mut said = self.send(packet).await;
-            while !said.is_empty() {
-                let answer = self.answer_to(said.remove(0));
-                said.extend(self.send(answer).await);
+            let mut packets = self.send(packet).await;
+            while !packets.is_empty() {
+                let response = self.answer_to(packets.remove(0));
+                packets.extend(self.send(response).await);
             }
         }
     }
 
-    fn answer_to(&mut self, said: ServerPacket) -> Packet {
-        match said {
-            ServerPacket::Publish(got) if got.qos == 1 => {
-                self.got.push((got.payload, 1));
-                Packet::PubAck(ack(got.id))
+    fn answer_to(&mut self, packet: ServerPacket) -> Packet {
+        match packet {
+            ServerPacket::Publish(message) if message.qos == 1 => {
+                self.got.push((message.payload, 1));
+                Packet::PubAck(ack(message.id))
             },
-            ServerPacket::Publish(got) => {
-                if let Some(known) = self.received.get(&got.id) {
-                    assert_eq!(*known, got.payload, "an identifier in use");
+            ServerPacket::Publish(message) => {
+                if let Some(payload) = self.received.get(&message.id) {
+                    assert_eq!(*payload, message.payload, "an identifier in use");
                 } else {
-                    self.received.insert(got.id, got.payload.clone());
-                    self.got.push((got.payload, 2));
+                    self.received.insert(message.id, message.payload.clone());
+                    self.got.push((message.payload, 2));
                 }
-                Packet::PubRec(ack(got.id))
+                Packet::PubRec(ack(message.id))
             },
             ServerPacket::PubRel(id, _) => {
                 self.received.remove(&id);

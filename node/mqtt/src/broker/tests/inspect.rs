@@ -54,9 +54,9 @@ impl Broker {
     pub(super) fn handle_session_request(
         &self,
         from: NodeId,
-        ask: SessionRequest,
+        request: SessionRequest,
     ) -> BoxFuture<'static, SessionResponse> {
-        self.sessions.handle_request(from, ask)
+        self.sessions.handle_request(from, request)
     }
 
     pub(super) async fn delete_now(&self) {

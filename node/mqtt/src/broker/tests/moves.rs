@@ -45,9 +45,10 @@ async fn publish_while_it_leaves(
     assert_eq!(net.owner(shard).node, NodeId(1));
     net.ledger.hold();
     let broker = Arc::clone(net.broker(1));
-    let said = message(topic, payload, qos);
-    let published = tokio::spawn(async move { broker.publish_external(said).await });
+    let outgoing = message(topic, payload, qos);
+    let published = tokio::spawn(async move { broker.publish_external(outgoing).await });
     eventually("the message is proposed", || net.ledger.held() > 0).await;
+
     net.move_shard(shard, 2);
     net.ledger.release();
     assert_eq!(published.await.expect("no panic"), Ok(()));
@@ -114,15 +115,17 @@ async fn a_node_that_lost_a_shard_and_has_it_again_reads_it_before_it_answers() 
     let mut reader = net.connect(2, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
     eventually("the third node knows", || net.broker(3).routes_len() == 1).await;
+
     net.move_shard_without_notifying(shard, 1, 1);
     let broker = Arc::clone(net.broker(3));
-    let said = message("a", "x", Qos::AtLeastOnce);
-    let published = tokio::spawn(async move { broker.publish_external(said).await });
+    let outgoing = message("a", "x", Qos::AtLeastOnce);
+    let published = tokio::spawn(async move { broker.publish_external(outgoing).await });
     // The delivery fails until node 1 learns that it owns the shard again.
     eventually("it was asked", || {
         published.is_finished() || net.broker(3).waiting_for_owners() > 0
     })
     .await;
+
     net.node(1).nodes.set_owner(shard, Some(net.owner(shard)));
     assert_eq!(published.await.expect("no panic"), Ok(()));
     assert_eq!(payloads_of(&mut reader, 1).await, ["x"]);
@@ -138,6 +141,7 @@ async fn a_message_for_a_loading_session_arrives_once() {
     let mut reader = net.connect(1, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::ExactlyOnce).await;
     net.converged().await;
+
     // The last table that recovery reads.
     net.read_slowly(shard, Table::Retained, true);
     net.move_shard(shard, 2);
@@ -145,16 +149,18 @@ async fn a_message_for_a_loading_session_arrives_once() {
         net.broker(2).totals().subscriptions == 1
     })
     .await;
+
     let broker = Arc::clone(net.broker(2));
-    let said = message("a", "once", Qos::ExactlyOnce);
-    let published = tokio::spawn(async move { broker.publish_external(said).await });
+    let outgoing = message("a", "once", Qos::ExactlyOnce);
+    let published = tokio::spawn(async move { broker.publish_external(outgoing).await });
     eventually("it waits", || net.broker(2).waiting_for_owners() > 0).await;
     net.read_slowly(shard, Table::Retained, false);
     assert_eq!(published.await.expect("no panic"), Ok(()));
+
     let end = message("a", "end", Qos::ExactlyOnce);
     assert_eq!(net.broker(2).publish_external(end).await, Ok(()));
-    let got = take(&mut reader, 2).await;
-    assert_eq!(payloads(&got), ["once", "end"]);
+    let received = take(&mut reader, 2).await;
+    assert_eq!(payloads(&received), ["once", "end"]);
 }
 
 /// F3: an owner that is reelected while it still loads the previous term loads the sessions once.
@@ -166,21 +172,26 @@ async fn consecutive_terms_load_the_sessions_sequentially() {
     let mut reader = net.connect(1, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
     net.converged().await;
-    let first = Term(net.owner(shard).term.0 + 1);
-    net.stall(shard, first);
+
+    let first_term = Term(net.owner(shard).term.0 + 1);
+    net.stall(shard, first_term);
     net.move_shard(shard, 2);
-    eventually("the first term begins", || net.stalled(shard, first) == 1).await;
+    eventually("the first term begins", || {
+        net.stalled(shard, first_term) == 1
+    })
+    .await;
     net.move_shard(shard, 2);
     // the second would be done by now if it did not wait for the first
     run_pending_tasks().await;
-    net.resume(shard, first).await;
+    net.resume(shard, first_term).await;
     eventually("the sessions are loaded in the second term", || {
         net.broker(2).is_shard_ready(shard)
     })
     .await;
     run_pending_tasks().await;
-    let said = message("a", "x", Qos::AtLeastOnce);
-    assert_eq!(net.broker(2).publish_external(said).await, Ok(()));
+
+    let outgoing = message("a", "x", Qos::AtLeastOnce);
+    assert_eq!(net.broker(2).publish_external(outgoing).await, Ok(()));
     assert_eq!(payloads_of(&mut reader, 1).await, ["x"]);
 }
 
@@ -191,20 +202,23 @@ async fn a_failed_subscribe_is_retried_at_the_next_owner() {
     let name = net.name_at(1, "reader");
     let shard = shard_of(&name);
     let mut reader = net.connect(3, durable(&name)).await;
+
     let term = net.owner(shard).term;
     net.stall(shard, term);
     assert_eq!(reader.subscribe("a", Qos::AtLeastOnce), []);
     eventually("it is proposed", || net.stalled(shard, term) == 1).await;
     net.move_shard(shard, 2);
     net.resume(shard, term).await;
-    let said = receive_at_least(&mut reader, 1).await;
+
+    let packets = receive_at_least(&mut reader, 1).await;
     assert!(
-        matches!(&said[..], [ServerPacket::SubAck(_, codes)] if codes == &[1]),
-        "{said:?}"
+        matches!(&packets[..], [ServerPacket::SubAck(_, codes)] if codes == &[1]),
+        "{packets:?}"
     );
+
     net.converged().await;
-    let said = message("a", "x", Qos::AtLeastOnce);
-    assert_eq!(net.broker(1).publish_external(said).await, Ok(()));
+    let packets = message("a", "x", Qos::AtLeastOnce);
+    assert_eq!(net.broker(1).publish_external(packets).await, Ok(()));
     assert_eq!(payloads_of(&mut reader, 1).await, ["x"]);
 }
 
@@ -242,6 +256,7 @@ async fn a_message_follows_a_shard_that_moves_during_the_lookup() {
             let mut reader = net.connect(3, durable(&name)).await;
             subscribe(&mut reader, filter, qos).await;
             net.converged().await;
+
             let (links, ledger) = (Arc::clone(&net.links), net.ledger.clone());
             let nodes = Arc::clone(&net.node(1).nodes);
             let (broker, shard) = (Arc::clone(net.broker(1)), shard_of(&name));
@@ -250,14 +265,16 @@ async fn a_message_follows_a_shard_that_moves_during_the_lookup() {
                 nodes.set_owner(shard, Some(owner));
                 broker.follow_shards();
             });
-            let said = message(&format!("umbel/devices/{device}/x"), "x", qos);
-            let published = net.broker(1).publish_external(said);
+
+            let outgoing = message(&format!("umbel/devices/{device}/x"), "x", qos);
+            let published = net.broker(1).publish_external(outgoing);
             let mut published = std::pin::pin!(published);
             // Poll before any other task runs.
-            let is_over = futures_util::poll!(&mut published);
-            assert!(is_over.is_pending(), "it waits for the next owner");
-            for site in &net.sites {
-                site.nodes.set_owner(shard, Some(net.owner(shard)));
+            let first_poll = futures_util::poll!(&mut published);
+            assert!(first_poll.is_pending(), "it waits for the next owner");
+
+            for node in &net.sites {
+                node.nodes.set_owner(shard, Some(net.owner(shard)));
             }
             assert_eq!(published.await, Ok(()));
             assert_eq!(payloads_of(&mut reader, 1).await, ["x"], "{filter}");
@@ -278,15 +295,17 @@ async fn cluster_messages_wait_longer_for_an_owner() {
         subscribe(&mut reader, filter, Qos::AtLeastOnce).await;
     }
     net.converged().await;
+
     net.node(2).nodes.set_owner(shard, None);
     let will = message("will", "will", Qos::AtLeastOnce);
-    let willed = tokio::spawn(net.broker(2).publish(Arc::new(will)));
-    let said = message("said", "said", Qos::AtLeastOnce);
-    let refused = net.broker(2).publish_external(said).await;
+    let will_task = tokio::spawn(net.broker(2).publish(Arc::new(will)));
+    let external = message("said", "said", Qos::AtLeastOnce);
+    let refused = net.broker(2).publish_external(external).await;
     assert_eq!(refused, Err(PublishError::Unavailable));
-    assert!(!willed.is_finished());
+    assert!(!will_task.is_finished());
+
     net.node(2).nodes.set_owner(shard, Some(net.owner(shard)));
-    willed.await.expect("no panic");
+    will_task.await.expect("no panic");
     assert_eq!(payloads_of(&mut reader, 1).await, ["will"]);
 }
 
@@ -299,9 +318,11 @@ async fn an_interleaved_attach_attempt_is_retried() {
     let mut reader = net.connect(2, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
     net.converged().await;
-    let said = message("a", "x", Qos::AtLeastOnce);
-    assert_eq!(net.broker(1).publish_external(said).await, Ok(()));
+
+    let outgoing = message("a", "x", Qos::AtLeastOnce);
+    assert_eq!(net.broker(1).publish_external(outgoing).await, Ok(()));
     eventually("it came", || !reader.messages().is_empty()).await;
+
     let view = net
         .broker(2)
         .client(&client)
@@ -322,6 +343,7 @@ async fn an_interleaved_attach_attempt_is_retried() {
             sent: None,
         }))
     };
+
     let (broker, older) = (Arc::clone(net.broker(1)), attempt(100));
     net.on_read(1, shard_of(&name), move || {
         drop(broker.handle_session_request(NodeId(2), older));
@@ -332,6 +354,7 @@ async fn an_interleaved_attach_attempt_is_retried() {
         .await;
     assert!(matches!(newer, SessionResponse::NotHere), "{newer:?}");
     assert_eq!(net.broker(1).totals().inflight, 1);
+
     let newer = net
         .broker(1)
         .handle_session_request(NodeId(2), attempt(102))

@@ -272,23 +272,23 @@ fn encode_hex<T: Serialize + DeserializeOwned>(message: &T) -> String {
 #[test]
 fn request_encoding_is_stable() {
     let routes = route_requests().into_iter().map(PeerRequest::Routes);
-    let asks = routes.chain(session_requests().into_iter().map(PeerRequest::Home));
-    let said: Vec<_> = asks.map(|ask| encode_hex(&ask)).collect();
-    assert_eq!(said, REQUESTS, "{said:#?}");
+    let requests = routes.chain(session_requests().into_iter().map(PeerRequest::Home));
+    let encoded: Vec<_> = requests.map(|request| encode_hex(&request)).collect();
+    assert_eq!(encoded, REQUESTS, "{encoded:#?}");
 }
 
 #[test]
 fn response_encoding_is_stable() {
     let routes = route_responses().into_iter().map(PeerResponse::Routes);
     let replies = routes.chain(session_responses().into_iter().map(PeerResponse::Home));
-    let said: Vec<_> = replies.map(|reply| encode_hex(&reply)).collect();
-    assert_eq!(said, REPLIES, "{said:#?}");
+    let encoded: Vec<_> = replies.map(|reply| encode_hex(&reply)).collect();
+    assert_eq!(encoded, REPLIES, "{encoded:#?}");
 }
 
 #[test]
 fn notification_encoding_is_stable() {
-    let said: Vec<_> = notices().iter().map(encode_hex).collect();
-    assert_eq!(said, NOTICES, "{said:#?}");
+    let encoded: Vec<_> = notices().iter().map(encode_hex).collect();
+    assert_eq!(encoded, NOTICES, "{encoded:#?}");
 }
 
 const REQUESTS: [&str; 14] = [

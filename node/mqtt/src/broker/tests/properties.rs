@@ -53,12 +53,14 @@ async fn no_local_spares_a_client_its_own_messages() {
     let mut client = world.connect(connect_as("client", V5)).await;
     client.subscribe_with("a", None, |options| options.no_local = true);
     client.subscribe("b", Qos::AtMostOnce);
-    let said = client.publish("a", "own", Qos::AtMostOnce);
-    assert!(messages(said).is_empty(), "MQTT-3.8.3-3");
+
+    let packets = client.publish("a", "own", Qos::AtMostOnce);
+    assert!(messages(packets).is_empty(), "MQTT-3.8.3-3");
     assert_eq!(
         messages(client.publish("b", "own", Qos::AtMostOnce)).len(),
         1
     );
+
     let mut other = world.connect(connect_as("other", V5)).await;
     other.publish("a", "other's", Qos::AtMostOnce);
     assert_eq!(client.payloads(), ["other's"]);
@@ -68,29 +70,34 @@ async fn no_local_spares_a_client_its_own_messages() {
 async fn publish_properties_are_forwarded() {
     let world = Fixture::new();
     let mut reader = world.connect(connect_as("reader", V5)).await;
-    let mut old = world.connect(connect_as("old", V3)).await;
+    let mut v3_reader = world.connect(connect_as("old", V3)).await;
     reader.subscribe("a", Qos::AtMostOnce);
-    old.subscribe("a", Qos::AtMostOnce);
+    v3_reader.subscribe("a", Qos::AtMostOnce);
+
     let mut writer = world.connect(connect_as("writer", V5)).await;
-    let publish = writer.message_with("a", "x", Qos::AtMostOnce, |said| {
-        said.message.user = vec![
+    let publish = writer.message_with("a", "x", Qos::AtMostOnce, |properties| {
+        properties.message.user = vec![
             ("k".to_owned(), "1".to_owned()),
             ("k".to_owned(), "2".to_owned()),
         ];
-        said.message.response_topic = Some("r".to_owned());
-        said.message.correlation_data = Some(Bytes::from_static(b"7"));
-        said.message_expiry = Some(9);
+        properties.message.response_topic = Some("r".to_owned());
+        properties.message.correlation_data = Some(Bytes::from_static(b"7"));
+        properties.message_expiry = Some(9);
     });
     writer.send(Packet::Publish(publish));
+
     world.clock.advance_seconds(3);
-    let got = reader.messages().remove(0);
-    let pairs: Vec<_> = got
+    let received = reader.messages().remove(0);
+    let pairs: Vec<_> = received
         .user
         .iter()
         .map(|(k, v)| (k.as_str(), v.as_str()))
         .collect();
-    assert_eq!((pairs, got.expiry), (vec![("k", "1"), ("k", "2")], Some(6)));
-    assert_eq!(old.messages().len(), 1);
+    assert_eq!(
+        (pairs, received.expiry),
+        (vec![("k", "1"), ("k", "2")], Some(6))
+    );
+    assert_eq!(v3_reader.messages().len(), 1);
 }
 
 #[tokio::test]
@@ -99,8 +106,8 @@ async fn a_message_that_expires_in_the_queue_is_dropped() {
     let mut reader = world.connect(connect_as("reader", V5)).await;
     reader.subscribe("a", Qos::AtLeastOnce);
     let mut writer = world.connect(connect_as("writer", V5)).await;
-    let publish = writer.message_with("a", "x", Qos::AtLeastOnce, |said| {
-        said.message_expiry = Some(1);
+    let publish = writer.message_with("a", "x", Qos::AtLeastOnce, |properties| {
+        properties.message_expiry = Some(1);
     });
     writer.send(Packet::Publish(publish));
     world.clock.advance_seconds(2);
@@ -127,8 +134,8 @@ async fn a_message_larger_than_the_client_takes_is_dropped_and_the_next_one_come
 async fn an_invalid_utf8_payload_is_rejected() {
     let world = Fixture::new();
     let mut writer = world.connect(connect_as("writer", V5)).await;
-    let mut publish = writer.message_with("a", "", Qos::AtLeastOnce, |said| {
-        said.message.payload_is_utf8 = Some(true);
+    let mut publish = writer.message_with("a", "", Qos::AtLeastOnce, |properties| {
+        properties.message.payload_is_utf8 = Some(true);
     });
     publish.payload = Bytes::from_static(&[0xff, 0xfe]);
     assert_eq!(
@@ -222,10 +229,10 @@ async fn only_invalid_filters_are_rejected() {
 async fn filters_and_topics_beyond_the_limits_are_refused() {
     let world = Fixture::with(|config| config.topics.levels_max = 3);
     let mut client = world.connect(connect_as("client", V5)).await;
-    let said = client.subscribe("a/b/c/d", Qos::AtMostOnce);
-    assert!(matches!(&said[..], [ServerPacket::SubAck(_, codes)] if *codes == [0x8f]));
-    let said = client.publish("a/b/c/d", "x", Qos::AtLeastOnce);
-    assert!(matches!(said[..], [ServerPacket::PubAck(_, 0x90)]));
+    let packets = client.subscribe("a/b/c/d", Qos::AtMostOnce);
+    assert!(matches!(&packets[..], [ServerPacket::SubAck(_, codes)] if *codes == [0x8f]));
+    let packets = client.publish("a/b/c/d", "x", Qos::AtLeastOnce);
+    assert!(matches!(packets[..], [ServerPacket::PubAck(_, 0x90)]));
 }
 
 #[tokio::test]

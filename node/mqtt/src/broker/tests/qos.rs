@@ -126,14 +126,15 @@ async fn an_error_pubrec_completes_the_delivery() {
     let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("a", "1", Qos::ExactlyOnce);
     writer.publish("a", "2", Qos::ExactlyOnce);
+
     let first = reader.messages().remove(0);
-    let no = Ack {
+    let rejection = Ack {
         reason: ReasonCode::QuotaExceeded,
         ..ack(first.id)
     };
-    let said = reader.send(Packet::PubRec(no));
+    let packets = reader.send(Packet::PubRec(rejection));
     assert_eq!(
-        messages(said)[0].payload,
+        messages(packets)[0].payload,
         "2",
         "no PUBREL, and the window is free"
     );
@@ -152,29 +153,35 @@ async fn the_clients_receive_maximum_is_never_exceeded() {
             writer.publish("a", &number.to_string(), qos);
             writer.pubrel(number + 1);
         }
-        let mut held: Vec<ReceivedMessage> = reader.messages();
-        let mut heard: Vec<String> = held.iter().map(|got| got.payload.clone()).collect();
-        while !held.is_empty() {
-            assert!(held.len() <= 3);
+
+        let mut unacknowledged: Vec<ReceivedMessage> = reader.messages();
+        let mut payloads: Vec<String> = unacknowledged
+            .iter()
+            .map(|message| message.payload.clone())
+            .collect();
+        while !unacknowledged.is_empty() {
+            assert!(unacknowledged.len() <= 3);
             assert!(reader.receive().is_empty());
-            let id = held.remove(0).id;
-            let said = if qos == Qos::AtLeastOnce {
+            let id = unacknowledged.remove(0).id;
+            let packets = if qos == Qos::AtLeastOnce {
                 reader.puback(id)
             } else {
-                let said = reader.pubrec(id);
+                let packets = reader.pubrec(id);
                 assert_eq!(
-                    said,
+                    packets,
                     [ServerPacket::PubRel(id, 0)],
                     "PUBREC does not open the window"
                 );
                 reader.pubcomp(id)
             };
-            let more = messages(said);
-            heard.extend(more.iter().map(|got| got.payload.clone()));
-            held.extend(more);
+
+            let next_messages = messages(packets);
+            payloads.extend(next_messages.iter().map(|message| message.payload.clone()));
+            unacknowledged.extend(next_messages);
         }
+
         let expected: Vec<_> = (0..20).map(|number| number.to_string()).collect();
-        assert_eq!(heard, expected);
+        assert_eq!(payloads, expected);
     }
 }
 
@@ -185,18 +192,19 @@ async fn exceeding_the_receive_maximum_loses_neither_messages_nor_the_connection
         let mut reader = world.connect(connect_as("reader", V5)).await;
         reader.subscribe("a", Qos::AtMostOnce);
         let mut writer = world.connect(connect_as("writer", version)).await;
-        let told = writer.answer.receive_maximum.map(std::num::NonZero::get);
-        assert_eq!(told, Some(2));
+        let advertised = writer.answer.receive_maximum.map(std::num::NonZero::get);
+        assert_eq!(advertised, Some(2));
+
         // Some libraries resend everything at once after a reconnect.
         for id in 1..=50 {
-            let said = writer.publish("a", &id.to_string(), Qos::ExactlyOnce);
-            assert_eq!(said, [ServerPacket::PubRec(id, 0)]);
+            let packets = writer.publish("a", &id.to_string(), Qos::ExactlyOnce);
+            assert_eq!(packets, [ServerPacket::PubRec(id, 0)]);
         }
         for id in 1..=50 {
             assert_eq!(writer.pubrel(id), [ServerPacket::PubComp(id, 0)]);
         }
-        let all: Vec<_> = (1..=50).map(|id: u16| id.to_string()).collect();
-        assert_eq!(reader.payloads(), all);
+        let expected: Vec<_> = (1..=50).map(|id: u16| id.to_string()).collect();
+        assert_eq!(reader.payloads(), expected);
     }
 }
 
@@ -349,6 +357,7 @@ async fn an_alias_stands_for_the_topic_it_was_given_with() {
     reader.subscribe("#", Qos::AtMostOnce);
     let mut writer = world.connect(connect_as("writer", V5)).await;
     assert_eq!(writer.answer.topic_alias_maximum, 2);
+
     let alias = |number| std::num::NonZeroU16::new(number);
     for (topic, number) in [
         ("first", 1),
@@ -358,12 +367,17 @@ async fn an_alias_stands_for_the_topic_it_was_given_with() {
         ("", 1),
         ("", 2),
     ] {
-        let publish = writer.message_with(topic, "x", Qos::AtMostOnce, |said| {
-            said.topic_alias = alias(number);
+        let publish = writer.message_with(topic, "x", Qos::AtMostOnce, |properties| {
+            properties.topic_alias = alias(number);
         });
         writer.send(Packet::Publish(publish));
     }
-    let topics: Vec<_> = reader.messages().into_iter().map(|got| got.topic).collect();
+
+    let topics: Vec<_> = reader
+        .messages()
+        .into_iter()
+        .map(|message| message.topic)
+        .collect();
     assert_eq!(
         topics,
         ["first", "second", "first", "third", "third", "second"]
@@ -379,8 +393,8 @@ async fn an_alias_above_the_maximum_or_unknown_ends_the_connection() {
         ("", 2, ReasonCode::ProtocolError),
     ] {
         let mut writer = world.connect(connect_as("writer", V5)).await;
-        let publish = writer.message_with(topic, "x", Qos::AtMostOnce, |said| {
-            said.topic_alias = std::num::NonZeroU16::new(number);
+        let publish = writer.message_with(topic, "x", Qos::AtMostOnce, |properties| {
+            properties.topic_alias = std::num::NonZeroU16::new(number);
         });
         let close = writer
             .try_send(Packet::Publish(publish))

@@ -13,18 +13,20 @@ async fn last_error_shows_rejected_requests() {
     });
     let mut app = world.connect(connect_as("app", V3)).await;
     app.subscribe("a", Qos::AtMostOnce);
+
     for filter in ["plant/51", "plant/52"] {
-        let said = app.subscribe(filter, Qos::AtMostOnce);
-        assert!(matches!(only(&said), ServerPacket::SubAck(_, codes) if *codes == [0x80]));
+        let packets = app.subscribe(filter, Qos::AtMostOnce);
+        assert!(matches!(only(&packets), ServerPacket::SubAck(_, codes) if *codes == [0x80]));
     }
     app.subscribe("a/#/b", Qos::AtMostOnce);
     let deep = app.message("a/b/c/d", "x", Qos::AtLeastOnce);
     assert!(app.try_send(Packet::Publish(deep)).is_err());
     app.lose_connection().await;
+
     let failures = std::mem::take(&mut *world.fleet.failures.lock());
-    let told: Vec<_> = failures.iter().map(|(_, told)| told.as_str()).collect();
+    let errors: Vec<_> = failures.iter().map(|(_, errors)| errors.as_str()).collect();
     assert_eq!(
-        told,
+        errors,
         [
             "subscribe refused: mqtt.subscriptions_max is reached: plant/51",
             "subscribe refused: a wildcard that is not alone on its level, or where none is allowed: a/#/b",
@@ -47,9 +49,11 @@ async fn last_error_shows_a_full_queue() {
     for payload in ["1", "2", "3"] {
         writer.publish("a", payload, Qos::AtLeastOnce);
     }
+
     let failures = world.fleet.failures.lock();
-    let told = "delivery refused: mqtt.queue_messages_max or mqtt.queue_bytes_max is reached: a";
-    assert_eq!(*failures, [("reader".to_owned(), told.to_owned())]);
+    let expected =
+        "delivery refused: mqtt.queue_messages_max or mqtt.queue_bytes_max is reached: a";
+    assert_eq!(*failures, [("reader".to_owned(), expected.to_owned())]);
 }
 
 #[tokio::test]

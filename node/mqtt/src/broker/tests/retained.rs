@@ -64,6 +64,7 @@ async fn retain_handling_decides_what_a_subscription_brings() {
     let world = Fixture::new();
     let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.retain("a", "x");
+
     for (handling, first, second) in [
         (RetainHandling::Send, 1, 1),
         (RetainHandling::SendIfNew, 1, 0),
@@ -71,9 +72,9 @@ async fn retain_handling_decides_what_a_subscription_brings() {
     ] {
         let mut reader = world.connect(connect_as("reader", V5)).await;
         for expected in [first, second] {
-            let said =
+            let packets =
                 reader.subscribe_with("a", None, |options| options.retain_handling = handling);
-            assert_eq!(messages(said).len(), expected, "{handling:?}");
+            assert_eq!(messages(packets).len(), expected, "{handling:?}");
         }
     }
 }
@@ -126,11 +127,12 @@ async fn retained_messages_are_bounded_by_count_and_bytes() {
 async fn an_expired_retained_message_is_not_delivered_and_frees_quota() {
     let world = Fixture::with(|config| config.retained_messages_max = 1);
     let mut writer = world.connect(connect_as("writer", V5)).await;
-    let mut publish = writer.message_with("a", "x", Qos::AtLeastOnce, |said| {
-        said.message_expiry = Some(10);
+    let mut publish = writer.message_with("a", "x", Qos::AtLeastOnce, |properties| {
+        properties.message_expiry = Some(10);
     });
     publish.retain = true;
     writer.send(Packet::Publish(publish));
+
     world.clock.advance_seconds(4);
     let mut reader = world.connect(connect_as("reader", V5)).await;
     assert_eq!(
@@ -139,6 +141,7 @@ async fn an_expired_retained_message_is_not_delivered_and_frees_quota() {
         "counted down"
     );
     assert_eq!(writer.retain("b", "x"), [ServerPacket::PubAck(2, 0x97)]);
+
     world.clock.advance_seconds(6);
     assert!(messages(reader.subscribe("a", Qos::AtMostOnce)).is_empty());
     assert_eq!(writer.retain("b", "x"), [ServerPacket::PubAck(3, 0x10)]);
@@ -168,6 +171,7 @@ async fn a_retained_message_that_cannot_be_stored_is_refused_and_the_old_one_sta
 async fn a_retried_will_does_not_replace_a_newer_message() {
     let world = Fixture::new();
     let mut device = world.connect(connect_as("device", V5)).await;
+
     world.ledger.refuse(Some(ProposeError::Busy));
     let will = Message {
         topic: "state".to_owned(),
@@ -182,16 +186,17 @@ async fn a_retried_will_does_not_replace_a_newer_message() {
         cause: None,
         is_logged: false,
     };
-    let told = world.broker.publish(Arc::new(will));
+    let published = world.broker.publish(Arc::new(will));
     world.settle().await;
+
     world.ledger.refuse(None);
     assert_eq!(
         device.retain("state", "online"),
         [ServerPacket::PubAck(1, 0x10)]
     );
-    told.await;
-    let kept = world.broker.retained_get("state").await.expect("readable");
-    assert_eq!(kept.expect("kept").payload.as_ref(), b"online");
+    published.await;
+    let stored = world.broker.retained_get("state").await.expect("readable");
+    assert_eq!(stored.expect("kept").payload.as_ref(), b"online");
 }
 
 #[tokio::test]
@@ -215,36 +220,42 @@ async fn a_new_subscriber_gets_an_uncommitted_retained_message() {
     world.ledger.hold();
     writer.retain("a", "new");
     writer.retain("b", "first");
+
     let mut reader = world.connect(connect_as("reader", V5)).await;
     for (topic, latest) in [("a", "new"), ("b", "first")] {
-        let got = messages(reader.subscribe(topic, Qos::AtMostOnce));
+        let received = messages(reader.subscribe(topic, Qos::AtMostOnce));
         assert_eq!(
-            got.len(),
+            received.len(),
             1,
             "{topic}: the subscriber missed the live delivery"
         );
-        assert_eq!((got[0].payload.as_str(), got[0].retain), (latest, true));
+        assert_eq!(
+            (received[0].payload.as_str(), received[0].retain),
+            (latest, true)
+        );
     }
-    let told = world
+
+    let stored = world
         .broker
         .retained_get("a")
         .await
         .expect("readable")
         .expect("the old one");
     assert_eq!(
-        told.payload.as_ref(),
+        stored.payload.as_ref(),
         b"old",
         "others see what is committed"
     );
+
     world.ledger.release();
     world.settle().await;
-    let told = world
+    let stored = world
         .broker
         .retained_get("a")
         .await
         .expect("readable")
         .expect("the new one");
-    assert_eq!(told.payload.as_ref(), b"new");
+    assert_eq!(stored.payload.as_ref(), b"new");
 }
 
 #[tokio::test]
@@ -315,14 +326,16 @@ async fn a_message_that_is_never_resent_is_delivered_despite_the_retained_quota(
     reader.subscribe("#", Qos::AtLeastOnce);
     let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.retain("a", "kept");
+
     let mut publish = writer.message("b", "live", Qos::AtMostOnce);
     publish.retain = true;
     writer.send(Packet::Publish(publish));
-    let dies = world.connect(connect_as("dies", V3).will("c", true)).await;
-    dies.lose_connection().await;
+    let will_client = world.connect(connect_as("dies", V3).will("c", true)).await;
+    will_client.lose_connection().await;
+
     assert_eq!(reader.payloads(), ["kept", "live", "gone"]);
     assert_eq!(world.broker.totals().retained, 1);
-    let told = "retain refused: delivered, but not retained: a quota is exceeded: b";
+    let expected = "retain refused: delivered, but not retained: a quota is exceeded: b";
     let failures = world.fleet.failures.lock();
-    assert!(failures.contains(&("writer".to_owned(), told.to_owned())));
+    assert!(failures.contains(&("writer".to_owned(), expected.to_owned())));
 }

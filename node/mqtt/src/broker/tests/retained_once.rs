@@ -35,19 +35,19 @@ fn retained(topic: &str, number: u64) -> Message {
 
 /// Receives and acknowledges all pending messages.
 fn take(client: &mut Client) -> Vec<ReceivedMessage> {
-    let mut got = Vec::new();
-    let mut said = client.receive();
-    while !said.is_empty() {
-        for one in std::mem::take(&mut said) {
-            if let ServerPacket::Publish(message) = one {
+    let mut received = Vec::new();
+    let mut packets = client.receive();
+    while !packets.is_empty() {
+        for packet in std::mem::take(&mut packets) {
+            if let ServerPacket::Publish(message) = packet {
                 if message.qos == 1 {
-                    said.extend(client.puback(message.id));
+                    packets.extend(client.puback(message.id));
                 }
-                got.push(message);
+                received.push(message);
             }
         }
     }
-    got
+    received
 }
 
 fn payloads(got: &[ReceivedMessage]) -> Vec<&str> {

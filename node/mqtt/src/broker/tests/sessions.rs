@@ -354,28 +354,29 @@ async fn connack_reports_overridden_settings() {
         (None, None)
     );
     assert_eq!(plain.response_information, None);
-    let asked = connect_as("b", V5).change(|connect| {
+
+    let request = connect_as("b", V5).change(|connect| {
         connect.keep_alive = 0;
         connect.request_response_information = true;
     });
-    let answer = world.connect(asked).await.answer;
-    assert_eq!(answer.server_keep_alive, Some(100));
+    let connack = world.connect(request).await.answer;
+    assert_eq!(connack.server_keep_alive, Some(100));
     assert_eq!(
-        answer.response_information.as_deref(),
+        connack.response_information.as_deref(),
         Some("umbel/responses/b")
     );
-    assert!(answer.wildcard_available && answer.shared_available);
-    assert!(answer.subscription_ids_available && answer.retain_available);
-    assert_eq!(answer.maximum_packet_size, Some(256 * 1024));
+    assert!(connack.wildcard_available && connack.shared_available);
+    assert!(connack.subscription_ids_available && connack.retain_available);
+    assert_eq!(connack.maximum_packet_size, Some(256 * 1024));
 }
 
 #[tokio::test]
 async fn keep_alive_is_unchanged_without_a_maximum() {
     let world = Fixture::with(|config| config.keep_alive_max = Duration::ZERO);
     for seconds in [0, 7, u16::MAX] {
-        let asked = connect_as("a", V5).change(|connect| connect.keep_alive = seconds);
-        let answer = world.connect(asked).await.answer;
-        assert_eq!(answer.server_keep_alive, None);
+        let request = connect_as("a", V5).change(|connect| connect.keep_alive = seconds);
+        let connack = world.connect(request).await.answer;
+        assert_eq!(connack.server_keep_alive, None);
     }
 }
 

@@ -129,25 +129,27 @@ async fn consume(member: &mut super::fixture::Client, count: usize) -> BTreeSet<
 #[tokio::test]
 async fn unacknowledged_messages_of_an_ended_member_are_redistributed() {
     for version in [V3, V5] {
-        for how in [End::Lost, End::Disconnected, End::Kicked, End::TakenOver] {
+        for ending in [End::Lost, End::Disconnected, End::Kicked, End::TakenOver] {
             let world = Fixture::new();
-            let mut hangs = world
+            let mut stalled = world
                 .connect(connect_as("hangs", version).receive_maximum(3))
                 .await;
-            hangs.subscribe("$share/g/a", Qos::AtLeastOnce);
+            stalled.subscribe("$share/g/a", Qos::AtLeastOnce);
+
             let mut writer = world.connect(connect_as("writer", V5)).await;
             for number in 0..6 {
-                let said = writer.publish("a", &number.to_string(), Qos::AtLeastOnce);
-                assert_eq!(said, [ServerPacket::PubAck(number + 1, 0)]);
+                let packets = writer.publish("a", &number.to_string(), Qos::AtLeastOnce);
+                assert_eq!(packets, [ServerPacket::PubAck(number + 1, 0)]);
             }
-            let first = hangs.messages();
-            hangs.puback(first[0].id);
-            let mut works = world.connect(connect_as("works", V5)).await;
-            works.subscribe("$share/g/a", Qos::AtLeastOnce);
-            end(&world, hangs, how).await;
-            let done = consume(&mut works, 5).await;
-            let left: BTreeSet<_> = (1..6).map(|number| number.to_string()).collect();
-            assert_eq!(done, left, "{how:?}");
+            let first = stalled.messages();
+            stalled.puback(first[0].id);
+
+            let mut worker = world.connect(connect_as("works", V5)).await;
+            worker.subscribe("$share/g/a", Qos::AtLeastOnce);
+            end(&world, stalled, ending).await;
+            let consumed = consume(&mut worker, 5).await;
+            let expected: BTreeSet<_> = (1..6).map(|number| number.to_string()).collect();
+            assert_eq!(consumed, expected, "{ending:?}");
         }
     }
 }
@@ -240,40 +242,44 @@ async fn a_full_group_yields_quota_exceeded_and_an_empty_one_no_subscribers() {
 #[tokio::test(start_paused = true)]
 async fn a_full_offline_group_does_not_block_publishers() {
     let world = Fixture::with(|config| config.stored_messages_max = 2);
-    let mut away = world.connect(connect_as("away", V5).persistent()).await;
-    away.subscribe("$share/g/a", Qos::AtLeastOnce);
-    away.lose_connection().await;
-    let mut new = world.connect(connect_as("new", V5)).await;
-    let mut old = world.connect(connect_as("old", V3)).await;
-    let begun = tokio::time::Instant::now();
+    let mut member = world.connect(connect_as("away", V5).persistent()).await;
+    member.subscribe("$share/g/a", Qos::AtLeastOnce);
+    member.lose_connection().await;
+
+    let mut v5_writer = world.connect(connect_as("new", V5)).await;
+    let mut v3_writer = world.connect(connect_as("old", V3)).await;
+    let started_at = tokio::time::Instant::now();
     for id in 1..=4 {
-        for writer in [&mut new, &mut old] {
-            let mut said = writer.publish("a", &id.to_string(), Qos::AtLeastOnce);
+        for writer in [&mut v5_writer, &mut v3_writer] {
+            let mut packets = writer.publish("a", &id.to_string(), Qos::AtLeastOnce);
             world.settle().await;
-            said.extend(writer.receive());
-            assert_eq!(said, [ServerPacket::PubAck(id, 0)]);
+            packets.extend(writer.receive());
+            assert_eq!(packets, [ServerPacket::PubAck(id, 0)]);
         }
         let message = super::net::message("a", "of the cluster", Qos::AtLeastOnce);
         world.broker.publish(std::sync::Arc::new(message)).await;
     }
-    assert_eq!(begun.elapsed(), std::time::Duration::ZERO);
-    let mut away = world.connect(connect_as("away", V5).persistent()).await;
-    assert_eq!(away.payloads(), ["1", "1"]);
+    assert_eq!(started_at.elapsed(), std::time::Duration::ZERO);
+
+    let mut member = world.connect(connect_as("away", V5).persistent()).await;
+    assert_eq!(member.payloads(), ["1", "1"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_v3_publisher_stays_connected_when_a_group_is_full() {
     let world = Fixture::with(|config| config.queue_messages_max = 2);
-    let mut hangs = world
+    let mut stalled = world
         .connect(connect_as("hangs", V5).receive_maximum(1))
         .await;
-    hangs.subscribe("$share/g/a", Qos::AtLeastOnce);
+    stalled.subscribe("$share/g/a", Qos::AtLeastOnce);
+
     let mut writer = world.connect(connect_as("writer", V3)).await;
     for id in 1..=3 {
-        let said = writer.publish("a", "x", Qos::AtLeastOnce);
-        assert_eq!(said, [ServerPacket::PubAck(id, 0)]);
-        hangs.receive();
+        let packets = writer.publish("a", "x", Qos::AtLeastOnce);
+        assert_eq!(packets, [ServerPacket::PubAck(id, 0)]);
+        stalled.receive();
     }
+
     assert!(writer.publish("a", "x", Qos::AtLeastOnce).is_empty());
     tokio::time::sleep(std::time::Duration::from_secs(3)).await;
     assert_eq!(writer.receive(), [ServerPacket::PubAck(4, 0)]);

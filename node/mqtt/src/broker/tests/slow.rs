@@ -83,25 +83,31 @@ async fn a_durable_queue_is_bounded_by_messages_and_bytes() {
         config.stored_messages_max = 10;
         config.stored_bytes_max = 5_000;
     });
-    let mut away = world.connect(connect_as("away", V3).persistent()).await;
-    away.subscribe("#", Qos::AtLeastOnce);
-    away.lose_connection().await;
+    let mut reader = world.connect(connect_as("away", V3).persistent()).await;
+    reader.subscribe("#", Qos::AtLeastOnce);
+    reader.lose_connection().await;
+
     let mut writer = world.connect(connect_as("writer", V5)).await;
     for number in 0..15 {
-        let said = writer.publish("a", &number.to_string(), Qos::AtLeastOnce);
-        assert_eq!(said.len(), 1);
+        let packets = writer.publish("a", &number.to_string(), Qos::AtLeastOnce);
+        assert_eq!(packets.len(), 1);
     }
-    let mut back = world.connect(connect_as("away", V3).persistent()).await;
-    let got = back.messages();
-    let payloads: Vec<_> = got.iter().map(|got| got.payload.clone()).collect();
+
+    let mut resumed = world.connect(connect_as("away", V3).persistent()).await;
+    let received = resumed.messages();
+    let payloads: Vec<_> = received
+        .iter()
+        .map(|received| received.payload.clone())
+        .collect();
     assert_eq!(
         payloads,
         (0..10).map(|number| number.to_string()).collect::<Vec<_>>()
     );
-    for message in got {
-        back.puback(message.id);
+    for message in received {
+        resumed.puback(message.id);
     }
-    back.lose_connection().await;
+
+    resumed.lose_connection().await;
     for _ in 0..10 {
         writer.publish("a", &"x".repeat(1_000), Qos::AtLeastOnce);
     }

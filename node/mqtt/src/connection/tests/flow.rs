@@ -99,15 +99,17 @@ async fn responses_of_one_poll_share_one_write() {
             writes: Arc::clone(&writes),
         },
     );
+
     mqtt_handshake(&mut client, ProtocolVersion::V311, 0).await;
     assert_eq!(writes.load(Ordering::Relaxed), 1);
-    let (mut asked, mut answers) = (Vec::new(), Vec::new());
+
+    let (mut requests, mut responses) = (Vec::new(), Vec::new());
     for id in 1..=100_u16 {
-        asked.extend(publish(ProtocolVersion::V311, id, 100));
-        answers.extend_from_slice(&[0x40, 2, 0, u8::try_from(id).expect("small")]);
+        requests.extend(publish(ProtocolVersion::V311, id, 100));
+        responses.extend_from_slice(&[0x40, 2, 0, u8::try_from(id).expect("small")]);
     }
-    client.write_all(&asked).await.expect("open");
-    expect(&mut client, &answers).await;
+    client.write_all(&requests).await.expect("open");
+    expect(&mut client, &responses).await;
     assert_eq!(writes.load(Ordering::Relaxed), 2);
 }
 

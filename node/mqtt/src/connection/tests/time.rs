@@ -69,23 +69,24 @@ async fn a_client_that_sends_a_large_packet_over_a_slow_link_is_alive() {
 
 #[tokio::test(start_paused = true)]
 async fn an_active_connection_closes_when_its_credentials_expire() {
-    for (version, told) in [
+    for (version, expected) in [
         (ProtocolVersion::V5, &[0xE0, 2, 0x87, 0][..]),
         (ProtocolVersion::V311, b""),
     ] {
         let mut served = served();
-        let end = Tick::from_millis(25_000);
+        let expires_at = Tick::from_millis(25_000);
         served
             .admission
-            .change(|script| script.authorized_until = Some(end));
+            .change(|script| script.authorized_until = Some(expires_at));
         mqtt_handshake(&mut served.client, version, 10).await;
+
         let start = Instant::now();
         for _ in 0..2 {
             sleep(Duration::from_secs(12)).await;
             served.client.write_all(&[0xC0, 0]).await.expect("open");
             expect(&mut served.client, &[0xD0, 0]).await;
         }
-        assert_eq!(read_remaining(&mut served.client).await, told);
+        assert_eq!(read_remaining(&mut served.client).await, expected);
         assert_eq!(start.elapsed().as_secs(), 25);
         assert_eq!(served.admission.closed(), [CloseCause::CredentialsExpired]);
     }
@@ -93,17 +94,18 @@ async fn an_active_connection_closes_when_its_credentials_expire() {
 
 #[tokio::test(start_paused = true)]
 async fn the_servers_keep_alive_wins() {
-    for asked in [0, 65_535] {
+    for keep_alive in [0, 65_535] {
         let mut served = served();
         served
             .admission
             .change(|script| script.server_keep_alive = Some(30));
         served
             .client
-            .write_all(&crate::testing::connect(ProtocolVersion::V311, asked))
+            .write_all(&crate::testing::connect(ProtocolVersion::V311, keep_alive))
             .await
             .expect("open");
         expect(&mut served.client, &[0x20, 2, 0, 0]).await;
+
         let start = Instant::now();
         assert_eq!(read_remaining(&mut served.client).await, b"");
         assert_eq!(start.elapsed().as_secs(), 45);

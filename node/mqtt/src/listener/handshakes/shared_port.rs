@@ -29,9 +29,11 @@ impl<G: Admission> PendingConnection<G> {
         (origins, https): (Origins, mpsc::Sender<(TlsStream<TcpStream>, SocketAddr)>),
         (tasks, permit): (&TaskTracker, OwnedSemaphorePermit),
     ) -> Option<()> {
-        let (certificates, limit) = (certificates_of(&stream), self.edge.limits.connect_timeout);
+        let certificates = certificates_of(&stream);
+        let time_limit = self.edge.limits.connect_timeout;
+
         match self
-            .unless_evicted(timeout(limit, stream.fill_buf()))
+            .unless_evicted(timeout(time_limit, stream.fill_buf()))
             .await?
         {
             Ok(Ok([CONNECT, ..])) => {
@@ -43,21 +45,25 @@ impl<G: Admission> PendingConnection<G> {
             Ok(Ok([]) | Err(_)) => {
                 return self.refused(Refusal::Abandoned, &"before its first request");
             },
-            Ok(Ok(first)) if first.starts_with(UPGRADE) => {
+            Ok(Ok(first_bytes)) if first_bytes.starts_with(UPGRADE) => {
                 self.transport = Transport::Wss;
                 let address = self.address;
-                let (stream, mut arrival) =
+                let (stream, mut pending) =
                     Box::pin(self.accept_websocket(stream, &origins)).await?;
-                if arrival.address != address {
+                if pending.address != address {
                     // Client certificates need a TCP proxy, which passes on the client's own `X-Forwarded-For`.
-                    arrival.address = SocketAddr::new(UNKNOWN_ADDRESS, 0);
+                    pending.address = SocketAddr::new(UNKNOWN_ADDRESS, 0);
                 }
+
                 tasks.spawn(ConnectionTask::new(
-                    Box::pin(arrival.open(stream, certificates)),
+                    Box::pin(pending.open(stream, certificates)),
                     permit,
                 ));
             },
-            Ok(Ok(_)) => match self.unless_evicted(timeout(limit, https.reserve())).await? {
+            Ok(Ok(_)) => match self
+                .unless_evicted(timeout(time_limit, https.reserve()))
+                .await?
+            {
                 Ok(Ok(slot)) => slot.send((stream, self.address)),
                 Ok(Err(_)) | Err(_) => {
                     return self.refused(Refusal::Busy, &"too many HTTPS connections");

@@ -215,9 +215,13 @@ async fn a_websocket_close_is_not_a_lost_connection() {
     let (mut socket, _) = upgrade(stream(&running).await, "/mqtt", &[MQTT])
         .await
         .expect("upgraded");
-    let hello = connect(ProtocolVersion::V311, 0);
-    socket.send(Message::binary(hello)).await.expect("open");
+    let connect_packet = connect(ProtocolVersion::V311, 0);
+    socket
+        .send(Message::binary(connect_packet))
+        .await
+        .expect("open");
     expect(&mut socket, accepted(ProtocolVersion::V311)).await;
+
     socket.close(None).await.expect("open");
     assert!(
         matches!(socket.next().await, Some(Ok(Message::Close(_)))),
@@ -225,8 +229,8 @@ async fn a_websocket_close_is_not_a_lost_connection() {
     );
     eventually("closed", || !running.admission.closed().is_empty()).await;
     assert_eq!(running.admission.closed(), [CloseCause::WebSocketClosed]);
-    let told = Close::silent(CloseCause::WebSocketClosed).disconnect_reason();
-    assert_eq!(told, DisconnectReason::ClientInitiated);
+    let reason = Close::silent(CloseCause::WebSocketClosed).disconnect_reason();
+    assert_eq!(reason, DisconnectReason::ClientInitiated);
 }
 
 #[tokio::test]

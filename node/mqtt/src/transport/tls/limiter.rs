@@ -73,9 +73,9 @@ impl HandshakeLimiter {
             drop(permit);
             next_wake().await;
 
-            let woken = Instant::now();
+            let woken_at = Instant::now();
             permit = self.acquire(&on_wait).await;
-            if woken.elapsed() >= ABANDONED_AFTER && handshake.get_ref().is_some_and(is_closed) {
+            if woken_at.elapsed() >= ABANDONED_AFTER && handshake.get_ref().is_some_and(is_closed) {
                 return Err(HandshakeError::Abandoned);
             }
         }
@@ -92,8 +92,10 @@ impl HandshakeLimiter {
             .acquire(START_TIMEOUT)
             .await
             .ok_or(HandshakeError::Overloaded)?;
-        let began = Instant::now();
-        while (self.steps.has_waiters() || has_backlog()) && began.elapsed() < START_DELAY_MAX {
+
+        let started_at = Instant::now();
+        while (self.steps.has_waiters() || has_backlog()) && started_at.elapsed() < START_DELAY_MAX
+        {
             sleep(POLL_INTERVAL).await;
         }
         Ok(self.acquire(&|| ()).await)

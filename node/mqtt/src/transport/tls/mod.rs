@@ -75,7 +75,7 @@ pub fn server_config(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     clients: ClientCertificates,
-    inside: ApplicationProtocol,
+    protocol: ApplicationProtocol,
 ) -> Result<Arc<ServerTls>, TlsConfigError> {
     let verifier = match clients {
         ClientCertificates::None => Ok(WebPkiClientVerifier::no_client_auth()),
@@ -84,12 +84,14 @@ pub fn server_config(
         ClientCertificates::AnyIssuer(roots) => umbel_pki::any_issuer_verifier(roots, false),
     };
     let verifier = verifier.map_err(TlsConfigError::ClientAuthorities)?;
-    let names: &[&[u8]] = match inside {
+
+    let alpn_names: &[&[u8]] = match protocol {
         ApplicationProtocol::Mqtt => &ALPN_MQTT,
         ApplicationProtocol::WebSocket => &ALPN_HTTP,
         ApplicationProtocol::SharedWithCertificate => &ALPN_WITH_CERTIFICATE,
         ApplicationProtocol::SharedWithoutCertificate => &[b"mqtt", b"http/1.1"],
     };
+
     ServerTls::new(move |provider| {
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -97,7 +99,8 @@ pub fn server_config(
             .with_client_cert_verifier(Arc::clone(&verifier))
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(TlsConfigError::Certificate)?;
-        config.alpn_protocols = names.iter().map(|name| name.to_vec()).collect();
+        config.alpn_protocols = alpn_names.iter().map(|name| name.to_vec()).collect();
+
         // Tickets cut the cost of a reconnect to a third. One is enough, because connections are
         // long-lived.
         config.ticketer = ring::Ticketer::new().map_err(TlsConfigError::Tickets)?;
@@ -136,7 +139,7 @@ impl TlsHandle {
     }
 
     fn for_client(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
-        let announces = || {
+        let offers_certificate_alpn = || {
             hello
                 .alpn()
                 .into_iter()
@@ -145,7 +148,7 @@ impl TlsHandle {
         };
         self.with_certificate
             .as_ref()
-            .filter(|_| announces())
+            .filter(|_| offers_certificate_alpn())
             .unwrap_or(&self.config)
             .load()
             .for_client(hello)
@@ -191,9 +194,9 @@ pub async fn read_client_hello<S: AsyncRead + AsyncWrite + Unpin>(
     let start = StartHandshake::from_parts(accepted, stream);
 
     let mut config = select(&start.client_hello());
-    if let Some(payload) = requested.into_iter().chain(record_bytes_max).min() {
+    if let Some(payload_limit) = requested.into_iter().chain(record_bytes_max).min() {
         Arc::make_mut(&mut config).max_fragment_size =
-            Some(payload.min(PAYLOAD_BYTES_MAX) + RECORD_HEADER_BYTES);
+            Some(payload_limit.min(PAYLOAD_BYTES_MAX) + RECORD_HEADER_BYTES);
     }
     Ok((start, config))
 }
@@ -203,16 +206,16 @@ pub(crate) async fn accept<S: Stream>(
     stream: S,
     (handle, record_bytes_max): (&TlsHandle, Option<usize>),
     limiter: &HandshakeLimiter,
-    idle: &IdleTimer,
+    idle_timer: &IdleTimer,
     has_backlog: impl Fn() -> bool,
     limits: &Limits,
 ) -> Result<TlsStream<S>, HandshakeError> {
     let handshake = async {
         let (start, config) =
             read_client_hello(stream, record_bytes_max, |hello| handle.for_client(hello)).await?;
-        idle.begin_tls();
+        idle_timer.begin_tls();
         limiter
-            .finish(start, config, || idle.pause(), has_backlog)
+            .finish(start, config, || idle_timer.pause(), has_backlog)
             .await
     };
     timeout(limits.handshake_timeout, handshake)

@@ -44,13 +44,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for RecordingStream<'_, S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let before = buffer.filled().len();
-        let polled = Pin::new(&mut *this.stream).poll_read(cx, buffer);
-        let came = buffer.filled().get(before..).unwrap_or_default();
+        let filled_before = buffer.filled().len();
+        let result = Pin::new(&mut *this.stream).poll_read(cx, buffer);
+        let received = buffer.filled().get(filled_before..).unwrap_or_default();
         let room = SEEN_BYTES_MAX.saturating_sub(this.seen.len());
         this.seen
-            .extend_from_slice(came.get(..room).unwrap_or(came));
-        polled
+            .extend_from_slice(received.get(..room).unwrap_or(received));
+        result
     }
 }
 
@@ -76,22 +76,24 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for RecordingStream<'_, S> {
 pub(super) fn parse_record_limit(records: &[u8]) -> Option<usize> {
     let hello = handshake(records);
     let mut rest = hello.as_slice();
+
     // type and length, version and random
     take(&mut rest, 4 + 2 + 32)?;
-    let session_id = usize::from(*take(&mut rest, 1)?.first()?);
-    take(&mut rest, session_id)?;
-    let cipher_suites = take_u16(&mut rest)?;
-    take(&mut rest, usize::from(cipher_suites))?;
-    let compressions = usize::from(*take(&mut rest, 1)?.first()?);
-    take(&mut rest, compressions)?;
+    let session_id_len = usize::from(*take(&mut rest, 1)?.first()?);
+    take(&mut rest, session_id_len)?;
+    let cipher_suites_len = take_u16(&mut rest)?;
+    take(&mut rest, usize::from(cipher_suites_len))?;
+    let compressions_len = usize::from(*take(&mut rest, 1)?.first()?);
+    take(&mut rest, compressions_len)?;
     take_u16(&mut rest)?;
-    let mut least = None;
+
+    let mut min_limit = None;
     while let Some(kind) = take_u16(&mut rest) {
         let Some(value) = take_u16(&mut rest).and_then(|len| take(&mut rest, usize::from(len)))
         else {
             break;
         };
-        let payload = match (kind, value) {
+        let payload_limit = match (kind, value) {
             (MAX_FRAGMENT_LENGTH, [code @ 1..=4]) => Some(256 << code),
             // In TLS 1.3 the limit counts one byte behind the payload.
             (RECORD_SIZE_LIMIT, &[high, low]) => Some(u16::from_be_bytes([high, low]))
@@ -99,9 +101,9 @@ pub(super) fn parse_record_limit(records: &[u8]) -> Option<usize> {
                 .map(|limit| usize::from(limit) - 1),
             _ => None,
         };
-        least = payload.into_iter().chain(least).min();
+        min_limit = payload_limit.into_iter().chain(min_limit).min();
     }
-    least
+    min_limit
 }
 
 /// Concatenates the payloads of the handshake records.
@@ -162,15 +164,15 @@ mod tests {
     #[test]
     fn both_extensions_are_read_wherever_the_message_is_cut() {
         let name = [0, 0, 0, 3, b'a', b'b', b'c'];
-        for record in [3, 20, 200] {
-            let asked = |extensions: &[u8]| parse_record_limit(&hello(extensions, record));
-            assert_eq!(asked(&name), None);
-            assert_eq!(asked(&[&name[..], &[0, 1, 0, 1, 1]].concat()), Some(512));
-            assert_eq!(asked(&[0, 1, 0, 1, 4]), Some(4_096));
-            assert_eq!(asked(&[0, 1, 0, 1, 5]), None);
-            assert_eq!(asked(&[0, 28, 0, 2, 4, 1]), Some(1_024));
-            assert_eq!(asked(&[0, 28, 0, 2, 0, 9]), None);
-            assert_eq!(asked(&[0, 28, 0, 2, 8, 0, 0, 1, 0, 1, 2]), Some(1_024));
+        for record_size in [3, 20, 200] {
+            let limit = |extensions: &[u8]| parse_record_limit(&hello(extensions, record_size));
+            assert_eq!(limit(&name), None);
+            assert_eq!(limit(&[&name[..], &[0, 1, 0, 1, 1]].concat()), Some(512));
+            assert_eq!(limit(&[0, 1, 0, 1, 4]), Some(4_096));
+            assert_eq!(limit(&[0, 1, 0, 1, 5]), None);
+            assert_eq!(limit(&[0, 28, 0, 2, 4, 1]), Some(1_024));
+            assert_eq!(limit(&[0, 28, 0, 2, 0, 9]), None);
+            assert_eq!(limit(&[0, 28, 0, 2, 8, 0, 0, 1, 0, 1, 2]), Some(1_024));
         }
     }
 

@@ -14,11 +14,13 @@ pub(super) fn client(headers: &HeaderMap) -> Option<IpAddr> {
     let value = last(X_FORWARDED_FOR).or_else(|| last(FORWARDED.as_str()))?;
     let hop = value.to_str().unwrap_or_default().rsplit(',').next();
     let hop = hop.unwrap_or_default().trim();
+
     let pairs = hop.split(';').map(str::trim);
-    let named = pairs
+    let for_pair = pairs
         .filter_map(|pair| pair.split_once('='))
         .find(|(name, _)| name.eq_ignore_ascii_case("for"));
-    let node = named.map_or(hop, |(_, node)| node).trim_matches('"');
+    let node = for_pair.map_or(hop, |(_, node)| node).trim_matches('"');
+
     let address = node
         .parse::<SocketAddr>()
         .map(|address| address.ip())

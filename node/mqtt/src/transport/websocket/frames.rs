@@ -72,120 +72,137 @@ impl FrameDecoder {
 
     /// Unmasks the payloads in `bytes`, moves them to its start and returns their length. Appends
     /// control responses to `answers`.
-    pub(super) fn decode(&mut self, bytes: &mut [u8], answers: &mut BytesMut) -> usize {
-        let (mut from, mut payload) = (0, 0);
-        while let Some(rest) = bytes.get_mut(from..).filter(|rest| !rest.is_empty()) {
+    pub(super) fn decode(&mut self, bytes: &mut [u8], responses: &mut BytesMut) -> usize {
+        let mut offset = 0;
+        let mut payload_len = 0;
+        while let Some(rest) = bytes.get_mut(offset..).filter(|rest| !rest.is_empty()) {
             if self.ended.is_some() {
                 break;
             }
             let Some(frame) = &mut self.frame else {
-                from += self.take_header(rest, answers);
+                offset += self.take_header(rest, responses);
                 continue;
             };
+
             let count = usize::try_from(frame.left)
                 .unwrap_or(usize::MAX)
                 .min(rest.len());
             let part = rest.get_mut(..count).unwrap_or_default();
             unmask(part, &mut frame.mask);
             frame.left -= count as u64;
+
             if frame.opcode & 0x8 == 0 {
-                bytes.copy_within(from..from + count, payload);
-                payload += count;
+                bytes.copy_within(offset..offset + count, payload_len);
+                payload_len += count;
             } else {
                 self.control.extend_from_slice(part);
             }
-            from += count;
-            self.finish_frame(answers);
+            offset += count;
+            self.finish_frame(responses);
         }
-        payload
+        payload_len
     }
 
     /// Consumes header bytes and returns their number.
-    fn take_header(&mut self, bytes: &[u8], answers: &mut BytesMut) -> usize {
-        let mut taken = 0;
+    fn take_header(&mut self, bytes: &[u8], responses: &mut BytesMut) -> usize {
+        let mut consumed = 0;
         for byte in bytes {
-            if let Some(place) = self.header.get_mut(self.header_len) {
-                *place = *byte;
+            if let Some(slot) = self.header.get_mut(self.header_len) {
+                *slot = *byte;
             }
             self.header_len += 1;
-            taken += 1;
+            consumed += 1;
+
             let [first, second, ..] = self.header;
-            let extended = match second & 0x7F {
+            let extended_len = match second & 0x7F {
                 126 => 2,
                 127 => 8,
                 _ => 0,
             };
-            if self.header_len >= 2 && self.header_len == 2 + extended + 4 {
+            if self.header_len >= 2 && self.header_len == 2 + extended_len + 4 {
                 self.header_len = 0;
-                match self.begin(first, second, extended) {
+                match self.begin(first, second, extended_len) {
                     Ok(frame) => self.frame = Some(frame),
-                    Err(why) => self.end(why, answers),
+                    Err(reason) => self.end(reason, responses),
                 }
-                self.finish_frame(answers);
+                self.finish_frame(responses);
                 break;
             }
         }
-        taken
+        consumed
     }
 
-    fn begin(&mut self, first: u8, second: u8, extended: usize) -> Result<Frame, WebSocketEnd> {
-        let (is_final, reserved, opcode) = (first & 0x80 != 0, first & 0x70, first & 0x0F);
+    fn begin(&mut self, first: u8, second: u8, extended_len: usize) -> Result<Frame, WebSocketEnd> {
+        let is_final = first & 0x80 != 0;
+        let reserved = first & 0x70;
+        let opcode = first & 0x0F;
         let mut rest = self.header.into_iter().skip(2);
-        let left = match extended {
+        let remaining = match extended_len {
             0 => u64::from(second & 0x7F),
             _ => rest
                 .by_ref()
-                .take(extended)
+                .take(extended_len)
                 .fold(0, |length, byte| length << 8 | u64::from(byte)),
         };
         let mut mask = [0; 4];
         for (key, byte) in mask.iter_mut().zip(rest) {
             *key = byte;
         }
-        let is_good = match opcode {
+
+        let is_valid = match opcode {
             opcode::CONTINUE => self.is_unfinished,
             opcode::BINARY => !self.is_unfinished,
             opcode::TEXT => return Err(WebSocketEnd::Text),
             opcode::CLOSE | opcode::PING | opcode::PONG => {
-                is_final && left <= CONTROL_BYTES_MAX as u64
+                is_final && remaining <= CONTROL_BYTES_MAX as u64
             },
             _ => false,
         };
-        if second & 0x80 == 0 || reserved != 0 || !is_good {
+        if second & 0x80 == 0 || reserved != 0 || !is_valid {
             return Err(WebSocketEnd::Invalid);
         }
+
         if opcode & 0x8 == 0 {
             self.is_unfinished = !is_final;
         }
-        Ok(Frame { opcode, left, mask })
+        Ok(Frame {
+            opcode,
+            left: remaining,
+            mask,
+        })
     }
 
-    fn finish_frame(&mut self, answers: &mut BytesMut) {
+    fn finish_frame(&mut self, responses: &mut BytesMut) {
         let Some(frame) = self.frame.take_if(|frame| frame.left == 0) else {
             return;
         };
+
         let control = std::mem::take(&mut self.control);
         match frame.opcode {
-            opcode::PING if answers.len() <= ANSWERS_BYTES_MAX => {
-                put_frame(answers, opcode::PONG, &control);
+            opcode::PING if responses.len() <= ANSWERS_BYTES_MAX => {
+                put_frame(responses, opcode::PONG, &control);
             },
             opcode::CLOSE => {
                 self.ended = Some(WebSocketEnd::ByClient);
                 // Echo the status code but not the reason.
-                put_frame(answers, opcode::CLOSE, control.get(..2).unwrap_or_default());
+                put_frame(
+                    responses,
+                    opcode::CLOSE,
+                    control.get(..2).unwrap_or_default(),
+                );
             },
             _ => {},
         }
     }
 
-    fn end(&mut self, why: WebSocketEnd, answers: &mut BytesMut) {
-        self.ended = Some(why);
-        let status = match why {
+    fn end(&mut self, reason: WebSocketEnd, responses: &mut BytesMut) {
+        self.ended = Some(reason);
+        let status = match reason {
             WebSocketEnd::ByClient => status::NORMAL,
             WebSocketEnd::Text => status::UNSUPPORTED,
             WebSocketEnd::Invalid => status::PROTOCOL_ERROR,
         };
-        put_frame(answers, opcode::CLOSE, &status.to_be_bytes());
+        put_frame(responses, opcode::CLOSE, &status.to_be_bytes());
     }
 }
 
@@ -321,11 +338,12 @@ mod tests {
                 [0x03, 0xEA],
             ),
         ];
-        for (end, why, status) in cases {
-            let bytes = [frame(0x82, b"before"), end, frame(0x82, b"after")].concat();
-            let (read, answers, ended) = read(&bytes, usize::MAX);
-            assert_eq!((read.as_slice(), ended), (&b"before"[..], Some(why)));
-            assert_eq!(answers[..], [&[0x88, 2][..], &status].concat());
+
+        for (end_frame, expected, status) in cases {
+            let bytes = [frame(0x82, b"before"), end_frame, frame(0x82, b"after")].concat();
+            let (data, responses, ended) = read(&bytes, usize::MAX);
+            assert_eq!((data.as_slice(), ended), (&b"before"[..], Some(expected)));
+            assert_eq!(responses[..], [&[0x88, 2][..], &status].concat());
         }
     }
 

@@ -75,6 +75,7 @@ impl Origins {
         let Ok(origin) = origin.to_str() else {
             return false;
         };
+
         let authority = origin.split_once("://").map(|(_, authority)| authority);
         let is_listed = self.allowed.iter().any(|allowed| match allowed.as_str() {
             "*" => true,
@@ -84,6 +85,7 @@ impl Origins {
         if is_listed {
             return true;
         }
+
         is_host_allowed
             && matches!((host, authority), (Some(host), Some(origin)) if host.eq_ignore_ascii_case(origin))
     }
@@ -125,7 +127,9 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     check: impl FnOnce(UpgradeRequest) -> Result<(), String> + Unpin,
 ) -> Result<(WebSocketBytes<S>, Option<IpAddr>), UpgradeError> {
     let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES);
-    let (mut client, mut rejection) = (None, None);
+    let mut client = None;
+    let mut rejection = None;
+
     #[expect(clippy::result_large_err, reason = "the library's signature")]
     let validate = |request: &Request, response| {
         client = forwarded::client(request.headers());
@@ -136,6 +140,7 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         }
         Ok(response)
     };
+
     let upgrade = accept_hdr_async_with_config(stream, validate, Some(config));
     match timeout(limits.handshake_timeout, upgrade).await {
         // The library does not read past the upgrade request. From here on, frames are parsed as
@@ -161,6 +166,7 @@ fn validate_upgrade(
     if !origins.allow(request.headers()) {
         return Err(error_response(StatusCode::FORBIDDEN));
     }
+
     let offered = request.headers().get_all(header::SEC_WEBSOCKET_PROTOCOL);
     let offered: Vec<&str> = offered
         .iter()
@@ -170,13 +176,17 @@ fn validate_upgrade(
         .collect();
     // The client must offer the subprotocol (MQTT-6.0.0-3), and the response names the selected one
     // (MQTT-6.0.0-4).
-    let Some(chosen) = SUBPROTOCOLS.into_iter().find(|ours| offered.contains(ours)) else {
+    let Some(subprotocol) = SUBPROTOCOLS
+        .into_iter()
+        .find(|supported| offered.contains(supported))
+    else {
         return Err(error_response(StatusCode::BAD_REQUEST));
     };
-    let chosen = HeaderValue::from_static(chosen);
+
+    let subprotocol = HeaderValue::from_static(subprotocol);
     response
         .headers_mut()
-        .insert(header::SEC_WEBSOCKET_PROTOCOL, chosen);
+        .insert(header::SEC_WEBSOCKET_PROTOCOL, subprotocol);
     Ok(response)
 }
 

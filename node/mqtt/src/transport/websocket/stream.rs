@@ -40,11 +40,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocketBytes<S> {
     /// Ready when the socket has taken every frame.
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.out.is_empty() {
-            let taken = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.out))?;
-            if taken == 0 {
+            let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.out))?;
+            if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.out.advance(taken);
+            self.out.advance(written);
         }
         self.out = BytesMut::new(); // an idle connection keeps no buffer
         Poll::Ready(Ok(()))
@@ -61,16 +61,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocketBytes<S> {
         loop {
             // Flush control responses. The rest is written on the next poll.
             let _is_drained = this.poll_drain(cx)?;
-            if let Some(why) = this.frames.ended() {
-                return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, why)));
+            if let Some(reason) = this.frames.ended() {
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, reason)));
             }
+
             let mut raw = ReadBuf::new(buffer.initialize_unfilled());
             ready!(Pin::new(&mut this.stream).poll_read(cx, &mut raw))?;
-            let came = raw.filled_mut();
-            if came.is_empty() {
+            let received = raw.filled_mut();
+            if received.is_empty() {
                 return Poll::Ready(Ok(()));
             }
-            let count = this.frames.decode(came, &mut this.out);
+
+            let count = this.frames.decode(received, &mut this.out);
             if count > 0 {
                 buffer.advance(count);
                 return Poll::Ready(Ok(()));
@@ -89,6 +91,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocketBytes<S> {
         if this.is_closing || this.frames.ended().is_some() {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
+
         ready!(this.poll_drain(cx))?;
         let bytes = bytes.get(..MESSAGE_BYTES).unwrap_or(bytes);
         frames::put_message(&mut this.out, bytes);

@@ -59,24 +59,25 @@ impl Connections {
     /// Attaches the proxy of a new connection.
     pub(crate) async fn attach_first(
         self: &Arc<Self>,
-        window: &Arc<Mailbox>,
+        proxy: &Arc<Mailbox>,
         epoch: SessionEpoch,
     ) -> Result<(), AttachError> {
         let deadline =
             Instant::now() + self.common.config.timeout_scale.apply(FIRST_ATTACH_TIMEOUT);
         let mut retries = 0;
+
         loop {
             let pause = BACKOFF.delay(retries, 0);
-            match self.attach_once(window, epoch).await {
+            match self.attach_once(proxy, epoch).await {
                 AttachOutcome::Attached(inbound) => {
-                    let mut state = window.lock();
+                    let mut state = proxy.lock();
                     for (id, entry) in inbound {
                         state.inbound.entry(id).or_insert(entry);
                     }
                     drop(state);
                     // The scan after a shard move skips proxies that are attaching.
-                    if !self.is_owner_unchanged(window, epoch) {
-                        self.reattach(window, epoch);
+                    if !self.is_owner_unchanged(proxy, epoch) {
+                        self.reattach(proxy, epoch);
                     }
                     return Ok(());
                 },
@@ -87,31 +88,32 @@ impl Connections {
                 },
                 AttachOutcome::Retry => {},
             }
+
             tokio::time::sleep(pause).await;
             retries += 1;
         }
     }
 
     /// Reattaches in the background, until it succeeds or the connection closes.
-    pub(crate) fn reattach(self: &Arc<Self>, window: &Arc<Mailbox>, epoch: SessionEpoch) {
-        if begin_reattach(window, epoch) {
+    pub(crate) fn reattach(self: &Arc<Self>, proxy: &Arc<Mailbox>, epoch: SessionEpoch) {
+        if begin_reattach(proxy, epoch) {
             let connections = Arc::clone(self);
-            let window = Arc::clone(window);
-            tokio::spawn(async move { connections.retry_attach(&window, epoch).await });
+            let proxy = Arc::clone(proxy);
+            tokio::spawn(async move { connections.retry_attach(&proxy, epoch).await });
         }
     }
 
-    async fn retry_attach(self: &Arc<Self>, window: &Arc<Mailbox>, epoch: SessionEpoch) {
+    async fn retry_attach(self: &Arc<Self>, proxy: &Arc<Mailbox>, epoch: SessionEpoch) {
         for retries in 0.. {
-            let attempt = match self.windows.attaching.acquire().await {
-                Ok(_permit) => self.attach_once(window, epoch).await,
+            let outcome = match self.windows.attaching.acquire().await {
+                Ok(_permit) => self.attach_once(proxy, epoch).await,
                 Err(_closed) => return,
             };
-            match attempt {
-                AttachOutcome::Attached(_) if self.is_owner_unchanged(window, epoch) => return,
+            match outcome {
+                AttachOutcome::Attached(_) if self.is_owner_unchanged(proxy, epoch) => return,
                 AttachOutcome::Gone => return,
                 AttachOutcome::Stale => {
-                    let client = window.client().clone();
+                    let client = proxy.client().clone();
                     return self.on_proxy_superseded(&ConnectionRef { client, epoch });
                 },
                 AttachOutcome::Attached(_) | AttachOutcome::Retry | AttachOutcome::Full => {},
@@ -133,24 +135,25 @@ impl Connections {
 
     async fn attach_once(
         self: &Arc<Self>,
-        window: &Arc<Mailbox>,
+        proxy: &Arc<Mailbox>,
         epoch: SessionEpoch,
     ) -> AttachOutcome {
-        let Some(owner) = self.session_owner(window.shard()) else {
+        let Some(owner) = self.session_owner(proxy.shard()) else {
             return AttachOutcome::Retry;
         };
-        let Some(request) = self.attach_request(window, epoch, owner) else {
+        let Some(request) = self.attach_request(proxy, epoch, owner) else {
             return AttachOutcome::Gone;
         };
+
         if owner.node == self.common.nodes.me() {
-            return match self.sessions.attach_local(&request, window) {
+            return match self.sessions.attach_local(&request, proxy) {
                 Ok(attachment) => {
                     if !attachment.cleared.outcome().await.is_done() {
                         return AttachOutcome::Retry;
                     }
-                    let home = Arc::clone(&attachment.home);
-                    if self.open_link(window, epoch, request.generation, Some(attachment.home)) {
-                        self.sessions.feed(&home);
+                    let session = Arc::clone(&attachment.home);
+                    if self.open_link(proxy, epoch, request.generation, Some(attachment.home)) {
+                        self.sessions.feed(&session);
                     }
                     AttachOutcome::Attached(attachment.inbound)
                 },
@@ -158,27 +161,29 @@ impl Connections {
                 Err(AttachRejection::Stale) => AttachOutcome::Stale,
             };
         }
+
         let generation = request.generation;
-        let rules = self.rules_for_owner(&window.lock());
-        let ask = peers::PeerRequest::Home(match rules {
+        let rules = self.rules_for_owner(&proxy.lock());
+        let peer_request = peers::PeerRequest::Home(match rules {
             Some(rules) => SessionRequest::AttachWithPolicy(Box::new(request), rules),
             None => SessionRequest::Attach(Box::new(request)),
         });
+
         match self
             .common
             .peers
-            .request(owner.node, ask, ATTACH_TIMEOUT)
+            .request(owner.node, peer_request, ATTACH_TIMEOUT)
             .await
         {
             Ok(peers::PeerResponse::Home(SessionResponse::Attached(attached))) => {
-                self.open_link(window, epoch, generation, None);
+                self.open_link(proxy, epoch, generation, None);
                 let received = attached.inbound.into_iter();
                 AttachOutcome::Attached(received.map(|id| (id, Inbound::Received)).collect())
             },
             Ok(peers::PeerResponse::Home(SessionResponse::Stale)) => AttachOutcome::Stale,
             Ok(peers::PeerResponse::Home(SessionResponse::Full)) => AttachOutcome::Full,
             Ok(peers::PeerResponse::Home(SessionResponse::NeedsPolicy)) => {
-                self.mark_group_member(window, epoch);
+                self.mark_group_member(proxy, epoch);
                 AttachOutcome::Retry
             },
             Ok(_) => AttachOutcome::Retry,
@@ -190,17 +195,13 @@ impl Connections {
     }
 
     /// Starts an attach attempt. Pushes for older attempts are ignored from now on.
-    fn attach_request(
-        &self,
-        window: &Mailbox,
-        epoch: SessionEpoch,
-        owner: Owner,
-    ) -> Option<Attach> {
-        let mut state = window.lock_as(epoch)?;
+    fn attach_request(&self, proxy: &Mailbox, epoch: SessionEpoch, owner: Owner) -> Option<Attach> {
+        let mut state = proxy.lock_as(epoch)?;
         let unacknowledged = state
             .outbound_if_any()
             .map_or(Vec::new(), |outbound| outbound.unacknowledged());
         let highest = state.next_sequence() - 1; // A proxy's next sequence number is one above the highest that it received.
+
         let link = state.link.as_mut()?;
         link.way = LinkState::Attaching;
         link.node = owner.node;
@@ -210,9 +211,10 @@ impl Connections {
         link.received = 0;
         link.acked = 0;
         link.late.clear(); // Late acknowledgments are implied by their absence from `unacknowledged`.
+
         Some(Attach {
             speaker: ConnectionRef {
-                client: window.client().clone(),
+                client: proxy.client().clone(),
                 epoch,
             },
             generation: link.generation,
@@ -228,14 +230,14 @@ impl Connections {
     /// Marks the link as open. Returns false if this attempt is obsolete.
     fn open_link(
         self: &Arc<Self>,
-        window: &Arc<Mailbox>,
+        proxy: &Arc<Mailbox>,
         epoch: SessionEpoch,
         generation: u64,
-        home: Option<Arc<Mailbox>>,
+        session: Option<Arc<Mailbox>>,
     ) -> bool {
-        let Some(mut state) = window.lock_as(epoch) else {
+        let Some(mut state) = proxy.lock_as(epoch) else {
             // The connection closed meanwhile, and its detach reached the owner before the attach.
-            self.forget_attached(window, epoch, home.as_ref());
+            self.forget_attached(proxy, epoch, session.as_ref());
             return false;
         };
         let Some(link) = state
@@ -245,45 +247,53 @@ impl Connections {
         else {
             return false;
         };
+
         let sequences = std::mem::take(&mut link.late);
         link.acked += sequences.len() as u64;
-        link.home.clone_from(&home);
+        link.home.clone_from(&session);
         // A push may have revealed a gap before the response arrived.
-        let is_whole = link.way == LinkState::Attaching;
+        let has_no_gap = link.way == LinkState::Attaching;
         link.way = LinkState::Open;
         link.is_fresh = false;
         let node = link.node;
         drop(state);
-        self.send_policy(window, epoch); // It may have changed during the attach.
+
+        self.send_policy(proxy, epoch); // It may have changed during the attach.
         let acked = Acked {
             speaker: ConnectionRef {
-                client: window.client().clone(),
+                client: proxy.client().clone(),
                 epoch,
             },
             generation,
             sequences,
         };
-        match home {
+        match session {
             _ if acked.sequences.is_empty() => {},
-            Some(home) => self.sessions.apply_acks(&home, &acked),
+            Some(session) => self.sessions.apply_acks(&session, &acked),
             None => self.queue_acks(node, acked),
         }
-        if !is_whole {
-            self.reattach(window, epoch);
+
+        if !has_no_gap {
+            self.reattach(proxy, epoch);
         }
         true
     }
 
-    fn forget_attached(&self, window: &Mailbox, epoch: SessionEpoch, home: Option<&Arc<Mailbox>>) {
-        if let Some(home) = home {
-            self.sessions.detach_proxy(home, epoch, None);
-        } else if let Some(owner) = self.session_owner(window.shard()) {
-            let speaker = ConnectionRef {
-                client: window.client().clone(),
+    fn forget_attached(
+        &self,
+        proxy: &Mailbox,
+        epoch: SessionEpoch,
+        session: Option<&Arc<Mailbox>>,
+    ) {
+        if let Some(session) = session {
+            self.sessions.detach_proxy(session, epoch, None);
+        } else if let Some(owner) = self.session_owner(proxy.shard()) {
+            let connection = ConnectionRef {
+                client: proxy.client().clone(),
                 epoch,
             };
-            let tell = peers::home::SessionNotification::Detach(speaker, None);
-            drop(self.sessions.notify_peer(owner.node, tell));
+            let notification = peers::home::SessionNotification::Detach(connection, None);
+            drop(self.sessions.notify_peer(owner.node, notification));
         }
     }
 
@@ -293,14 +303,14 @@ impl Connections {
         let this = Arc::clone(self);
         tokio::spawn(critical("proxy_reattach", async move {
             let this = &this;
-            let reattach = |window: Arc<Mailbox>| async move {
+            let reattach = |proxy: Arc<Mailbox>| async move {
                 consume_budget().await;
-                let epoch = window.epoch();
-                if window.is_proxy()
-                    && !this.is_owner_unchanged(&window, epoch)
-                    && begin_reattach(&window, epoch)
+                let epoch = proxy.epoch();
+                if proxy.is_proxy()
+                    && !this.is_owner_unchanged(&proxy, epoch)
+                    && begin_reattach(&proxy, epoch)
                 {
-                    this.retry_attach(&window, epoch).await;
+                    this.retry_attach(&proxy, epoch).await;
                 }
             };
             stream::iter(this.connected.of_shard(shard))
@@ -311,11 +321,11 @@ impl Connections {
 
     /// Returns whether the owner is unchanged since the proxy attached. True if the owner is
     /// unknown or there is no link.
-    pub(super) fn is_owner_unchanged(&self, window: &Mailbox, epoch: SessionEpoch) -> bool {
-        let Some(owner) = self.session_owner(window.shard()) else {
+    pub(super) fn is_owner_unchanged(&self, proxy: &Mailbox, epoch: SessionEpoch) -> bool {
+        let Some(owner) = self.session_owner(proxy.shard()) else {
             return true;
         };
-        window.lock_as(epoch).is_none_or(|state| {
+        proxy.lock_as(epoch).is_none_or(|state| {
             state
                 .link
                 .as_ref()
@@ -325,8 +335,8 @@ impl Connections {
 }
 
 /// Returns false if the connection is closed, or a reattachment is already running.
-fn begin_reattach(window: &Mailbox, epoch: SessionEpoch) -> bool {
-    let mut state = window.lock_as(epoch);
+fn begin_reattach(proxy: &Mailbox, epoch: SessionEpoch) -> bool {
+    let mut state = proxy.lock_as(epoch);
     let link = state.as_mut().and_then(|state| state.link.as_mut());
     link.is_some_and(|link| {
         std::mem::replace(&mut link.way, LinkState::Attaching) != LinkState::Attaching

@@ -118,9 +118,9 @@ impl ProxyLink {
     }
 
     /// Creates an unattached link.
-    pub(super) fn new(me: NodeId, is_fresh: bool, window: u16) -> Self {
+    pub(super) fn new(node: NodeId, is_fresh: bool, window: u16) -> Self {
         Self {
-            node: me,
+            node,
             term: Term::default(),
             home: None,
             generation: 0,

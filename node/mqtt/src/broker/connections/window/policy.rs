@@ -34,16 +34,17 @@ impl Connections {
             client: proxy.client().clone(),
             epoch,
         };
+
         if owner == self.common.nodes.me() {
             drop(state);
             self.sessions.set_policy(&connection, policy);
         } else if let Some(rules) = self.rules_for_owner(&state) {
             // The lock keeps concurrent updates in order.
-            let sent = self
+            let result = self
                 .sessions
                 .notify_peer(owner, SessionNotification::Policy(connection, rules));
             drop(state);
-            if sent.is_err() {
+            if result.is_err() {
                 self.reattach(proxy, epoch);
             }
         }

@@ -20,18 +20,19 @@ impl Connections {
     /// Handles messages pushed by a remote session owner.
     pub(crate) fn on_push(self: &Arc<Self>, from: NodeId, push: Push) {
         let Push {
-            speaker,
+            speaker: connection,
             generation,
-            before,
+            before: pushed_before,
             sent,
             items,
         } = push;
-        let window = self.connected.get(&speaker.client);
-        let Some(window) = window.filter(|window| window.is_proxy()) else {
-            return self.reject_push(from, speaker);
+
+        let proxy = self.connected.get(&connection.client);
+        let Some(proxy) = proxy.filter(|proxy| proxy.is_proxy()) else {
+            return self.reject_push(from, connection);
         };
-        let Some(mut state) = window.lock_as(speaker.epoch) else {
-            return self.reject_push(from, speaker);
+        let Some(mut state) = proxy.lock_as(connection.epoch) else {
+            return self.reject_push(from, connection);
         };
         let Some(link) = state
             .link
@@ -40,12 +41,14 @@ impl Connections {
         else {
             return; // The push belongs to an obsolete attempt.
         };
-        if link.received != before {
+
+        if link.received != pushed_before {
             // A push was lost. Reattaching makes the owner resend it.
             link.way = LinkState::Lost;
             drop(state);
-            return self.reattach(&window, speaker.epoch);
+            return self.reattach(&proxy, connection.epoch);
         }
+
         link.received += items.len() as u64;
         link.sent = Some(sent);
         let mut times = link.push_times;
@@ -54,8 +57,8 @@ impl Connections {
         let mut dropped = 0;
         for delivery in items.into_iter().map(Delivery::from) {
             if self.common.record_push(
-                &speaker.client,
-                speaker.epoch,
+                &connection.client,
+                connection.epoch,
                 generation,
                 &mut times,
                 &delivery,
@@ -63,7 +66,8 @@ impl Connections {
                 dropped += outbound.accept_pushed(delivery, &self.common.bounds);
             }
         }
-        outbound.report_evicted(&speaker.client, &self.common.resends);
+
+        outbound.report_evicted(&connection.client, &self.common.resends);
         if let Some(link) = &mut state.link {
             link.push_times = times;
         }
@@ -73,15 +77,15 @@ impl Connections {
     }
 
     /// Sends a detach to an owner that pushed to a closed connection.
-    fn reject_push(&self, from: NodeId, speaker: ConnectionRef) {
+    fn reject_push(&self, from: NodeId, connection: ConnectionRef) {
         let is_newer = self
             .connected
-            .get(&speaker.client)
-            .is_some_and(|known| known.epoch() > speaker.epoch);
+            .get(&connection.client)
+            .is_some_and(|mailbox| mailbox.epoch() > connection.epoch);
         if !is_newer {
             drop(
                 self.sessions
-                    .notify_peer(from, SessionNotification::Detach(speaker, None)),
+                    .notify_peer(from, SessionNotification::Detach(connection, None)),
             );
         }
     }
@@ -89,11 +93,11 @@ impl Connections {
     /// Forwards a client's acknowledgment to the session owner.
     pub(crate) fn acknowledged(
         self: &Arc<Self>,
-        window: &Arc<Mailbox>,
+        proxy: &Arc<Mailbox>,
         epoch: SessionEpoch,
         sequence: u64,
     ) {
-        let Some(mut state) = window.lock_as(epoch) else {
+        let Some(mut state) = proxy.lock_as(epoch) else {
             return;
         };
         let Some(link) = state.link.as_mut() else {
@@ -103,19 +107,22 @@ impl Connections {
             link.late.push(sequence);
             return;
         }
+
         link.acked += 1;
         let acked = Acked {
             speaker: ConnectionRef {
-                client: window.client().clone(),
+                client: proxy.client().clone(),
                 epoch,
             },
             generation: link.generation,
             sequences: vec![sequence],
         };
-        let (node, home) = (link.node, link.home.clone());
+        let node = link.node;
+        let session = link.home.clone();
         drop(state);
-        match home {
-            Some(home) => self.sessions.apply_acks(&home, &acked),
+
+        match session {
+            Some(session) => self.sessions.apply_acks(&session, &acked),
             None => self.queue_acks(node, acked),
         }
     }
@@ -123,17 +130,18 @@ impl Connections {
     /// Queues acknowledgments, so that those of many clients share one notification.
     pub(super) fn queue_acks(self: &Arc<Self>, node: NodeId, acked: Acked) {
         {
-            let mut waiting = self.windows.acked.lock();
-            let waiting = waiting.entry(node).or_default();
-            match waiting.last_mut() {
+            let mut pending = self.windows.acked.lock();
+            let pending = pending.entry(node).or_default();
+            match pending.last_mut() {
                 Some(last)
                     if last.speaker == acked.speaker && last.generation == acked.generation =>
                 {
                     last.sequences.extend(acked.sequences);
                 },
-                _ => waiting.push(acked),
+                _ => pending.push(acked),
             }
         }
+
         if self.windows.is_telling.swap(true, Ordering::AcqRel) {
             return;
         }
@@ -149,8 +157,8 @@ impl Connections {
     }
 
     fn flush_acks(&self) {
-        let waiting = std::mem::take(&mut *self.windows.acked.lock());
-        for (node, mut acked) in waiting {
+        let pending = std::mem::take(&mut *self.windows.acked.lock());
+        for (node, mut acked) in pending {
             while !acked.is_empty() {
                 let rest = acked.split_off(acked.len().min(ACKED_MAX));
                 // Reconciliation detects lost acknowledgments.
@@ -169,19 +177,21 @@ impl Connections {
     /// Detaches the proxy of a closed connection from its durable session.
     pub(crate) fn close_link(
         &self,
-        window: &Mailbox,
+        proxy: &Mailbox,
         epoch: SessionEpoch,
-        left: &mut DetachedConnection,
+        detached: &mut DetachedConnection,
     ) {
-        let Some(link) = left.link.take() else {
+        let Some(link) = detached.link.take() else {
             return;
         };
-        if let Some(home) = link.home {
-            self.sessions.detach_proxy(&home, epoch, Some(left.sent));
+        if let Some(session) = link.home {
+            self.sessions
+                .detach_proxy(&session, epoch, Some(detached.sent));
             return;
         }
-        let speaker = ConnectionRef {
-            client: window.client().clone(),
+
+        let connection = ConnectionRef {
+            client: proxy.client().clone(),
             epoch,
         };
         // Flush first: a detached session accepts no acknowledgments.
@@ -189,15 +199,15 @@ impl Connections {
         // If this is lost, the owner finds out on its next push.
         drop(self.sessions.notify_peer(
             link.node,
-            SessionNotification::Detach(speaker, Some(left.sent)),
+            SessionNotification::Detach(connection, Some(detached.sent)),
         ));
     }
 
     /// Evicts a connection that the session owner reports as superseded.
-    pub(crate) fn on_proxy_superseded(&self, speaker: &ConnectionRef) {
-        let window = self.connected.get(&speaker.client);
-        if let Some(window) = window.filter(|window| window.is_proxy()) {
-            window.evict(speaker.epoch, Eviction::TAKEN_OVER);
+    pub(crate) fn on_proxy_superseded(&self, connection: &ConnectionRef) {
+        let proxy = self.connected.get(&connection.client);
+        if let Some(proxy) = proxy.filter(|proxy| proxy.is_proxy()) {
+            proxy.evict(connection.epoch, Eviction::TAKEN_OVER);
         }
     }
 }

@@ -37,6 +37,7 @@ impl Connections {
             proxies.retain(|_, digest| *digest != ProgressDigest::default());
             owners.extend(proxies.keys().copied());
         }
+
         for node in owners {
             let is_running = *self
                 .windows
@@ -93,9 +94,9 @@ impl Connections {
             if remote == Some(local) {
                 continue;
             }
-            for window in self.connected.of_shard(*shard) {
+            for proxy in self.connected.of_shard(*shard) {
                 consume_budget().await;
-                batch.extend(progress_of(&window, node).filter(|progress| {
+                batch.extend(progress_of(&proxy, node).filter(|progress| {
                     remote.is_none_or(|remote| remote.differs_at(local, progress.generation))
                 }));
                 if batch.len() == BATCH_SIZE {
@@ -120,16 +121,19 @@ impl Connections {
         else {
             return None;
         };
-        for listed in lost
+
+        for progress in lost
             .into_iter()
             .filter_map(|index| batch.get(index as usize))
         {
-            if let Some(window) = self.connected.get(&listed.speaker.client)
-                && progress_of(&window, node).is_some_and(|now| now.generation == listed.generation)
+            if let Some(proxy) = self.connected.get(&progress.speaker.client)
+                && progress_of(&proxy, node)
+                    .is_some_and(|current| current.generation == progress.generation)
             {
-                self.reattach(&window, listed.speaker.epoch);
+                self.reattach(&proxy, progress.speaker.epoch);
             }
         }
+
         // The semaphore is fair, so the next batch waits for the attempts that are queued.
         drop(self.windows.attaching.acquire().await);
         Some(())
@@ -153,13 +157,13 @@ impl Connections {
 }
 
 /// Returns the progress of a proxy that is attached to `owner`.
-fn progress_of(window: &Mailbox, owner: NodeId) -> Option<ProxyProgress> {
-    let state = window.lock();
+fn progress_of(proxy: &Mailbox, owner: NodeId) -> Option<ProxyProgress> {
+    let state = proxy.lock();
     let link = state.link.as_deref().and_then(ProxyLink::remote_progress)?;
     (link.peer == owner).then(|| ProxyProgress {
         speaker: ConnectionRef {
-            client: window.client().clone(),
-            epoch: window.epoch(),
+            client: proxy.client().clone(),
+            epoch: proxy.epoch(),
         },
         generation: link.generation,
         received: link.messages,

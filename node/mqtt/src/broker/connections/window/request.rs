@@ -54,50 +54,55 @@ impl Connections {
     /// Persists a PUBREC. This must complete before PUBREL is sent.
     pub(crate) fn persist_pubrec(
         self: &Arc<Self>,
-        window: &Arc<Mailbox>,
+        proxy: &Arc<Mailbox>,
         epoch: SessionEpoch,
         sequence: u64,
     ) -> Pending {
-        self.request_outcome(window, epoch, |speaker| {
-            SessionRequest::Received(speaker, sequence)
+        self.request_outcome(proxy, epoch, |connection| {
+            SessionRequest::Received(connection, sequence)
         })
     }
 
     /// Persists the identifier of a processed QoS 2 message, even if its connection has closed.
     pub(crate) async fn persist_inbound_id(
         self: &Arc<Self>,
-        window: &Mailbox,
+        proxy: &Mailbox,
         epoch: SessionEpoch,
         id: NonZeroU16,
     ) -> Outcome {
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
             // A newer connection on this node may have inherited the message.
-            let holder = window
+            let holder_epoch = proxy
                 .lock()
                 .inbound
                 .contains_key(&id)
-                .then(|| window.epoch());
-            let ask =
-                SessionRequest::Remember(identify_connection(window, holder.unwrap_or(epoch)), id);
-            let reply = match self.session_owner(window.shard()) {
+                .then(|| proxy.epoch());
+            let request = SessionRequest::Remember(
+                identify_connection(proxy, holder_epoch.unwrap_or(epoch)),
+                id,
+            );
+            let response = match self.session_owner(proxy.shard()) {
                 Some(owner) if owner.node == self.common.nodes.me() => {
-                    Some(self.sessions.handle_request(owner.node, ask).await)
+                    Some(self.sessions.handle_request(owner.node, request).await)
                 },
-                Some(owner) => self.request_remote(window, owner.node, ask).await,
+                Some(owner) => self.request_remote(proxy, owner.node, request).await,
                 None => None,
             };
-            match reply {
+
+            match response {
                 // The message has had its effect. If a busy shard failed it, a retry would repeat that.
-                Some(SessionResponse::Settled(settled))
-                    if !is_retryable(settled)
-                        && Outcome::from(settled) != Outcome::QuotaExceeded =>
+                Some(SessionResponse::Settled(outcome))
+                    if !is_retryable(outcome)
+                        && Outcome::from(outcome) != Outcome::QuotaExceeded =>
                 {
-                    return settled.into();
+                    return outcome.into();
                 },
-                Some(SessionResponse::Stale) if holder.is_none() => return Outcome::Unavailable,
-                _ if began.elapsed() > RETRY_TIMEOUT => return Outcome::Unavailable,
-                _ => tokio::time::sleep(retry_delay(began)).await,
+                Some(SessionResponse::Stale) if holder_epoch.is_none() => {
+                    return Outcome::Unavailable;
+                },
+                _ if started_at.elapsed() > RETRY_TIMEOUT => return Outcome::Unavailable,
+                _ => tokio::time::sleep(retry_delay(started_at)).await,
             }
         }
     }
@@ -105,53 +110,58 @@ impl Connections {
     /// Releases a packet identifier after PUBREL. This must complete before PUBCOMP is sent.
     pub(crate) fn release_inbound_id(
         self: &Arc<Self>,
-        window: &Arc<Mailbox>,
+        proxy: &Arc<Mailbox>,
         epoch: SessionEpoch,
         id: NonZeroU16,
     ) -> Pending {
-        self.request_outcome(window, epoch, |speaker| SessionRequest::Free(speaker, id))
+        self.request_outcome(proxy, epoch, |connection| {
+            SessionRequest::Free(connection, id)
+        })
     }
 
     /// Subscribes. The results show which filters were within the limit.
     pub(crate) fn request_subscribe(
         self: &Arc<Self>,
-        window: &Arc<Mailbox>,
+        proxy: &Arc<Mailbox>,
         epoch: SessionEpoch,
-        asked: &[NewSubscription],
-        after: Vec<Pending>,
+        subscriptions: &[NewSubscription],
+        predecessors: Vec<Pending>,
     ) -> (FilterResults, Pending) {
-        let wanted: Vec<_> = asked.iter().map(SubscriptionRequest::from).collect();
-        self.request_filter_results(window, epoch, after, |speaker| {
-            SessionRequest::Subscribe(speaker, wanted)
+        let requests: Vec<_> = subscriptions
+            .iter()
+            .map(SubscriptionRequest::from)
+            .collect();
+        self.request_filter_results(proxy, epoch, predecessors, |connection| {
+            SessionRequest::Subscribe(connection, requests)
         })
     }
 
     /// Unsubscribes. The results show which subscriptions existed.
     pub(crate) fn request_unsubscribe(
         self: &Arc<Self>,
-        window: &Arc<Mailbox>,
+        proxy: &Arc<Mailbox>,
         epoch: SessionEpoch,
         filters: &[Filter],
-        after: Vec<Pending>,
+        predecessors: Vec<Pending>,
     ) -> (FilterResults, Pending) {
         let filters = filters.iter().map(|filter| filter.as_str().to_owned());
         let filters = filters.collect();
-        self.request_filter_results(window, epoch, after, |speaker| {
-            SessionRequest::Unsubscribe(speaker, filters)
+        self.request_filter_results(proxy, epoch, predecessors, |connection| {
+            SessionRequest::Unsubscribe(connection, filters)
         })
     }
 
     fn request_outcome(
         self: &Arc<Self>,
-        window: &Arc<Mailbox>,
+        proxy: &Arc<Mailbox>,
         epoch: SessionEpoch,
-        ask: impl FnOnce(ConnectionRef) -> SessionRequest,
+        request: impl FnOnce(ConnectionRef) -> SessionRequest,
     ) -> Pending {
-        let ask = ask(identify_connection(window, epoch));
-        let answer = self.request_with_retries(window, epoch, ask);
+        let request = request(identify_connection(proxy, epoch));
+        let response = self.request_with_retries(proxy, epoch, request);
         start(Box::pin(async move {
-            match answer.await {
-                Some(SessionResponse::Settled(settled)) => settled.into(),
+            match response.await {
+                Some(SessionResponse::Settled(outcome)) => outcome.into(),
                 _ => Outcome::Unavailable,
             }
         }))
@@ -160,87 +170,93 @@ impl Connections {
     /// Sends the request once `after` is complete.
     fn request_filter_results(
         self: &Arc<Self>,
-        window: &Arc<Mailbox>,
+        proxy: &Arc<Mailbox>,
         epoch: SessionEpoch,
-        after: Vec<Pending>,
-        ask: impl FnOnce(ConnectionRef) -> SessionRequest,
+        predecessors: Vec<Pending>,
+        build_request: impl FnOnce(ConnectionRef) -> SessionRequest,
     ) -> (FilterResults, Pending) {
-        let answer =
-            self.request_with_retries(window, epoch, ask(identify_connection(window, epoch)));
-        let verdicts = FilterResults::default();
-        let said = Arc::clone(&verdicts);
-        let settled = start(Box::pin(async move {
-            for earlier in after {
-                earlier.outcome().await;
+        let response = self.request_with_retries(
+            proxy,
+            epoch,
+            build_request(identify_connection(proxy, epoch)),
+        );
+        let results = FilterResults::default();
+        let results_slot = Arc::clone(&results);
+
+        let outcome = start(Box::pin(async move {
+            for predecessor in predecessors {
+                predecessor.outcome().await;
             }
-            let (each, settled) = match answer.await {
+            let (flags, outcome) = match response.await {
                 Some(
-                    SessionResponse::Subscribed(each, settled)
-                    | SessionResponse::Unsubscribed(each, settled),
-                ) => (each, settled),
+                    SessionResponse::Subscribed(flags, outcome)
+                    | SessionResponse::Unsubscribed(flags, outcome),
+                ) => (flags, outcome),
                 _ => (Vec::new(), CommitOutcome::Unavailable),
             };
             // This is the only writer.
-            said.get_or_init(|| each);
-            settled.into()
+            results_slot.get_or_init(|| flags);
+            outcome.into()
         }));
-        (verdicts, settled)
+        (results, outcome)
     }
 
     /// Retries until the owner responds, the connection closes or the timeout expires.
     fn request_with_retries(
         self: &Arc<Self>,
-        window: &Arc<Mailbox>,
+        proxy: &Arc<Mailbox>,
         epoch: SessionEpoch,
-        ask: SessionRequest,
+        request: SessionRequest,
     ) -> impl Future<Output = Option<SessionResponse>> + Send + 'static + use<> {
-        let (connections, window) = (Arc::clone(self), Arc::clone(window));
+        let connections = Arc::clone(self);
+        let proxy = Arc::clone(proxy);
         let outage_timeout = self.common.config.timeout_scale.apply(OUTAGE_TIMEOUT);
-        let is_subscribe = matches!(ask, SessionRequest::Subscribe(..));
+        let is_subscribe = matches!(request, SessionRequest::Subscribe(..));
+
         async move {
-            let began = Instant::now();
-            let mut available_at = began;
+            let started_at = Instant::now();
+            let mut available_at = started_at;
             loop {
                 match connections
-                    .request_once(&window, epoch, ask.clone())
+                    .request_once(&proxy, epoch, request.clone())
                     .await?
                 {
                     Some(SessionResponse::Stale) => {
-                        let client = window.client().clone();
+                        let client = proxy.client().clone();
                         connections.on_proxy_superseded(&ConnectionRef { client, epoch });
                         return None;
                     },
                     Some(SessionResponse::NotHere | SessionResponse::NotAttached) => {
-                        connections.reattach(&window, epoch);
+                        connections.reattach(&proxy, epoch);
                     },
                     Some(
-                        SessionResponse::Settled(settled)
-                        | SessionResponse::Subscribed(_, settled)
-                        | SessionResponse::Unsubscribed(_, settled),
-                    ) if is_retryable(settled) => {},
-                    Some(reply) => return Some(reply),
+                        SessionResponse::Settled(outcome)
+                        | SessionResponse::Subscribed(_, outcome)
+                        | SessionResponse::Unsubscribed(_, outcome),
+                    ) if is_retryable(outcome) => {},
+                    Some(response) => return Some(response),
                     // A proxy with a request does not wait for its turn after a shard move.
-                    None if !connections.is_owner_unchanged(&window, epoch) => {
-                        connections.reattach(&window, epoch);
+                    None if !connections.is_owner_unchanged(&proxy, epoch) => {
+                        connections.reattach(&proxy, epoch);
                     },
                     None => {},
                 }
 
-                if !is_subscribe || !connections.is_in_outage(&window) {
+                if !is_subscribe || !connections.is_in_outage(&proxy) {
                     available_at = Instant::now();
                 }
-                if began.elapsed() > RETRY_TIMEOUT || available_at.elapsed() > outage_timeout {
+                if started_at.elapsed() > RETRY_TIMEOUT || available_at.elapsed() > outage_timeout {
                     return None;
                 }
-                tokio::time::sleep(retry_delay(began)).await;
+                tokio::time::sleep(retry_delay(started_at)).await;
             }
         }
     }
 
     /// Whether a node is down and the session has no reachable owner. Otherwise its shard is only
     /// busy or moving.
-    fn is_in_outage(&self, window: &Mailbox) -> bool {
-        let owner = self.session_owner(window.shard());
+    fn is_in_outage(&self, proxy: &Mailbox) -> bool {
+        let owner = self.session_owner(proxy.shard());
         self.common.nodes.peers().iter().any(|peer| {
             peer.reach != Reachability::Connected
                 && owner.is_none_or(|owner| owner.node == peer.node)
@@ -250,12 +266,12 @@ impl Connections {
     /// Returns `Some(None)` if no owner responds, and `None` if the connection is closed.
     async fn request_once(
         self: &Arc<Self>,
-        window: &Mailbox,
+        proxy: &Mailbox,
         epoch: SessionEpoch,
-        ask: SessionRequest,
+        request: SessionRequest,
     ) -> Option<Option<SessionResponse>> {
         let route = {
-            let state = window.lock_as(epoch)?;
+            let state = proxy.lock_as(epoch)?;
             let link = state.link.as_ref()?;
             match (link.way, &link.home) {
                 (LinkState::Open, Some(_)) => Route::Local,
@@ -263,13 +279,14 @@ impl Connections {
                 (LinkState::Attaching | LinkState::Lost, _) => Route::Unavailable,
             }
         };
+
         Some(match route {
             Route::Local => Some(
                 self.sessions
-                    .handle_request(self.common.nodes.me(), ask)
+                    .handle_request(self.common.nodes.me(), request)
                     .await,
             ),
-            Route::Remote(node) => self.request_remote(window, node, ask).await,
+            Route::Remote(node) => self.request_remote(proxy, node, request).await,
             Route::Unavailable => None,
         })
     }
@@ -277,18 +294,19 @@ impl Connections {
     /// Waits for a slow owner, because a second copy of the request would only add to its load.
     async fn request_remote(
         &self,
-        window: &Mailbox,
+        proxy: &Mailbox,
         node: NodeId,
-        ask: SessionRequest,
+        request: SessionRequest,
     ) -> Option<SessionResponse> {
         let is_owner = || {
-            self.session_owner(window.shard())
+            self.session_owner(proxy.shard())
                 .is_some_and(|owner| owner.node == node)
         };
+
         let mut pending =
             self.common
                 .peers
-                .request(node, peers::PeerRequest::Home(ask), RETRY_TIMEOUT);
+                .request(node, peers::PeerRequest::Home(request), RETRY_TIMEOUT);
         let response = loop {
             match timeout(OWNER_CHECK_INTERVAL, &mut pending).await {
                 Ok(response) => break response,
@@ -296,6 +314,7 @@ impl Connections {
                 Err(_moved) => return None,
             }
         };
+
         match response {
             Ok(peers::PeerResponse::Home(reply)) => Some(reply),
             Ok(peers::PeerResponse::Routes(_)) => None,
@@ -308,18 +327,18 @@ impl Connections {
 }
 
 /// The shard was busy, or its owner may have lost it.
-fn is_retryable(settled: CommitOutcome) -> bool {
-    settled == CommitOutcome::Unavailable
+fn is_retryable(outcome: CommitOutcome) -> bool {
+    outcome == CommitOutcome::Unavailable
 }
 
 /// Grows with the time spent, so that retries do not keep a shard busy.
-fn retry_delay(began: Instant) -> Duration {
-    (began.elapsed() / 4).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX)
+fn retry_delay(started_at: Instant) -> Duration {
+    (started_at.elapsed() / 4).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX)
 }
 
-fn identify_connection(window: &Mailbox, epoch: SessionEpoch) -> ConnectionRef {
+fn identify_connection(proxy: &Mailbox, epoch: SessionEpoch) -> ConnectionRef {
     ConnectionRef {
-        client: window.client().clone(),
+        client: proxy.client().clone(),
         epoch,
     }
 }

@@ -57,10 +57,11 @@ impl Routing {
     /// Starts advertising. Call once. Does nothing on a standalone node.
     pub(crate) fn start_routes(self: &Arc<Self>) {
         if !self.common.is_standalone() {
-            let (routing, mut spoken_to) = (Weak::clone(&self.this), BTreeSet::new());
+            let routing = Weak::clone(&self.this);
+            let mut known_peers = BTreeSet::new();
             Task::new("mqtt_route_peers")
                 .on(self.common.nodes.changes())
-                .spawn_fn(move || watch_peers(&routing, &mut spoken_to))
+                .spawn_fn(move || watch_peers(&routing, &mut known_peers))
                 .detach();
             self.start_route_sweeps();
         }
@@ -126,9 +127,9 @@ impl Routing {
             return;
         }
         let shard = mailbox.shard();
-        let counts =
+        let is_connected_in_shard =
             |other: &Mailbox| other.is_durable() && other.shard() == shard && other.is_connected();
-        let connected = self.router.count_members(filter, counts);
+        let connected = self.router.count_members(filter, is_connected_in_shard);
         let is_connected = connected.is_some_and(|connected| connected > 0);
         self.routes.change(|local| {
             local.set_connected(Dest::Shard(shard), &Route::new(filter, None), is_connected);
@@ -149,20 +150,22 @@ impl Routing {
         if is_propagated(&self.routes.heard.borrow(), &peers, version) {
             return Pending::Ready(Outcome::Done);
         }
+
         let nodes = Arc::clone(&self.common.nodes);
-        let within = self.common.config.timeout_scale.apply(PROPAGATION_TIMEOUT);
-        let mut heard = self.routes.heard.subscribe();
+        let timeout = self.common.config.timeout_scale.apply(PROPAGATION_TIMEOUT);
+        let mut acked_versions = self.routes.heard.subscribe();
+
         start(Box::pin(async move {
             let mut changes = nodes.changes();
-            let waiting = async {
-                while !is_propagated(&heard.borrow_and_update(), &nodes.peers(), version) {
+            let propagation = async {
+                while !is_propagated(&acked_versions.borrow_and_update(), &nodes.peers(), version) {
                     tokio::select! {
-                        news = heard.changed() => if news.is_err() { return },
+                        news = acked_versions.changed() => if news.is_err() { return },
                         news = changes.changed() => if news.is_err() { return },
                     }
                 }
             };
-            if time::timeout(within, waiting).await.is_err() {
+            if time::timeout(timeout, propagation).await.is_err() {
                 tracing::debug!("timed out announcing a subscription to a node");
             }
             Outcome::Done
@@ -177,11 +180,11 @@ impl Routing {
     /// Returns whether every node and shard has advertised its subscriptions once. Until then
     /// messages are broadcast, so a starting node should not get clients yet.
     pub(crate) fn knows_routes(&self) -> bool {
-        let is_oriented = &self.routes.is_oriented;
-        if !is_oriented.load(Ordering::Acquire) && self.routes.table.read().blind() == 0 {
-            is_oriented.store(true, Ordering::Release);
+        let was_complete = &self.routes.is_oriented;
+        if !was_complete.load(Ordering::Acquire) && self.routes.table.read().blind() == 0 {
+            was_complete.store(true, Ordering::Release);
         }
-        is_oriented.load(Ordering::Acquire)
+        was_complete.load(Ordering::Acquire)
     }
 
     /// Returns whether all subscriptions are known. An unreachable node may have gained new ones.
@@ -198,25 +201,27 @@ impl Routing {
     /// Handles a peer that dropped this node's filters without restarting: it gave up on this node
     /// and discarded messages. Disconnects clean sessions that may have missed some, so that their
     /// clients notice.
-    async fn on_dropped_by_peer(&self, by: NodeId, back_since: Timestamp) {
+    async fn on_dropped_by_peer(&self, peer: NodeId, reconnected_at: Timestamp) {
         let mut evicted = 0;
         for mailbox in self.connected.iter() {
             consume_budget().await;
             let state = mailbox.lock();
             let connection = state.connection.as_ref();
-            let was_there = connection.is_some_and(|connection| connection.since <= back_since);
-            let mut wanted = state.subscriptions.iter();
-            if was_there
+            let was_connected =
+                connection.is_some_and(|connection| connection.since <= reconnected_at);
+            let mut subscriptions = state.subscriptions.iter();
+            if was_connected
                 && !mailbox.is_proxy()
-                && wanted.any(|(filter, _)| self.dest(filter, &mailbox).is_some())
+                && subscriptions.any(|(filter, _)| self.dest(filter, &mailbox).is_some())
             {
                 drop(state);
                 evicted += usize::from(mailbox.evict(mailbox.epoch(), Eviction::Moved));
             }
         }
+
         if evicted > 0 {
             tracing::warn!(
-                %by,
+                by = %peer,
                 connections = evicted,
                 "this node was unreachable for too long: disconnecting clients that may have missed messages"
             );
@@ -224,20 +229,21 @@ impl Routing {
     }
 
     fn can_reach_all(&self, peers: &[Peer]) -> bool {
-        let is_told =
+        let is_connected_or_gone =
             |peer: &Peer| matches!(peer.reach, Reachability::Connected | Reachability::Gone);
-        let me = self.common.nodes.me();
-        let is_near = |node: NodeId| {
-            let mut there = peers
+        let node_id = self.common.nodes.me();
+        let is_reachable = |node: NodeId| {
+            let mut connected = peers
                 .iter()
                 .filter(|peer| peer.reach == Reachability::Connected);
-            node == me || there.any(|peer| peer.node == node)
+            node == node_id || connected.any(|peer| peer.node == node)
         };
+
         let mut shards = (0..self.common.ledger.shards()).map(ShardId);
-        peers.iter().all(is_told)
+        peers.iter().all(is_connected_or_gone)
             && shards.all(|shard| {
                 let owner = self.common.nodes.owner(shard);
-                owner.is_some_and(|owner| is_near(owner.node))
+                owner.is_some_and(|owner| is_reachable(owner.node))
             })
     }
 
@@ -246,13 +252,13 @@ impl Routing {
         if self.common.is_standalone() {
             return;
         }
-        let (elsewhere, blind) = {
+        let (remote_filters, flood_dests) = {
             let table = self.routes.table.read();
             (table.len(), table.blind())
         };
         metrics::record_routes(&metrics::RouteStats {
-            elsewhere,
-            blind,
+            elsewhere: remote_filters,
+            blind: flood_dests,
             here: self.routes.local.lock().len(),
             waiting: self.routes.lanes.len(),
         });
@@ -283,29 +289,38 @@ impl Routing {
 }
 
 fn is_propagated(
-    heard: &std::collections::BTreeMap<NodeId, u64>,
+    acked_versions: &std::collections::BTreeMap<NodeId, u64>,
     peers: &[Peer],
     version: u64,
 ) -> bool {
     peers
         .iter()
         .filter(|peer| peer.reach == Reachability::Connected)
-        .all(|peer| heard.get(&peer.node).is_some_and(|upto| *upto >= version))
+        .all(|peer| {
+            acked_versions
+                .get(&peer.node)
+                .is_some_and(|acked| *acked >= version)
+        })
 }
 
 /// Watches the membership and starts an advertiser task for each new peer.
-fn watch_peers(routing: &Weak<Routing>, spoken_to: &mut BTreeSet<NodeId>) -> tasks::Next {
+fn watch_peers(routing: &Weak<Routing>, known_peers: &mut BTreeSet<NodeId>) -> tasks::Next {
     let Some(routing) = routing.upgrade() else {
         return tasks::Next::Stop;
     };
+
     let peers = routing.common.nodes.peers();
     routing
         .routes
         .change_table(|table| table.update_peers(&peers));
-    let sees_all = routing.can_reach_all(&peers);
-    routing.routes.sees_all.store(sees_all, Ordering::Release);
+    let can_reach_all = routing.can_reach_all(&peers);
+    routing
+        .routes
+        .sees_all
+        .store(can_reach_all, Ordering::Release);
+
     for peer in peers {
-        if spoken_to.insert(peer.node) {
+        if known_peers.insert(peer.node) {
             tokio::spawn(critical(
                 "route_advertiser",
                 advertise_to(Weak::clone(&routing.this), peer.node),
@@ -325,8 +340,10 @@ enum NextAction {
 /// Advertises to one peer, one message at a time. Changes made meanwhile are batched into the next
 /// message.
 async fn advertise_to(routing: Weak<Routing>, to: NodeId) {
-    let (mut cursor, mut stream, mut sequence) = (Cursor::default(), 0, 0);
-    let (mut changes, mut news) = {
+    let mut cursor = Cursor::default();
+    let mut stream = 0;
+    let mut sequence = 0;
+    let (mut changes, mut version_changes) = {
         let Some(routing) = routing.upgrade() else {
             return;
         };
@@ -336,13 +353,16 @@ async fn advertise_to(routing: Weak<Routing>, to: NodeId) {
         )
     };
     // After a link break, the peer may have dropped this node's filters.
-    let (mut is_reminder_due, mut calls) = (false, 0);
+    let mut is_probe_due = false;
+    let mut connect_count = 0;
     // The peer's incarnation at its last acknowledgment, and the time at which it became reachable
     // again.
-    let (mut heard_in, mut back_since) = (None, None);
+    let mut acked_incarnation = None;
+    let mut reconnected_at = None;
+
     loop {
         changes.mark_unchanged();
-        news.mark_unchanged();
+        version_changes.mark_unchanged();
         let next = {
             let Some(routing) = routing.upgrade() else {
                 return;
@@ -352,16 +372,16 @@ async fn advertise_to(routing: Weak<Routing>, to: NodeId) {
         let advertisement = match next {
             NextAction::Advertise(advertisement) => advertisement,
             NextAction::Wait => {
-                is_reminder_due = true;
+                is_probe_due = true;
                 if changes.changed().await.is_err() {
                     return;
                 }
-                back_since = routing.upgrade().map(|routing| routing.common.now());
+                reconnected_at = routing.upgrade().map(|routing| routing.common.now());
                 continue;
             },
-            NextAction::Idle if is_reminder_due => build_probe(),
+            NextAction::Idle if is_probe_due => build_probe(),
             NextAction::Idle => tokio::select! {
-                heard = news.changed() => match heard {
+                heard = version_changes.changed() => match heard {
                     Ok(()) => continue,
                     Err(_) => return,
                 },
@@ -369,45 +389,51 @@ async fn advertise_to(routing: Weak<Routing>, to: NodeId) {
                     Ok(()) => continue,
                     Err(_) => return,
                 },
-                () = wait_for_probe(&routing, to, &mut calls) => build_probe(),
+                () = wait_for_probe(&routing, to, &mut connect_count) => build_probe(),
             },
         };
-        is_reminder_due = false;
+
+        is_probe_due = false;
         if advertisement.is_first {
-            (stream, sequence) = (stream + 1, 0);
+            stream = stream + 1;
+            sequence = 0;
         }
-        let Some(heard) = send_advertisement(&routing, to, (stream, sequence), advertisement).await
+        let Some(is_acked) =
+            send_advertisement(&routing, to, (stream, sequence), advertisement).await
         else {
             return;
         };
+
         let Some(routing) = routing.upgrade() else {
             return;
         };
-        let life = routing.boot_of(to);
-        if heard {
+        let incarnation = routing.boot_of(to);
+        if is_acked {
             sequence += 1;
-            (heard_in, back_since) = (life, None);
+            acked_incarnation = incarnation;
+            reconnected_at = None;
             continue;
         }
         cursor.restart();
-        if life.is_some() && life == heard_in {
+        if incarnation.is_some() && incarnation == acked_incarnation {
             routing
-                .on_dropped_by_peer(to, back_since.unwrap_or_else(|| routing.common.now()))
+                .on_dropped_by_peer(to, reconnected_at.unwrap_or_else(|| routing.common.now()))
                 .await;
         }
     }
 }
 
 /// Waits until a peer is due for a probe.
-async fn wait_for_probe(routing: &Weak<Routing>, to: NodeId, calls: &mut u64) {
-    for rests in 1.. {
+async fn wait_for_probe(routing: &Weak<Routing>, to: NodeId, connect_count: &mut u64) {
+    for intervals in 1.. {
         time::sleep(PROBE_INTERVAL).await;
         let Some(routing) = routing.upgrade() else {
             return;
         };
         let nodes = &routing.common.nodes;
-        let has_called = std::mem::replace(calls, nodes.inbound_connects(to)) != *calls;
-        if has_called || rests >= nodes.peers().len().div_ceil(PEERS_PER_PROBE_INTERVAL) {
+        let has_reconnected =
+            std::mem::replace(connect_count, nodes.inbound_connects(to)) != *connect_count;
+        if has_reconnected || intervals >= nodes.peers().len().div_ceil(PEERS_PER_PROBE_INTERVAL) {
             return;
         }
     }
@@ -426,15 +452,17 @@ fn next_for(routing: &Routing, to: NodeId, cursor: &mut Cursor) -> NextAction {
     if !routing.common.nodes.peers().iter().any(is_connected) {
         return NextAction::Wait;
     }
+
     // Everything read before has been acknowledged.
     let covered = cursor.covered();
-    routing.routes.heard.send_if_modified(|heard| {
-        let before = heard.insert(to, covered);
+    routing.routes.heard.send_if_modified(|acked_versions| {
+        let before = acked_versions.insert(to, covered);
         before != Some(covered)
     });
+
     // Read into a local first, because the recursion takes the lock again.
-    let read = cursor.read(&routing.routes.local.lock());
-    match read {
+    let batch = cursor.read(&routing.routes.local.lock());
+    match batch {
         Some(advertisement) => NextAction::Advertise(advertisement),
         None if cursor.covered() > covered => next_for(routing, to, cursor),
         None => NextAction::Idle,
@@ -455,23 +483,29 @@ async fn send_advertisement(
         sequence,
         items: advertisement.items,
     };
+
     let mut rejections = 0;
     loop {
-        let (asked, mut changes) = {
+        let (response, mut changes) = {
             let routing = routing.upgrade()?;
             advertisement.boot = routing.routes.boot;
-            let ask = PeerRequest::Routes(words::RouteRequest::Advertise(advertisement.clone()));
+            let request =
+                PeerRequest::Routes(words::RouteRequest::Advertise(advertisement.clone()));
             let changes = routing.common.nodes.changes();
-            (routing.common.peers.request(to, ask, RPC_TIMEOUT), changes)
+            (
+                routing.common.peers.request(to, request, RPC_TIMEOUT),
+                changes,
+            )
         };
-        match asked.await {
+
+        match response.await {
             Ok(PeerResponse::Routes(words::RouteResponse::Heard)) => return Some(true),
             Ok(_) => return Some(false),
-            Err(PeerError::Refused { why, .. }) => {
+            Err(PeerError::Refused { why: reason, .. }) => {
                 let pause = REJECTED_BACKOFF.delay(rejections, 0);
                 // A starting node accepts advertisements soon.
                 if pause == RPC_TIMEOUT {
-                    tracing::warn!(%to, why, "a node rejected this node's subscription update");
+                    tracing::warn!(%to, why = reason, "a node rejected this node's subscription update");
                 }
                 time::sleep(pause).await;
                 rejections += 1;

@@ -51,9 +51,9 @@ pub(super) type RecentRelays = RecentDeliveries<1_024>;
 
 impl<const MAX: usize> RecentDeliveries<MAX> {
     /// Returns the outcome of an earlier delivery, or `None` if there was none or it failed.
-    pub(in crate::broker) fn outcome(&self, dest: Dest, name: &DedupKey) -> Option<Pending> {
-        let shards = self.0.lock();
-        let pending = shards.get(&dest)?.outcomes.get(name)?;
+    pub(in crate::broker) fn outcome(&self, dest: Dest, key: &DedupKey) -> Option<Pending> {
+        let windows = self.0.lock();
+        let pending = windows.get(&dest)?.outcomes.get(key)?;
         let mut cx = Context::from_waker(Waker::noop());
         match pending.poll(&mut cx) {
             Poll::Ready(outcome) if !outcome.is_done() => None,
@@ -62,46 +62,46 @@ impl<const MAX: usize> RecentDeliveries<MAX> {
     }
 
     /// Returns whether a delivery was attempted, whatever its outcome.
-    pub(super) fn contains(&self, dest: Dest, name: &DedupKey) -> bool {
+    pub(super) fn contains(&self, dest: Dest, key: &DedupKey) -> bool {
         self.0
             .lock()
             .get(&dest)
-            .is_some_and(|window| window.outcomes.contains_key(name))
+            .is_some_and(|window| window.outcomes.contains_key(key))
     }
 
     /// Records a failed first attempt, unless a retry has already begun.
-    pub(super) fn remember_failure(&self, dest: Dest, name: DedupKey) {
-        if !self.contains(dest, &name) {
-            self.remember(dest, name, Pending::Ready(Outcome::Unavailable));
+    pub(super) fn remember_failure(&self, dest: Dest, key: DedupKey) {
+        if !self.contains(dest, &key) {
+            self.remember(dest, key, Pending::Ready(Outcome::Unavailable));
         }
     }
 
     /// Records the outcome of a delivery. Returns whether it is the first.
-    pub(in crate::broker) fn remember(&self, dest: Dest, name: DedupKey, outcome: Pending) -> bool {
-        let mut shards = self.0.lock();
-        let shard = shards.entry(dest).or_default();
-        let is_first = shard.outcomes.insert(name, outcome).is_none();
+    pub(in crate::broker) fn remember(&self, dest: Dest, key: DedupKey, outcome: Pending) -> bool {
+        let mut windows = self.0.lock();
+        let window = windows.entry(dest).or_default();
+        let is_first = window.outcomes.insert(key, outcome).is_none();
         if is_first {
-            shard.order.entry(name.0).or_default().push_back(name);
+            window.order.entry(key.0).or_default().push_back(key);
             metrics::possible_duplicates(
                 DuplicateCause::WindowExceeded,
-                shard.may_have_evicted(&name).into(),
+                window.may_have_evicted(&key).into(),
             );
         }
 
         let overfull = match dest {
-            Dest::Node(_) => shard
+            Dest::Node(_) => window
                 .order
-                .get_mut(&name.0)
+                .get_mut(&key.0)
                 .filter(|keys| keys.len() > ENTRIES_PER_SENDER_MAX),
-            Dest::Shard(_) if shard.outcomes.len() > MAX => {
-                shard.order.values_mut().max_by_key(|keys| keys.len())
+            Dest::Shard(_) if window.outcomes.len() > MAX => {
+                window.order.values_mut().max_by_key(|keys| keys.len())
             },
             Dest::Shard(_) => None,
         };
         if let Some(oldest @ (sender, id, _)) = overfull.and_then(VecDeque::pop_front) {
-            shard.outcomes.remove(&oldest);
-            let newest = shard.evicted.entry(sender).or_insert(id);
+            window.outcomes.remove(&oldest);
+            let newest = window.evicted.entry(sender).or_insert(id);
             *newest = id.max(*newest);
         }
         is_first

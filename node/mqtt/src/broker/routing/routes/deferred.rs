@@ -51,23 +51,25 @@ impl Routing {
     pub(super) fn wait_for_owner(
         self: &Arc<Self>,
         shard: ShardId,
-        pieces: Recipients,
-        letter: &Envelope,
+        recipients: Recipients,
+        envelope: &Envelope,
     ) -> Pending {
-        let awaited = RetryTarget::Owner(shard);
-        let (pending, is_first) = self.routes.lanes.add(awaited, pieces, letter);
+        let target = RetryTarget::Owner(shard);
+        let (pending, is_first) = self.routes.lanes.add(target, recipients, envelope);
         if is_first {
             tokio::spawn(critical(
                 "deferred_messages",
-                drain_queue(Weak::clone(&self.this), awaited),
+                drain_queue(Weak::clone(&self.this), target),
             ));
         }
-        if letter.policy.retries() {
+
+        if envelope.policy.retries() {
             return pending;
         }
         let routing = Arc::clone(self);
-        let letter = letter.clone();
-        pending.map(move |settled| routing.or_redeliver(settled.outcome, shard, pieces, letter))
+        let envelope = envelope.clone();
+        pending
+            .map(move |settled| routing.or_redeliver(settled.outcome, shard, recipients, envelope))
     }
 
     /// Settles the delivery to one shard. A retry has the same message ID.
@@ -75,22 +77,26 @@ impl Routing {
         self: Arc<Self>,
         outcome: Outcome,
         shard: ShardId,
-        pieces: Recipients,
-        letter: Envelope,
+        recipients: Recipients,
+        envelope: Envelope,
     ) -> Settled {
         Settled::or_retry(outcome, move |_| {
             // A queue would delay the shard's other messages, so a busy owner gets the retry directly.
             let owner = self.common.nodes.owner(shard);
             if owner.is_none_or(|owner| self.routes.lanes.blocks(shard, owner.term)) {
-                return self.wait_for_owner(shard, pieces, &letter);
+                return self.wait_for_owner(shard, recipients, &envelope);
             }
-            let response = self.deliver_to_owner(shard, &letter, pieces);
+
+            let response = self.deliver_to_owner(shard, &envelope, recipients);
             start_settled(Box::pin(async move {
                 let outcome = outcome_of(response.await);
                 if outcome == Outcome::Unavailable {
-                    return self.wait_for_owner(shard, pieces, &letter).settled().await;
+                    return self
+                        .wait_for_owner(shard, recipients, &envelope)
+                        .settled()
+                        .await;
                 }
-                self.or_redeliver(outcome, shard, pieces, letter)
+                self.or_redeliver(outcome, shard, recipients, envelope)
             }))
         })
     }
@@ -100,25 +106,27 @@ impl Routing {
     pub(super) fn wait_for_node(
         &self,
         node: NodeId,
-        pieces: Recipients,
-        letter: &Envelope,
+        recipients: Recipients,
+        envelope: &Envelope,
     ) -> Outcome {
-        let life = self.routes.table.read().boot_of(node);
-        let Some(boot) = life.filter(|_| !pieces.is_none()) else {
-            self.drop_for_node(node, pieces, letter);
+        let incarnation = self.routes.table.read().boot_of(node);
+        let Some(boot) = incarnation.filter(|_| !recipients.is_none()) else {
+            self.drop_for_node(node, recipients, envelope);
             return Outcome::NoMatch;
         };
-        let awaited = RetryTarget::Node(node, boot);
-        let (pending, is_first) = self.routes.lanes.add(awaited, pieces, letter);
+
+        let target = RetryTarget::Node(node, boot);
+        let (pending, is_first) = self.routes.lanes.add(target, recipients, envelope);
         if pending.known().is_some() {
-            self.drop_for_node(node, pieces, letter);
+            self.drop_for_node(node, recipients, envelope);
             self.abandon_node(node, boot);
             return Outcome::NoMatch;
         }
+
         if is_first {
             tokio::spawn(critical(
                 "deferred_messages",
-                drain_queue(Weak::clone(&self.this), awaited),
+                drain_queue(Weak::clone(&self.this), target),
             ));
         }
         Outcome::Done
@@ -153,30 +161,30 @@ impl Routing {
     /// Sends a queued message to its current destination.
     fn redeliver(
         self: &Arc<Self>,
-        awaited: RetryTarget,
-        letter: &Envelope,
-        pieces: Recipients,
+        target: RetryTarget,
+        envelope: &Envelope,
+        recipients: Recipients,
     ) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
-        match awaited {
-            RetryTarget::Owner(shard) => self.deliver_to_owner(shard, letter, pieces),
+        match target {
+            RetryTarget::Owner(shard) => self.deliver_to_owner(shard, envelope, recipients),
             RetryTarget::Node(node, boot) if self.may_still_live(node, boot) => {
-                let part = NodeRecipients {
-                    clean: pieces.sessions,
-                    own: if pieces.own {
+                let node_recipients = NodeRecipients {
+                    clean: recipients.sessions,
+                    own: if recipients.own {
                         OwnTopicScope::Here
                     } else {
                         OwnTopicScope::None
                     },
                     ..NodeRecipients::default()
                 };
-                self.request_delivery(node, letter.deliver(&part))
+                self.request_delivery(node, envelope.deliver(&node_recipients))
             },
             RetryTarget::Node(..) => {
-                let nobody = DeliveryOutcome::Done { matched: false };
+                let no_match = DeliveryOutcome::Done { matched: false };
                 Box::pin(std::future::ready(Ok(PeerResponse::Routes(
                     words::RouteResponse::Delivered {
-                        others: nobody,
-                        own: nobody,
+                        others: no_match,
+                        own: no_match,
                         shards: Vec::new(),
                     },
                 ))))
@@ -187,25 +195,26 @@ impl Routing {
     /// Returns whether this incarnation of the node may still be running.
     fn may_still_live(&self, node: NodeId, boot: Boot) -> bool {
         let peers = self.common.nodes.peers();
-        let mut there = peers.iter().filter(|peer| peer.node == node);
-        there.any(|peer| peer.boot.is_none_or(|now| now <= boot))
+        let mut matching = peers.iter().filter(|peer| peer.node == node);
+        matching.any(|peer| peer.boot.is_none_or(|current| current <= boot))
     }
 
     fn deliver_to_owner(
         self: &Arc<Self>,
         shard: ShardId,
-        letter: &Envelope,
-        pieces: Recipients,
+        envelope: &Envelope,
+        recipients: Recipients,
     ) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
-        let deliver = letter.deliver(&NodeRecipients {
+        let deliver = envelope.deliver(&NodeRecipients {
             clean: false,
-            shards: pieces.sessions.then_some(shard).into_iter().collect(),
-            own: if pieces.own {
+            shards: recipients.sessions.then_some(shard).into_iter().collect(),
+            own: if recipients.own {
                 OwnTopicScope::Everywhere
             } else {
                 OwnTopicScope::None
             },
         });
+
         match self.common.nodes.owner(shard) {
             Some(owner) if owner.node == self.routes.me => {
                 let delivery = self.handle_deliver(self.routes.me, &deliver);
@@ -220,8 +229,8 @@ impl Routing {
 
     /// Returns whether a deferred fan-out may still add an earlier message to the queue. Ignores
     /// unreachable nodes, so that they do not delay a failover.
-    fn awaits_fan_out(&self, awaited: RetryTarget) -> bool {
-        let RetryTarget::Owner(shard) = awaited else {
+    fn awaits_fan_out(&self, target: RetryTarget) -> bool {
+        let RetryTarget::Owner(shard) = target else {
             return false;
         };
         let is_connected = |node: NodeId| {
@@ -237,14 +246,14 @@ impl Routing {
     }
 
     /// Returns the size of the next batch: one message while a node is disconnected.
-    fn retry_batch_size(&self, awaited: RetryTarget) -> usize {
-        let RetryTarget::Node(node, _) = awaited else {
+    fn retry_batch_size(&self, target: RetryTarget) -> usize {
+        let RetryTarget::Node(node, _) = target else {
             return RETRY_BATCH_SIZE;
         };
         let peers = self.common.nodes.peers();
-        let is_away =
+        let is_unreachable =
             |peer: &umbel_storage::Peer| peer.node == node && peer.reach != Reachability::Connected;
-        if peers.iter().any(is_away) {
+        if peers.iter().any(is_unreachable) {
             1
         } else {
             RETRY_BATCH_SIZE
@@ -253,69 +262,73 @@ impl Routing {
 }
 
 /// Retries the messages for one shard or node until its queue is empty.
-async fn drain_queue(routing: Weak<Routing>, awaited: RetryTarget) {
+async fn drain_queue(routing: Weak<Routing>, target: RetryTarget) {
     loop {
         while routing
             .upgrade()
-            .is_some_and(|routing| routing.awaits_fan_out(awaited))
+            .is_some_and(|routing| routing.awaits_fan_out(target))
         {
             time::sleep(RETRY_DELAY).await;
         }
-        let (mut changes, sent) = {
+
+        let (mut changes, attempts) = {
             let Some(routing) = routing.upgrade() else {
                 return;
             };
-            if let RetryTarget::Node(node, boot) = awaited
-                && routing.routes.lanes.is_overdue(awaited, Instant::now())
+            if let RetryTarget::Node(node, boot) = target
+                && routing.routes.lanes.is_overdue(target, Instant::now())
             {
                 return routing.abandon_node(node, boot);
             }
+
             let changes = routing.common.nodes.changes();
-            let at_once = routing.retry_batch_size(awaited);
-            let first = routing.routes.lanes.peek_batch(awaited, at_once);
-            let sent: Vec<_> = first
+            let batch_size = routing.retry_batch_size(target);
+            let batch = routing.routes.lanes.peek_batch(target, batch_size);
+            let attempts: Vec<_> = batch
                 .iter()
-                .map(|(letter, pieces)| {
-                    let answer = routing.redeliver(awaited, letter, *pieces);
-                    (letter.id.count, letter.policy, *pieces, answer)
+                .map(|(envelope, recipients)| {
+                    let response = routing.redeliver(target, envelope, *recipients);
+                    (envelope.id.count, envelope.policy, *recipients, response)
                 })
                 .collect();
-            (changes, sent)
+            (changes, attempts)
         };
-        let mut outcomes = Vec::with_capacity(sent.len());
-        for (count, policy, pieces, answer) in sent {
+
+        let mut outcomes = Vec::with_capacity(attempts.len());
+        for (count, retry_policy, recipients, response) in attempts {
             outcomes.push(RetryOutcome {
                 count,
-                pieces,
-                outcome: policy.classify(outcome_of(answer.await)),
+                pieces: recipients,
+                outcome: retry_policy.classify(outcome_of(response.await)),
             });
         }
         let is_stuck = outcomes
             .iter()
-            .any(|answer| answer.outcome == Outcome::Unavailable);
+            .any(|response| response.outcome == Outcome::Unavailable);
+
         {
             let Some(routing) = routing.upgrade() else {
                 return;
             };
             let lanes = &routing.routes.lanes;
-            if !lanes.settle(awaited, &outcomes, Instant::now()) {
+            if !lanes.settle(target, &outcomes, Instant::now()) {
                 return;
             }
         }
         if is_stuck {
             drop(time::timeout(RETRY_DELAY, changes.changed()).await);
-        } else if matches!(awaited, RetryTarget::Node(..)) {
+        } else if matches!(target, RetryTarget::Node(..)) {
             time::sleep(NODE_PAUSE).await;
         }
     }
 }
 
-fn outcome_of(answer: Result<PeerResponse, PeerError>) -> Outcome {
-    let Ok(PeerResponse::Routes(words::RouteResponse::Delivered { own, shards, .. })) = answer
+fn outcome_of(response: Result<PeerResponse, PeerError>) -> Outcome {
+    let Ok(PeerResponse::Routes(words::RouteResponse::Delivered { own, shards, .. })) = response
     else {
         return Outcome::Unavailable;
     };
-    let shards = shards.into_iter().map(|(_, delivered)| delivered);
-    let all = shards.chain([own]).map(Outcome::from);
-    all.fold(Outcome::NoMatch, Outcome::and)
+    let shards = shards.into_iter().map(|(_, outcome)| outcome);
+    let outcomes = shards.chain([own]).map(Outcome::from);
+    outcomes.fold(Outcome::NoMatch, Outcome::and)
 }

@@ -71,25 +71,25 @@ impl DeliveryPlan {
         self.parts.entry(node).or_default()
     }
 
-    fn defer(&mut self, shard: ShardId, pieces: Recipients) {
-        *self.held_up.entry(shard).or_default() |= pieces;
+    fn defer(&mut self, shard: ShardId, recipients: Recipients) {
+        *self.held_up.entry(shard).or_default() |= recipients;
     }
 
     /// Returns a relay without the gateways that this node serves, if the device's shard has left this
     /// node since the plan was made.
-    fn relay_after_move(&self, me: NodeId, topic: &str) -> Option<Relay> {
+    fn relay_after_move(&self, node_id: NodeId, topic: &str) -> Option<Relay> {
         if !self.own_durable || !self.held_up.values().any(|recipients| recipients.own) {
             return None;
         }
         let served = self
             .parts
             .iter()
-            .filter(|(_, part)| part.own == OwnTopicScope::Here);
+            .filter(|(_, recipients)| recipients.own == OwnTopicScope::Here);
         Some(Relay {
             client: device_of(topic, self.relay.as_deref())?,
             except: served
                 .map(|(node, _)| *node)
-                .chain(self.own_clean.then_some(me))
+                .chain(self.own_clean.then_some(node_id))
                 .collect(),
         })
     }
@@ -100,22 +100,23 @@ impl Routing {
     pub(in crate::broker) fn route_in_cluster(
         self: &Arc<Self>,
         message: Message,
-        policy: RetryPolicy,
+        retry_policy: RetryPolicy,
         retained: Pending,
     ) -> Pending {
-        let mut found = RemoteMatches::default();
+        let mut matches = RemoteMatches::default();
         let losses = {
             let table = self.routes.table.read();
-            table.find(&message.topic, &mut found);
+            table.find(&message.topic, &mut matches);
             table.losses()
         };
         // Read after the table, so that a newly acquired shard is in at least one of the two.
-        let homes = self.routes.loaded_shards();
-        let mut plan = self.plan(&homes, &message, &found);
-        let elsewhere = std::mem::take(&mut plan.elsewhere);
+        let loaded_shards = self.routes.loaded_shards();
+        let mut plan = self.plan(&loaded_shards, &message, &matches);
+
+        let skipped_shards = std::mem::take(&mut plan.elsewhere);
         let scope = Scope {
             clean: true,
-            durable: Shards::Of(&homes, Choice::AllBut(&elsewhere)),
+            durable: Shards::Of(&loaded_shards, Choice::AllBut(&skipped_shards)),
             own_clean: plan.own_clean,
             own_durable: plan.own_durable,
         };
@@ -126,60 +127,70 @@ impl Routing {
             .receivers(&message.topic, publisher, &scope, |group| {
                 shared.push(group.clone());
             });
-        self.defer_blocked_receivers(&homes, &message, &mut receivers, &mut plan);
-        let seen = FirstLookup {
+        self.defer_blocked_receivers(&loaded_shards, &message, &mut receivers, &mut plan);
+
+        let first_lookup = FirstLookup {
             losses,
-            dests: &found.dests,
+            dests: &matches.dests,
         };
-        for candidate in found.shared {
+        for candidate in matches.shared {
             add_shared(candidate.filter, &mut shared);
         }
-        self.reroute_lost_shards(&message.topic, &seen, (&mut plan, &mut shared));
-        let is_for_nobody = plan.parts.is_empty() && plan.held_up.is_empty() && shared.is_empty();
-        if is_for_nobody && receivers.is_empty() {
+        self.reroute_lost_shards(&message.topic, &first_lookup, (&mut plan, &mut shared));
+
+        let is_plan_empty = plan.parts.is_empty() && plan.held_up.is_empty() && shared.is_empty();
+        if is_plan_empty && receivers.is_empty() {
             return match retained {
                 Pending::Ready(Outcome::Done) => Pending::Ready(Outcome::NoMatch),
                 other @ (Pending::Ready(_) | Pending::Waiting(_)) => other,
             };
         }
-        let letter = Envelope {
+
+        let envelope = Envelope {
             relay: plan.relay.clone(),
-            ..self.new_envelope(&Arc::new(message), policy)
+            ..self.new_envelope(&Arc::new(message), retry_policy)
         };
         let is_matched = !receivers.is_empty();
-        let own = own_session_shard(&letter.message, &receivers);
+        let own_shard = own_session_shard(&envelope.message, &receivers);
         let Enqueued { rows, mut queued } =
-            self.enqueue_in_order(self.routes.me, &letter, receivers);
+            self.enqueue_in_order(self.routes.me, &envelope, receivers);
         let local = LocalCommits {
             rows,
-            own,
+            own: own_shard,
             is_deferred: queued.known().is_none(),
         };
+
         // A session that was unloaded before the enqueue did not get the message.
-        let topic = &letter.message.topic;
-        self.reroute_lost_shards(topic, &seen, (&mut plan, &mut shared));
+        let topic = &envelope.message.topic;
+        self.reroute_lost_shards(topic, &first_lookup, (&mut plan, &mut shared));
         if let Some(node) = plan.second_request {
-            queued = queued.and(self.forward_to_gateway(node, &letter, None));
+            queued = queued.and(self.forward_to_gateway(node, &envelope, None));
         }
+
         // Remote deliveries report their own matches, and outcomes that are already known do not
         // wait for them.
-        let otherwise = if is_matched {
+        let fallback = if is_matched {
             Outcome::Done
         } else {
             Outcome::NoMatch
         };
-        let unheard = self.share_with_late_groups(&letter, &shared, otherwise);
-        let shared = self.share(&letter.message, shared, policy, otherwise);
-        let shared = shared.and(unheard).and(queued);
-        self.send(letter, plan, local, is_matched)
+        let late_groups = self.share_with_late_groups(&envelope, &shared, fallback);
+        let shared = self.share(&envelope.message, shared, retry_policy, fallback);
+        let shared = shared.and(late_groups).and(queued);
+        self.send(envelope, plan, local, is_matched)
             .and(shared)
             .and(retained)
     }
 
     /// Maps the destinations of a message to nodes.
-    fn plan(&self, homes: &LoadedShards, message: &Message, found: &RemoteMatches) -> DeliveryPlan {
+    fn plan(
+        &self,
+        loaded_shards: &LoadedShards,
+        message: &Message,
+        matches: &RemoteMatches,
+    ) -> DeliveryPlan {
         let mut plan = DeliveryPlan::default();
-        for dest in &found.dests {
+        for dest in &matches.dests {
             let shard = match dest {
                 Dest::Node(node) => {
                     plan.part(*node).clean = true;
@@ -187,15 +198,16 @@ impl Routing {
                 },
                 Dest::Shard(shard) => *shard,
             };
-            match self.route_to_shard(homes, shard, message.qos) {
+            match self.route_to_shard(loaded_shards, shard, message.qos) {
                 ShardRoute::Local => continue, // the local router has them
                 ShardRoute::Remote(node) => plan.part(node).shards.push(shard),
                 ShardRoute::Unavailable => plan.defer(shard, Recipients::SESSIONS),
             }
             plan.elsewhere.push(shard);
         }
+
         if DeviceTopics::may_cover(&message.topic) {
-            self.plan_relay(&mut plan, &message.topic, &found.gateways);
+            self.plan_relay(&mut plan, &message.topic, &matches.gateways);
         }
         if let Some(client) = device_of(&message.topic, plan.relay.as_deref()) {
             if message.publisher.as_ref() == Some(&client) && self.is_clean_here(&client) {
@@ -204,8 +216,9 @@ impl Routing {
                 plan.own_clean = true;
                 return plan;
             }
+
             let shard = self.common.shard_of(&client);
-            match self.route_to_shard(homes, shard, message.qos) {
+            match self.route_to_shard(loaded_shards, shard, message.qos) {
                 ShardRoute::Local => {
                     plan.own_durable = true;
                     match self.gateway_of(&client) {
@@ -230,15 +243,16 @@ impl Routing {
     /// level, gets the message directly. This node's own configuration plays no part.
     fn plan_relay(&self, plan: &mut DeliveryPlan, topic: &str, gateways: &[(NodeId, Option<u8>)]) {
         plan.own_clean = true;
-        let relayed = gateways.iter().filter_map(|(_, level)| *level).min();
+        let relay_level = gateways.iter().filter_map(|(_, level)| *level).min();
         let mut except = Vec::new();
         for (node, level) in gateways {
-            if level.is_none() || *level != relayed {
+            if level.is_none() || *level != relay_level {
                 plan.part(*node).own = OwnTopicScope::Here;
                 except.push(*node);
             }
         }
-        let client = relayed.and_then(|level| topic.split('/').nth(usize::from(level)));
+
+        let client = relay_level.and_then(|level| topic.split('/').nth(usize::from(level)));
         if let Some(Ok(client)) = client.map(ClientId::parse) {
             except.push(self.routes.me);
             plan.relay = Some(Arc::new(Relay { client, except }));
@@ -250,32 +264,34 @@ impl Routing {
     fn reroute_lost_shards(
         &self,
         topic: &str,
-        seen: &FirstLookup<'_>,
+        first_lookup: &FirstLookup<'_>,
         (plan, shared): (&mut DeliveryPlan, &mut Vec<Filter>),
     ) {
-        let mut found = RemoteMatches::default();
+        let mut matches = RemoteMatches::default();
         {
             let table = self.routes.table.read();
-            if table.losses() == seen.losses {
+            if table.losses() == first_lookup.losses {
                 return;
             }
-            table.find(topic, &mut found);
+            table.find(topic, &mut matches);
         }
-        for dest in &found.dests {
+
+        for dest in &matches.dests {
             match dest {
-                Dest::Shard(gone) if !seen.dests.contains(dest) => {
-                    plan.defer(*gone, Recipients::SESSIONS);
+                Dest::Shard(lost_shard) if !first_lookup.dests.contains(dest) => {
+                    plan.defer(*lost_shard, Recipients::SESSIONS);
                 },
                 Dest::Shard(_) | Dest::Node(_) => {},
             }
         }
-        for candidate in found.shared {
+        for candidate in matches.shared {
             add_shared(candidate.filter, shared);
         }
-        let own = device_of(topic, plan.relay.as_deref()).filter(|_| plan.own_durable);
-        let own = own.map(|device| self.common.shard_of(&device));
-        if let Some(gone) = own.filter(|shard| !self.routes.is_loaded(*shard)) {
-            plan.defer(gone, Recipients::OWN);
+
+        let own_shard = device_of(topic, plan.relay.as_deref()).filter(|_| plan.own_durable);
+        let own_shard = own_shard.map(|device| self.common.shard_of(&device));
+        if let Some(lost_shard) = own_shard.filter(|shard| !self.routes.is_loaded(*shard)) {
+            plan.defer(lost_shard, Recipients::OWN);
         }
     }
 
@@ -283,7 +299,7 @@ impl Routing {
     /// these shards, because their filters have left the table.
     fn defer_blocked_receivers(
         &self,
-        homes: &LoadedShards,
+        loaded_shards: &LoadedShards,
         message: &Message,
         receivers: &mut Vec<Receiver>,
         plan: &mut DeliveryPlan,
@@ -295,7 +311,7 @@ impl Routing {
         {
             return;
         }
-        let blocked = self.routes.lanes.blocked_shards(homes);
+        let blocked = self.routes.lanes.blocked_shards(loaded_shards);
         if blocked.is_empty() {
             return;
         }
@@ -313,13 +329,13 @@ impl Routing {
         });
     }
 
-    fn route_to_shard(&self, homes: &LoadedShards, shard: ShardId, qos: Qos) -> ShardRoute {
+    fn route_to_shard(&self, loaded_shards: &LoadedShards, shard: ShardId, qos: Qos) -> ShardRoute {
         match self.common.nodes.owner(shard) {
             Some(owner) if qos > Qos::AtMostOnce && self.routes.lanes.blocks(shard, owner.term) => {
                 ShardRoute::Unavailable
             },
             Some(owner) if owner.node != self.routes.me => ShardRoute::Remote(owner.node),
-            Some(_) if self.is_served(homes, shard) => ShardRoute::Local,
+            Some(_) if self.is_served(loaded_shards, shard) => ShardRoute::Local,
             Some(_) | None => ShardRoute::Unavailable,
         }
     }
@@ -338,17 +354,17 @@ impl Routing {
     /// Sends each node its part. Everything is enqueued before this returns.
     fn send(
         self: &Arc<Self>,
-        mut letter: Envelope,
+        mut envelope: Envelope,
         mut plan: DeliveryPlan,
-        mut kept: LocalCommits,
+        mut local_commits: LocalCommits,
         is_matched: bool,
     ) -> Pending {
-        if letter.message.qos == Qos::AtMostOnce {
-            for (node, part) in plan.parts {
-                let tell = PeerNotification::Routes(words::RouteNotification::Deliver(
-                    letter.deliver(&part),
+        if envelope.message.qos == Qos::AtMostOnce {
+            for (node, node_recipients) in plan.parts {
+                let notification = PeerNotification::Routes(words::RouteNotification::Deliver(
+                    envelope.deliver(&node_recipients),
                 ));
-                if self.common.peers.notify(node, tell).is_err() {
+                if self.common.peers.notify(node, notification).is_err() {
                     metrics::dropped(DropReason::NodeUnreachable, 1);
                 } else {
                     metrics::forwarded(Forwarded::Unacknowledged);
@@ -357,48 +373,60 @@ impl Routing {
             metrics::dropped(DropReason::NodeUnreachable, plan.held_up.len());
             return Pending::Ready(Outcome::Done);
         }
-        let mut known = Pending::Ready(if is_matched {
+
+        let mut combined = Pending::Ready(if is_matched {
             Outcome::Done
         } else {
             Outcome::NoMatch
         });
-        if let Some(relay) = plan.relay_after_move(self.routes.me, &letter.message.topic)
+        if let Some(relay) = plan.relay_after_move(self.routes.me, &envelope.message.topic)
             && self.common.nodes.oldest_release() >= Release::V0_4
         {
-            letter.relay = Some(Arc::new(relay));
+            envelope.relay = Some(Arc::new(relay));
         }
-        for (shard, pieces) in plan.held_up {
-            known = known.and(self.wait_for_owner(shard, pieces, &letter));
+        for (shard, recipients) in plan.held_up {
+            combined = combined.and(self.wait_for_owner(shard, recipients, &envelope));
         }
-        kept.rows.retain(
+
+        local_commits.rows.retain(
             |(_, pending)| !matches!(pending, Pending::Ready(outcome) if outcome.is_done()),
         );
-        for (node, part) in &mut plan.parts {
-            let volatile = part.volatile();
+        for (node, node_recipients) in &mut plan.parts {
+            let volatile = node_recipients.volatile();
             if !volatile.is_none() && self.routes.lanes.has_for_node(*node) {
                 // Do not overtake queued messages.
-                known = known.and(Pending::Ready(self.wait_for_node(*node, volatile, &letter)));
-                part.clean = false;
+                combined = combined.and(Pending::Ready(
+                    self.wait_for_node(*node, volatile, &envelope),
+                ));
+                node_recipients.clean = false;
                 if volatile.own {
-                    part.own = OwnTopicScope::None;
+                    node_recipients.own = OwnTopicScope::None;
                 }
             }
         }
-        let flights: Vec<_> = plan
+
+        let deliveries: Vec<_> = plan
             .parts
             .into_iter()
-            .filter(|(_, part)| *part != NodeRecipients::default())
-            .map(|(node, part)| {
-                let answer = self.start_delivery(node, letter.deliver(&part));
-                RemoteDelivery { node, part, answer }
+            .filter(|(_, node_recipients)| *node_recipients != NodeRecipients::default())
+            .map(|(node, node_recipients)| {
+                let response = self.start_delivery(node, envelope.deliver(&node_recipients));
+                RemoteDelivery {
+                    node,
+                    part: node_recipients,
+                    answer: response,
+                }
             })
             .collect();
-        if flights.is_empty() && kept.rows.is_empty() {
-            return known;
+        if deliveries.is_empty() && local_commits.rows.is_empty() {
+            return combined;
         }
+
         let routing = Arc::clone(self);
-        known.and(start_settled(Box::pin(async move {
-            routing.await_deliveries(&letter, kept, flights).await
+        combined.and(start_settled(Box::pin(async move {
+            routing
+                .await_deliveries(&envelope, local_commits, deliveries)
+                .await
         })))
     }
 
@@ -410,19 +438,20 @@ impl Routing {
         relay_id: Option<RelayId>,
     ) -> Pending {
         let relay_id = relay_id.filter(|_| self.common.nodes.oldest_release() >= Release::V0_4);
-        let letter = Envelope {
+        let envelope = Envelope {
             relay_id: relay_id.map(Arc::new),
             ..self.new_envelope(&original.message, original.policy)
         };
-        let part = NodeRecipients {
+
+        let recipients = NodeRecipients {
             own: OwnTopicScope::Here,
             ..NodeRecipients::default()
         };
         let plan = DeliveryPlan {
-            parts: BTreeMap::from([(node, part)]),
+            parts: BTreeMap::from([(node, recipients)]),
             ..DeliveryPlan::default()
         };
-        self.send(letter, plan, LocalCommits::default(), false)
+        self.send(envelope, plan, LocalCommits::default(), false)
     }
 }
 
@@ -455,9 +484,10 @@ fn add_shared(filter: Filter, shared: &mut Vec<Filter>) {
 /// Returns the shard of the topic's device if its durable session is among the local receivers.
 fn own_session_shard(message: &Message, receivers: &[Receiver]) -> Option<ShardId> {
     let device = ClientId::from(device_scope(&message.topic)?);
-    let own = receivers.iter().map(|receiver| &receiver.mailbox);
-    let mut own = own.filter(|mailbox| mailbox.is_durable() && *mailbox.client() == device);
-    own.next().map(|home| home.shard())
+    let mailboxes = receivers.iter().map(|receiver| &receiver.mailbox);
+    let mut mailboxes =
+        mailboxes.filter(|mailbox| mailbox.is_durable() && *mailbox.client() == device);
+    mailboxes.next().map(|mailbox| mailbox.shard())
 }
 
 #[cfg(test)]

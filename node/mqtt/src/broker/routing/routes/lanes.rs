@@ -98,13 +98,13 @@ impl std::ops::BitOrAssign for Recipients {
 }
 
 impl Envelope {
-    pub(super) fn deliver(&self, part: &NodeRecipients) -> Deliver {
+    pub(super) fn deliver(&self, recipients: &NodeRecipients) -> Deliver {
         Deliver {
             id: self.id,
             message: Arc::clone(&self.message),
-            clean: part.clean,
-            shards: part.shards.clone(),
-            own: match (&part.own, &self.relay, &self.relay_id) {
+            clean: recipients.clean,
+            shards: recipients.shards.clone(),
+            own: match (&recipients.own, &self.relay, &self.relay_id) {
                 (OwnTopicScope::Everywhere, Some(relay), _) => {
                     OwnTopicScope::Relay(Arc::clone(relay))
                 },
@@ -157,7 +157,7 @@ impl QueueMap {
             || self
                 .reserved
                 .get(&shard)
-                .is_some_and(|counts| counts.keys().any(|(_, sent_in)| *sent_in != Some(term)))
+                .is_some_and(|counts| counts.keys().any(|(_, sent_term)| *sent_term != Some(term)))
     }
 }
 
@@ -171,14 +171,14 @@ pub(super) struct Reservation<'a> {
 
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        let mut all = self.queues.0.lock();
-        let counts = all.reserved.entry(self.shard).or_default();
+        let mut map = self.queues.0.lock();
+        let counts = map.reserved.entry(self.shard).or_default();
         counts.retain(|destination, count| {
             *count -= usize::from(*destination == self.destination);
             *count > 0
         });
         if counts.is_empty() {
-            all.reserved.remove(&self.shard);
+            map.reserved.remove(&self.shard);
         }
     }
 }
@@ -194,19 +194,19 @@ impl RetryQueues {
     }
 
     /// Returns the local shards for which [`Self::blocks`] is true.
-    pub(super) fn blocked_shards(&self, homes: &LoadedShards) -> BTreeSet<ShardId> {
-        let all = self.0.lock();
-        let queued = all.lanes.keys().filter_map(|target| match target {
+    pub(super) fn blocked_shards(&self, loaded_shards: &LoadedShards) -> BTreeSet<ShardId> {
+        let map = self.0.lock();
+        let queued = map.lanes.keys().filter_map(|target| match target {
             RetryTarget::Owner(shard) => Some(shard),
             RetryTarget::Node(..) => None,
         });
         queued
-            .chain(all.reserved.keys())
+            .chain(map.reserved.keys())
             .copied()
             .filter(|shard| {
-                homes
+                loaded_shards
                     .get(shard)
-                    .is_some_and(|term| all.blocks(*shard, *term))
+                    .is_some_and(|term| map.blocks(*shard, *term))
             })
             .collect()
     }
@@ -218,8 +218,8 @@ impl RetryQueues {
         term: Option<Term>,
     ) -> Reservation<'_> {
         let destination = (node, term);
-        let mut all = self.0.lock();
-        let counts = all.reserved.entry(shard).or_default();
+        let mut map = self.0.lock();
+        let counts = map.reserved.entry(shard).or_default();
         *counts.entry(destination).or_default() += 1;
         Reservation {
             queues: self,
@@ -230,109 +230,115 @@ impl RetryQueues {
 
     /// Returns the nodes that have a deferred fan-out for a shard.
     pub(super) fn reserving_nodes(&self, shard: ShardId) -> Vec<NodeId> {
-        let all = self.0.lock();
-        let counts = all.reserved.get(&shard).into_iter().flatten();
+        let map = self.0.lock();
+        let counts = map.reserved.get(&shard).into_iter().flatten();
         counts.map(|((node, _), _)| *node).collect()
     }
 
     /// Returns whether messages are queued for a node.
     pub(super) fn has_for_node(&self, node: NodeId) -> bool {
-        let all = self.0.lock();
-        let lives = RetryTarget::Node(node, Boot(0))..=RetryTarget::Node(node, Boot(u64::MAX));
-        all.lanes.range(lives).next().is_some()
+        let map = self.0.lock();
+        let incarnations =
+            RetryTarget::Node(node, Boot(0))..=RetryTarget::Node(node, Boot(u64::MAX));
+        map.lanes.range(incarnations).next().is_some()
     }
 
     /// Returns whether the oldest message has timed out.
-    pub(super) fn is_overdue(&self, awaited: RetryTarget, now: Instant) -> bool {
-        let all = self.0.lock();
-        let waiting = all.lanes.get(&awaited);
-        let first = waiting.and_then(|lane| lane.waiting.values().next());
+    pub(super) fn is_overdue(&self, target: RetryTarget, now: Instant) -> bool {
+        let map = self.0.lock();
+        let waiting = map.lanes.get(&target);
+        let first = waiting.and_then(|queue| queue.waiting.values().next());
         first.is_some_and(|first| first.until <= now)
     }
 
     /// Drops a queue and returns its messages.
-    pub(super) fn give_up(&self, awaited: RetryTarget) -> Vec<(Envelope, Recipients)> {
-        let mut all = self.0.lock();
-        let lane = all.lanes.remove(&awaited).unwrap_or_default();
-        all.bytes -= lane.bytes;
-        let lost = lane.waiting.into_values();
+    pub(super) fn give_up(&self, target: RetryTarget) -> Vec<(Envelope, Recipients)> {
+        let mut map = self.0.lock();
+        let queue = map.lanes.remove(&target).unwrap_or_default();
+        map.bytes -= queue.bytes;
+        let lost = queue.waiting.into_values();
         lost.map(|waiting| (waiting.letter, waiting.pieces))
             .collect()
     }
 
     /// Counts all queued messages.
     pub(super) fn len(&self) -> usize {
-        let all = self.0.lock();
-        all.lanes.values().map(|lane| lane.waiting.len()).sum()
+        let map = self.0.lock();
+        map.lanes.values().map(|queue| queue.waiting.len()).sum()
     }
 
     /// Queues a message. Also returns true if the queue is new, so the caller must start its task.
     pub(super) fn add(
         &self,
-        awaited: RetryTarget,
-        pieces: Recipients,
-        letter: &Envelope,
+        target: RetryTarget,
+        recipients: Recipients,
+        envelope: &Envelope,
     ) -> (Pending, bool) {
-        let mut all = self.0.lock();
+        let mut map = self.0.lock();
         let QueueMap {
-            lanes,
-            bytes: total,
+            lanes: queues,
+            bytes: total_bytes,
             ..
-        } = &mut *all;
-        let bytes = cost(&letter.message);
+        } = &mut *map;
+
+        let bytes = cost(&envelope.message);
         // Messages that wait for minutes leave half of the space to wills and deltas.
-        let is_lasting =
-            letter.policy.outlasts_outage() && matches!(awaited, RetryTarget::Owner(_));
-        let divisor = 1 + usize::from(is_lasting);
-        let is_full = |lane: &RetryQueue| {
-            lane.waiting.len() >= MESSAGES_MAX / divisor || lane.bytes + bytes > BYTES_MAX / divisor
+        let is_long_lived =
+            envelope.policy.outlasts_outage() && matches!(target, RetryTarget::Owner(_));
+        let divisor = 1 + usize::from(is_long_lived);
+        let is_full = |queue: &RetryQueue| {
+            queue.waiting.len() >= MESSAGES_MAX / divisor
+                || queue.bytes + bytes > BYTES_MAX / divisor
         };
-        let known = lanes.get(&awaited);
-        let is_first = known.is_none();
-        if known.is_some_and(is_full) || *total + bytes > ALL_BYTES_MAX / divisor {
+        let existing = queues.get(&target);
+        let is_first = existing.is_none();
+        if existing.is_some_and(is_full) || *total_bytes + bytes > ALL_BYTES_MAX / divisor {
             return (Pending::Ready(Outcome::Unavailable), false);
         }
-        let within = match awaited {
-            RetryTarget::Owner(_) => letter.policy.delivery_timeout(),
+
+        let timeout = match target {
+            RetryTarget::Owner(_) => envelope.policy.delivery_timeout(),
             RetryTarget::Node(..) => NODE_TIMEOUT,
         };
-        let lane = lanes.entry(awaited).or_default();
-        let waiting = lane.waiting.entry(letter.id.count).or_insert_with(|| {
-            lane.bytes += bytes;
-            *total += bytes;
+        let queue = queues.entry(target).or_default();
+        let waiting = queue.waiting.entry(envelope.id.count).or_insert_with(|| {
+            queue.bytes += bytes;
+            *total_bytes += bytes;
             Waiting {
-                letter: letter.clone(),
+                letter: envelope.clone(),
                 pieces: Recipients::default(),
-                until: Instant::now() + within,
+                until: Instant::now() + timeout,
                 settlers: Vec::new(),
             }
         });
-        waiting.pieces |= pieces;
-        let (settler, ticket) = Ticket::pair();
-        waiting.settlers.push((pieces, settler));
+        waiting.pieces |= recipients;
+
+        let (completer, ticket) = Ticket::pair();
+        waiting.settlers.push((recipients, completer));
         (Pending::Waiting(ticket), is_first)
     }
 
     /// Returns the next batch without removing it.
     pub(super) fn peek_batch(
         &self,
-        awaited: RetryTarget,
-        at_once: usize,
+        target: RetryTarget,
+        limit: usize,
     ) -> Vec<(Envelope, Recipients)> {
-        let all = self.0.lock();
-        let waiting = all.lanes.get(&awaited).into_iter();
-        let waiting = waiting.flat_map(|lane| lane.waiting.values());
-        let mut bytes = match awaited {
+        let map = self.0.lock();
+        let waiting = map.lanes.get(&target).into_iter();
+        let waiting = waiting.flat_map(|queue| queue.waiting.values());
+
+        let mut remaining_bytes = match target {
             RetryTarget::Owner(_) => usize::MAX,
             RetryTarget::Node(..) => NODE_BATCH_BYTES,
         };
         let fits = |waiting: &&Waiting| {
-            let is_within = bytes > 0;
-            bytes = bytes.saturating_sub(cost(&waiting.letter.message));
-            is_within
+            let has_space = remaining_bytes > 0;
+            remaining_bytes = remaining_bytes.saturating_sub(cost(&waiting.letter.message));
+            has_space
         };
         waiting
-            .take(at_once)
+            .take(limit)
             .take_while(fits)
             .map(|waiting| (waiting.letter.clone(), waiting.pieces))
             .collect()
@@ -342,64 +348,71 @@ impl RetryQueues {
     /// during the retry stay too. Returns false when the queue is empty.
     pub(super) fn settle(
         &self,
-        awaited: RetryTarget,
-        answers: &[RetryOutcome],
+        target: RetryTarget,
+        results: &[RetryOutcome],
         now: Instant,
     ) -> bool {
-        let mut done = Vec::new();
-        let mut all = self.0.lock();
+        let mut completed = Vec::new();
+        let mut map = self.0.lock();
         let QueueMap {
-            lanes,
-            bytes: total,
+            lanes: queues,
+            bytes: total_bytes,
             ..
-        } = &mut *all;
-        let Some(lane) = lanes.get_mut(&awaited) else {
+        } = &mut *map;
+        let Some(queue) = queues.get_mut(&target) else {
             return false;
         };
-        for answer in answers {
-            let Some(waiting) = lane.waiting.get_mut(&answer.count) else {
+
+        for result in results {
+            let Some(waiting) = queue.waiting.get_mut(&result.count) else {
                 continue;
             };
-            let goes_on = waiting.until > now || matches!(awaited, RetryTarget::Node(..));
-            if answer.outcome == Outcome::Unavailable && goes_on {
+            let keeps_retrying = waiting.until > now || matches!(target, RetryTarget::Node(..));
+            if result.outcome == Outcome::Unavailable && keeps_retrying {
                 continue;
             }
-            waiting.pieces = waiting.pieces.without(answer.pieces);
-            let is_open =
-                |(pieces, _): &mut (Recipients, Completer)| pieces.without(answer.pieces).is_none();
-            let settled = waiting.settlers.extract_if(.., is_open);
-            done.extend(settled.map(|(_, settler)| (settler, answer.outcome)));
+
+            waiting.pieces = waiting.pieces.without(result.pieces);
+            let is_covered = |(recipients, _): &mut (Recipients, Completer)| {
+                recipients.without(result.pieces).is_none()
+            };
+            let settled = waiting.settlers.extract_if(.., is_covered);
+            completed.extend(settled.map(|(_, completer)| (completer, result.outcome)));
             if waiting.pieces.is_none() {
                 let bytes = cost(&waiting.letter.message);
-                lane.bytes -= bytes;
-                *total -= bytes;
-                lane.waiting.remove(&answer.count);
+                queue.bytes -= bytes;
+                *total_bytes -= bytes;
+                queue.waiting.remove(&result.count);
             }
         }
+
         // Wills can fill every batch for a minute. The messages behind them still fail in time.
-        if let (RetryTarget::Owner(_), Some(last)) = (awaited, answers.last())
+        if let (RetryTarget::Owner(_), Some(last)) = (target, results.last())
             && last.outcome == Outcome::Unavailable
         {
-            for (_, expired) in lane
+            for (_, expired) in queue
                 .waiting
                 .extract_if(last.count + 1.., |_, waiting| waiting.until <= now)
             {
                 let bytes = cost(&expired.letter.message);
-                lane.bytes -= bytes;
-                *total -= bytes;
-                let settlers = expired.settlers.into_iter();
-                done.extend(settlers.map(|(_, settler)| (settler, Outcome::Unavailable)));
+                queue.bytes -= bytes;
+                *total_bytes -= bytes;
+                let completers = expired.settlers.into_iter();
+                completed
+                    .extend(completers.map(|(_, completer)| (completer, Outcome::Unavailable)));
             }
         }
-        let goes_on = !lane.waiting.is_empty();
-        if !goes_on {
-            lanes.remove(&awaited);
+
+        let keeps_retrying = !queue.waiting.is_empty();
+        if !keeps_retrying {
+            queues.remove(&target);
         }
-        drop(all);
-        for (settler, outcome) in done {
-            settler.complete(outcome);
+        drop(map);
+
+        for (completer, outcome) in completed {
+            completer.complete(outcome);
         }
-        goes_on
+        keeps_retrying
     }
 }
 

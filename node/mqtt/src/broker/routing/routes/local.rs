@@ -123,21 +123,21 @@ impl LocalFilters {
         filters
             .into_iter()
             .flatten()
-            .map(|(route, held)| (route, held.connected))
+            .map(|(route, entry)| (route, entry.connected))
     }
 
     /// Increments a filter's subscriber count.
     pub(super) fn add(&mut self, dest: Dest, route: &Route) {
-        let held = self
+        let entry = self
             .filters
             .entry(dest)
             .or_default()
             .entry(route.clone())
             .or_default();
-        held.count += 1;
-        if held.count == 1 {
+        entry.count += 1;
+        if entry.count == 1 {
             // Clean sessions are always connected. Durable sessions report that separately.
-            held.connected = matches!(dest, Dest::Node(_));
+            entry.connected = matches!(dest, Dest::Node(_));
             self.changed(dest, route);
         }
     }
@@ -147,13 +147,15 @@ impl LocalFilters {
         let Some(filters) = self.filters.get_mut(&dest) else {
             return;
         };
-        let Some(held) = filters.get_mut(route) else {
+        let Some(entry) = filters.get_mut(route) else {
             return;
         };
-        held.count = held.count.saturating_sub(1);
-        if held.count > 0 {
+
+        entry.count = entry.count.saturating_sub(1);
+        if entry.count > 0 {
             return;
         }
+
         filters.remove(route);
         if filters.is_empty() {
             self.filters.remove(&dest);
@@ -163,12 +165,12 @@ impl LocalFilters {
 
     /// Sets whether a shared subscription has a connected member.
     pub(super) fn set_connected(&mut self, dest: Dest, route: &Route, connected: bool) {
-        let held = self
+        let entry = self
             .filters
             .get_mut(&dest)
             .and_then(|filters| filters.get_mut(route));
-        if let Some(held) = held.filter(|held| held.connected != connected) {
-            held.connected = connected;
+        if let Some(entry) = entry.filter(|entry| entry.connected != connected) {
+            entry.connected = connected;
             self.changed(dest, route);
         }
     }
@@ -189,16 +191,16 @@ impl LocalFilters {
 
     /// Returns the change with this version, if it is still in the log.
     fn change(&self, version: u64) -> Option<&Change> {
-        let back = usize::try_from(self.version.checked_sub(version)?).ok()?;
-        self.log.get(self.log.len().checked_sub(back + 1)?)
+        let offset = usize::try_from(self.version.checked_sub(version)?).ok()?;
+        self.log.get(self.log.len().checked_sub(offset + 1)?)
     }
 
     fn item(&self, dest: Dest, route: &Route) -> RouteUpdate {
-        let held = self
+        let entry = self
             .filters
             .get(&dest)
             .and_then(|filters| filters.get(route));
-        route.update(dest, held)
+        route.update(dest, entry)
     }
 }
 
@@ -247,28 +249,37 @@ impl Cursor {
             is_first = true;
             self.begun = true;
             self.reached = local.version;
-            let all = local.claims.iter().map(|(dest, term)| dump(*dest, *term));
-            self.dumps = all.collect();
+            let dumps = local.claims.iter().map(|(dest, term)| dump(*dest, *term));
+            self.dumps = dumps.collect();
         }
-        let (mut items, mut room) = (Vec::new(), MESSAGE_BYTES);
-        while room > 0 {
+
+        let mut items = Vec::new();
+        let mut remaining_bytes = MESSAGE_BYTES;
+        while remaining_bytes > 0 {
             if self.dumps.front().is_some() {
-                self.read_dump(local, &mut items, &mut room);
-            } else if !self.read_change(local, &mut items, &mut room) {
+                self.read_dump(local, &mut items, &mut remaining_bytes);
+            } else if !self.read_change(local, &mut items, &mut remaining_bytes) {
                 break;
             }
         }
+
         if self.dumps.is_empty() {
             self.covered = self.reached;
         }
         (is_first || !items.is_empty()).then_some(UpdateBatch { items, is_first })
     }
 
-    fn read_dump(&mut self, local: &LocalFilters, items: &mut Vec<RouteUpdate>, room: &mut usize) {
+    fn read_dump(
+        &mut self,
+        local: &LocalFilters,
+        items: &mut Vec<RouteUpdate>,
+        remaining_bytes: &mut usize,
+    ) {
         let Some(dump) = self.dumps.front_mut() else {
             return;
         };
-        let (dest, term) = (dump.dest, dump.term);
+        let dest = dump.dest;
+        let term = dump.term;
         if local.claims.get(&dest) != Some(&term) {
             self.dumps.pop_front(); // The destination has a new owner, or a new term whose claim is in the log.
             return;
@@ -277,19 +288,21 @@ impl Cursor {
             dump.opened = true;
             items.push(RouteUpdate::Open { dest, term });
         }
+
         let after = dump.after.take();
         let from = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let filters = local.filters.get(&dest).into_iter();
         let mut last: Option<&Route> = None;
-        for (route, held) in filters.flat_map(|filters| filters.range((from, Bound::Unbounded))) {
-            if *room == 0 {
+        for (route, entry) in filters.flat_map(|filters| filters.range((from, Bound::Unbounded))) {
+            if *remaining_bytes == 0 {
                 dump.after = last.cloned().or(after);
                 return;
             }
-            *room = room.saturating_sub(route.size());
-            items.push(route.update(dest, Some(held)));
+            *remaining_bytes = remaining_bytes.saturating_sub(route.size());
+            items.push(route.update(dest, Some(entry)));
             last = Some(route);
         }
+
         items.push(RouteUpdate::Close { dest, term });
         self.dumps.pop_front();
     }
@@ -299,7 +312,7 @@ impl Cursor {
         &mut self,
         local: &LocalFilters,
         items: &mut Vec<RouteUpdate>,
-        room: &mut usize,
+        remaining_bytes: &mut usize,
     ) -> bool {
         let Some(change) = local
             .change(self.reached + 1)
@@ -307,11 +320,12 @@ impl Cursor {
         else {
             return false;
         };
+
         self.reached += 1;
         match change {
             Change::Claim(dest, term) => self.dumps.push_back(dump(*dest, *term)),
             Change::Filter(dest, route) if local.claims.contains_key(dest) => {
-                *room = room.saturating_sub(route.size());
+                *remaining_bytes = remaining_bytes.saturating_sub(route.size());
                 items.push(local.item(*dest, route));
             },
             Change::Filter(..) => {},

@@ -43,6 +43,7 @@ impl Routing {
         if node == self.routes.me || self.common.nodes.oldest_release() < Release::V0_4 {
             return self.request_page(node, request);
         }
+
         let (sender, page) = oneshot::channel();
         let mut lookups = self.routes.lookups.0.lock();
         let is_first = !lookups.contains_key(&node);
@@ -51,6 +52,7 @@ impl Routing {
             .or_default()
             .push_back((request, sender));
         drop(lookups);
+
         if is_first {
             start_critical("retained_lookups", Arc::clone(self).send_lookups(node));
         }

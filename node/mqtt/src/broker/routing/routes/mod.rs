@@ -89,18 +89,24 @@ pub(crate) struct Routes {
 
 impl Routes {
     pub(super) fn new(common: &Common) -> Self {
-        let (me, boot) = (common.nodes.me(), common.nodes.boot());
-        let is_alone = common.is_standalone();
+        let node_id = common.nodes.me();
+        let boot = common.nodes.boot();
+        let is_standalone = common.is_standalone();
         // A standalone node never receives advertisements.
-        let shards = if is_alone { 0 } else { common.ledger.shards() };
+        let shards = if is_standalone {
+            0
+        } else {
+            common.ledger.shards()
+        };
         let mut local = local::LocalFilters::default();
-        local.claim(Dest::Node(me), Term::default());
+        local.claim(Dest::Node(node_id), Term::default());
+
         Self {
-            me,
+            me: node_id,
             boot,
             version: watch::Sender::new(local.version()),
             local: Mutex::new(local),
-            table: RwLock::new(table::RouteTable::new(me, shards, ENTRIES_MAX)),
+            table: RwLock::new(table::RouteTable::new(node_id, shards, ENTRIES_MAX)),
             heard: watch::Sender::default(),
             homes: RwLock::default(),
             lanes: lanes::RetryQueues::default(),
@@ -112,16 +118,16 @@ impl Routes {
             sweep_trigger: Arc::default(),
             count: AtomicU64::new(0),
             is_oriented: AtomicBool::new(false),
-            sees_all: AtomicBool::new(is_alone),
+            sees_all: AtomicBool::new(is_standalone),
         }
     }
 
     /// Allocates a message ID.
-    pub(super) fn next_message_id(&self, policy: RetryPolicy) -> MessageId {
+    pub(super) fn next_message_id(&self, retry_policy: RetryPolicy) -> MessageId {
         MessageId {
             boot: self.boot,
             count: self.count.fetch_add(2, Ordering::Relaxed)
-                + u64::from(policy == RetryPolicy::NeverLegacyClient),
+                + u64::from(retry_policy == RetryPolicy::NeverLegacyClient),
         }
     }
 
@@ -132,9 +138,9 @@ impl Routes {
         let version = local.version();
         drop(local);
         self.version.send_if_modified(|last| {
-            let is_news = *last < version;
+            let is_newer = *last < version;
             *last = version.max(*last);
-            is_news
+            is_newer
         });
         version
     }
@@ -169,8 +175,9 @@ impl Routes {
 impl Routing {
     /// Returns whether the shard's durable sessions were loaded in its current term. A node that
     /// regains a shard lacks the intervening subscriptions until it reloads them.
-    pub(super) fn is_served(&self, homes: &LoadedShards, shard: ShardId) -> bool {
-        let now = self.common.ledger.term(shard);
-        now.is_some() && (self.common.is_standalone() || homes.get(&shard) == now.as_ref())
+    pub(super) fn is_served(&self, loaded_shards: &LoadedShards, shard: ShardId) -> bool {
+        let term = self.common.ledger.term(shard);
+        term.is_some()
+            && (self.common.is_standalone() || loaded_shards.get(&shard) == term.as_ref())
     }
 }

@@ -31,6 +31,7 @@ impl Routing {
             table.sweep();
             Next::After(SWEEP_PAUSE)
         };
+
         Task::new("mqtt_route_sweep")
             .on(Arc::clone(&self.routes.sweep_trigger))
             .spawn_fn(sweep)

@@ -34,8 +34,8 @@ impl Routing {
     ) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
         let id = deliver.id;
         let peers = Arc::clone(&self.common.peers);
-        let first = self.start_delivery(node, deliver);
-        Box::pin(async move { final_response(&*peers, node, id, first.await).await })
+        let first_response = self.start_delivery(node, deliver);
+        Box::pin(async move { final_response(&*peers, node, id, first_response.await).await })
     }
 
     /// Like [`Self::request_delivery`], but returns the first response, which may be `InProgress`.
@@ -63,6 +63,7 @@ impl Routing {
                 is_first = true;
                 delivery.clone()
             });
+
             if is_first {
                 tokio::spawn(critical("delivery_result", async move {
                     delivery.reply().await;
@@ -96,9 +97,9 @@ pub(super) async fn final_response(
     peers: &dyn Peers,
     node: NodeId,
     id: MessageId,
-    first: Result<PeerResponse, PeerError>,
+    first_response: Result<PeerResponse, PeerError>,
 ) -> Result<PeerResponse, PeerError> {
-    let mut response = first?;
+    let mut response = first_response?;
     while matches!(response, PeerResponse::Routes(RouteResponse::InProgress)) {
         let request = PeerRequest::Routes(RouteRequest::AwaitDelivery(id));
         response = peers.request(node, request, FORWARD_TIMEOUT).await?;

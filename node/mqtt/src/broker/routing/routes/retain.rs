@@ -88,26 +88,28 @@ impl TopicQueues {
         self.count.load(Ordering::Acquire) > 0 && self.waiting.lock().topics.contains_key(topic)
     }
 
-    fn add(&self, message: Message, policy: RetryPolicy) -> Added {
-        let mut waiting = self.waiting.lock();
+    fn add(&self, message: Message, retry_policy: RetryPolicy) -> Added {
+        let mut queues = self.waiting.lock();
         let bytes = cost(&message);
         let is_full = self.count.load(Ordering::Acquire) >= WAITING_MAX
-            || waiting.bytes + bytes > WAITING_BYTES_MAX;
+            || queues.bytes + bytes > WAITING_BYTES_MAX;
         if is_full {
-            let is_first = !waiting.topics.contains_key(&message.topic);
+            let is_first = !queues.topics.contains_key(&message.topic);
             return Added::Full(is_first.then(|| Box::new(message)));
         }
-        waiting.bytes += bytes;
-        let waiting = &mut waiting.topics;
+
+        queues.bytes += bytes;
+        let queues = &mut queues.topics;
         self.count.fetch_add(1, Ordering::AcqRel);
-        let (settler, ticket) = Ticket::pair();
-        let is_first = !waiting.contains_key(&message.topic);
-        let topic = waiting.entry(message.topic.clone()).or_default();
-        topic.push_back(Waiting {
+        let (completer, ticket) = Ticket::pair();
+        let is_first = !queues.contains_key(&message.topic);
+        let queue = queues.entry(message.topic.clone()).or_default();
+        queue.push_back(Waiting {
             message,
-            policy,
-            settler,
+            policy: retry_policy,
+            settler: completer,
         });
+
         if is_first {
             Added::First(Pending::Waiting(ticket))
         } else {
@@ -117,8 +119,8 @@ impl TopicQueues {
 
     /// Peeks at a topic's next message. It stays queued, so that new messages line up behind it.
     fn first(&self, topic: &str) -> Option<(Message, RetryPolicy)> {
-        let waiting = self.waiting.lock();
-        let first = waiting.topics.get(topic)?.front()?;
+        let queues = self.waiting.lock();
+        let first = queues.topics.get(topic)?.front()?;
         Some((first.message.clone(), first.policy))
     }
 
@@ -129,15 +131,19 @@ impl TopicQueues {
         let Some(queue) = topics.get_mut(topic) else {
             return (None, false);
         };
-        let done = queue.pop_front();
-        *bytes -= done.as_ref().map_or(0, |done| cost(&done.message));
+
+        let finished = queue.pop_front();
+        *bytes -= finished
+            .as_ref()
+            .map_or(0, |finished| cost(&finished.message));
         self.count
-            .fetch_sub(usize::from(done.is_some()), Ordering::AcqRel);
-        let goes_on = !queue.is_empty();
-        if !goes_on {
+            .fetch_sub(usize::from(finished.is_some()), Ordering::AcqRel);
+
+        let has_more = !queue.is_empty();
+        if !has_more {
             topics.remove(topic);
         }
-        (done.map(|waiting| waiting.settler), goes_on)
+        (finished.map(|waiting| waiting.settler), has_more)
     }
 }
 
@@ -148,19 +154,20 @@ impl Routing {
     pub(in crate::broker) fn queue_behind_retain(
         self: &Arc<Self>,
         message: Message,
-        policy: RetryPolicy,
+        retry_policy: RetryPolicy,
     ) -> Result<Pending, Message> {
         if self.common.is_standalone() {
             return Err(message);
         }
-        let is_kept_elsewhere = message.retain
+        let is_retained_remotely = message.retain
             && allows_retained(&message.topic)
             && !self.is_retained_locally(&message.topic);
-        if !is_kept_elsewhere && !self.routes.topics.holds(&message.topic) {
+        if !is_retained_remotely && !self.routes.topics.holds(&message.topic) {
             return Err(message);
         }
+
         let topic = message.topic.clone();
-        Ok(match self.routes.topics.add(message, policy) {
+        Ok(match self.routes.topics.add(message, retry_policy) {
             Added::Behind(pending) => pending,
             Added::First(pending) => {
                 tokio::spawn(critical(
@@ -169,11 +176,17 @@ impl Routing {
                 ));
                 pending
             },
-            Added::Full(Some(message)) if is_never_resent(&message, policy) => {
+            Added::Full(Some(message)) if is_never_resent(&message, retry_policy) => {
                 self.common.report_not_retained(&message);
-                self.fan_out(*message, policy, Pending::Ready(Outcome::QuotaExceeded))
+                self.fan_out(
+                    *message,
+                    retry_policy,
+                    Pending::Ready(Outcome::QuotaExceeded),
+                )
             },
-            Added::Full(_) => self.or_route_again(Outcome::QuotaExceeded, policy).into(),
+            Added::Full(_) => self
+                .or_route_again(Outcome::QuotaExceeded, retry_policy)
+                .into(),
         })
     }
 
@@ -200,36 +213,39 @@ impl Routing {
     pub(in crate::broker) async fn retain_at_owner(
         self: Arc<Self>,
         message: Message,
-        policy: RetryPolicy,
+        retry_policy: RetryPolicy,
         mut attempt: Attempt,
     ) -> Option<Outcome> {
-        let began = Instant::now();
-        let until = began + policy.owner_timeout();
+        let started_at = Instant::now();
+        let deadline = started_at + retry_policy.owner_timeout();
         let mut changes = self.common.nodes.changes();
         let message = Arc::new(message);
+
         loop {
             changes.mark_unchanged();
-            let me = self.common.nodes.me();
+            let node_id = self.common.nodes.me();
             let result = match self.topic_owner(&message.topic) {
-                Some(node) if node != me => {
-                    self.retain_remote(node, &message, policy, attempt).await
+                Some(node) if node != node_id => {
+                    self.retain_remote(node, &message, retry_policy, attempt)
+                        .await
                 },
-                Some(_) => match self.retain_local(&message, policy, attempt) {
+                Some(_) => match self.retain_local(&message, retry_policy, attempt) {
                     Ok(pending) => Ok(Some(pending?.outcome().await)),
                     Err(NotProposed) => Err(NotProposed),
                 },
                 None => Err(NotProposed),
             };
+
             // A delayed will must yield to newer messages.
             if result.is_ok()
-                || policy == RetryPolicy::Will
-                || began.elapsed() >= FIRST_ATTEMPT_TIMEOUT
+                || retry_policy == RetryPolicy::Will
+                || started_at.elapsed() >= FIRST_ATTEMPT_TIMEOUT
             {
                 attempt = Attempt::Retry;
             }
 
             let outcome = result.unwrap_or(Some(Outcome::Unavailable))?;
-            if outcome != Outcome::Unavailable || Instant::now() >= until {
+            if outcome != Outcome::Unavailable || Instant::now() >= deadline {
                 return Some(outcome);
             }
             drop(time::timeout(RETRY_DELAY, changes.changed()).await);
@@ -240,7 +256,7 @@ impl Routing {
         &self,
         node: NodeId,
         message: &Arc<Message>,
-        policy: RetryPolicy,
+        retry_policy: RetryPolicy,
         attempt: Attempt,
     ) -> Result<Option<Outcome>, NotProposed> {
         let owner_compares =
@@ -258,20 +274,22 @@ impl Routing {
         let request = PeerRequest::Routes(if owner_compares {
             words::RouteRequest::RetainAgain {
                 message: Arc::clone(message),
-                should_retry: policy.retries(),
+                should_retry: retry_policy.retries(),
                 epoch: message.epoch,
             }
         } else {
-            build_retain_request(Arc::clone(message), policy.retries())
+            build_retain_request(Arc::clone(message), retry_policy.retries())
         });
+
         match self
             .common
             .peers
             .request(node, request, FORWARD_TIMEOUT)
             .await
         {
-            Ok(PeerResponse::Routes(words::RouteResponse::Kept(kept))) => {
-                Ok(Some(Outcome::from(kept)).filter(|kept| *kept != Outcome::QuotaExceeded))
+            Ok(PeerResponse::Routes(words::RouteResponse::Kept(outcome))) => {
+                Ok(Some(Outcome::from(outcome))
+                    .filter(|outcome| *outcome != Outcome::QuotaExceeded))
             },
             Ok(PeerResponse::Routes(words::RouteResponse::RetainRejected)) => {
                 Ok(Some(Outcome::QuotaExceeded))
@@ -287,14 +305,14 @@ impl Routing {
     fn retain_local(
         self: &Arc<Self>,
         message: &Message,
-        policy: RetryPolicy,
+        retry_policy: RetryPolicy,
         attempt: Attempt,
     ) -> Result<Option<Pending>, NotProposed> {
         let shard = ShardId::for_key(&message.topic, self.common.ledger.shards());
         if !self.is_served(&self.routes.loaded_shards(), shard) {
             return Err(NotProposed); // The shard's retained messages are not loaded yet.
         }
-        Ok(self.retain(message, policy, attempt).ok())
+        Ok(self.retain(message, retry_policy, attempt).ok())
     }
 
     /// Handles another node's request to store a retained message.
@@ -304,16 +322,19 @@ impl Routing {
         should_retry: bool,
         attempt: Attempt,
     ) -> BoxFuture<'static, Result<words::RouteResponse, String>> {
-        let kept = self.retain_local(message, RetryPolicy::from_retry_flag(should_retry), attempt);
+        let pending =
+            self.retain_local(message, RetryPolicy::from_retry_flag(should_retry), attempt);
         let is_upgraded = self.common.nodes.oldest_release() >= Release::V0_4;
+
         Box::pin(async move {
-            let Ok(kept) = kept else {
+            let Ok(pending) = pending else {
                 return Err("the shard is not loaded on this node".to_owned());
             };
-            let Some(kept) = kept else {
+            let Some(pending) = pending else {
                 return Ok(words::RouteResponse::Kept(Outcome::QuotaExceeded.into()));
             };
-            let outcome = kept.outcome().await;
+
+            let outcome = pending.outcome().await;
             if is_upgraded && outcome == Outcome::QuotaExceeded {
                 return Ok(words::RouteResponse::RetainRejected);
             }
@@ -322,28 +343,30 @@ impl Routing {
     }
 
     /// Retained messages of some shards, in the order of their topics.
-    pub(in crate::broker) fn retained_page(&self, asked: &RetainedPageRequest) -> RetainedPage {
-        let is_here = |shard: &ShardId| self.is_served(&self.routes.loaded_shards(), *shard);
+    pub(in crate::broker) fn retained_page(&self, request: &RetainedPageRequest) -> RetainedPage {
+        let is_served = |shard: &ShardId| self.is_served(&self.routes.loaded_shards(), *shard);
         let mut page = RetainedPage::default();
-        let Ok(filter) = Filter::parse(&asked.filter, &Limits::default()) else {
+        let Ok(filter) = Filter::parse(&request.filter, &Limits::default()) else {
             return page;
         };
+
         let moment = self.common.moment();
-        let limit = asked.limit.min(PAGE_MESSAGES);
+        let limit = request.limit.min(PAGE_MESSAGES);
         let shards = self.common.ledger.shards();
         let (topics, next) =
             self.retained
-                .topics(&filter, asked.after.as_deref(), limit, moment.wall);
+                .topics(&filter, request.after.as_deref(), limit, moment.wall);
         page.next = next;
+
         let mut bytes = 0;
-        let mut reached = None;
+        let mut last_topic = None;
         for topic in topics {
             if bytes > PAGE_BYTES {
-                page.next = reached;
+                page.next = last_topic;
                 break;
             }
-            if asked.shards.contains(&ShardId::for_key(&topic, shards)) {
-                let message = if asked.committed {
+            if request.shards.contains(&ShardId::for_key(&topic, shards)) {
+                let message = if request.committed {
                     self.retained.get(&topic, moment)
                 } else {
                     self.retained.latest(&topic, moment)
@@ -353,11 +376,12 @@ impl Routing {
                     page.messages.push(message);
                 }
             }
-            reached = Some(topic);
+            last_topic = Some(topic);
         }
+
         // Check after reading, so that a shard lost meanwhile is not included.
-        let refused = asked.shards.iter().filter(|shard| !is_here(shard));
-        page.refused = refused.copied().collect();
+        let unserved = request.shards.iter().filter(|shard| !is_served(shard));
+        page.refused = unserved.copied().collect();
         if !page.refused.is_empty() {
             page.messages.retain(|message| {
                 !page
@@ -372,16 +396,20 @@ impl Routing {
     pub(in crate::broker) fn request_page(
         &self,
         node: NodeId,
-        asked: RetainedPageRequest,
+        request: RetainedPageRequest,
     ) -> BoxFuture<'static, Option<RetainedPage>> {
         if node == self.common.nodes.me() {
-            let page = self.retained_page(&asked);
+            let page = self.retained_page(&request);
             return Box::pin(std::future::ready(Some(page)));
         }
-        let ask = PeerRequest::Routes(words::RouteRequest::RetainedPage(asked));
-        let answer = self.common.peers.request(node, ask, FORWARD_TIMEOUT);
+
+        let peer_request = PeerRequest::Routes(words::RouteRequest::RetainedPage(request));
+        let response = self
+            .common
+            .peers
+            .request(node, peer_request, FORWARD_TIMEOUT);
         Box::pin(async move {
-            match answer.await {
+            match response.await {
                 Ok(PeerResponse::Routes(words::RouteResponse::RetainedPage(page))) => Some(page),
                 Ok(_) | Err(_) => None,
             }
@@ -410,38 +438,41 @@ async fn drain_topic(routing: Weak<Routing>, topic: String) {
         let Some(routing) = routing.upgrade() else {
             return;
         };
-        let Some((message, policy)) = routing.routes.topics.first(&topic) else {
+        let Some((message, retry_policy)) = routing.routes.topics.first(&topic) else {
             return;
         };
-        let mut kept = Some(Outcome::NoMatch);
+
+        let mut retain_outcome = Some(Outcome::NoMatch);
         if message.retain {
-            kept = Arc::clone(&routing)
-                .retain_at_owner(message.clone(), policy, policy.retain_attempt())
+            retain_outcome = Arc::clone(&routing)
+                .retain_at_owner(message.clone(), retry_policy, retry_policy.retain_attempt())
                 .await;
         }
+
         // As with a local owner, a message over the quota is not delivered either if its publisher
         // will resend it. At a busy shard, this node retries only the write, which keeps the order.
-        let is_held_back = kept.is_none() || policy == RetryPolicy::Never;
-        let kept = kept.unwrap_or(Outcome::QuotaExceeded);
-        let is_full = kept == Outcome::QuotaExceeded;
-        let is_final = is_never_resent(&message, policy);
+        let is_held_back = retain_outcome.is_none() || retry_policy == RetryPolicy::Never;
+        let retain_outcome = retain_outcome.unwrap_or(Outcome::QuotaExceeded);
+        let is_full = retain_outcome == Outcome::QuotaExceeded;
+        let is_final = is_never_resent(&message, retry_policy);
         let pending = if is_full && !is_final && is_held_back {
-            routing.or_route_again(kept, policy).into()
+            routing.or_route_again(retain_outcome, retry_policy).into()
         } else {
             if is_full && is_final {
                 routing.common.report_not_retained(&message);
             }
-            let kept = routing.or_route_again(kept, RetryPolicy::RetainOnly);
-            routing.fan_out(message, policy, kept.into())
+            let retain_outcome = routing.or_route_again(retain_outcome, RetryPolicy::RetainOnly);
+            routing.fan_out(message, retry_policy, retain_outcome.into())
         };
-        let (settler, goes_on) = routing.routes.topics.done(&topic);
-        if let Some(settler) = settler {
+
+        let (completer, has_more) = routing.routes.topics.done(&topic);
+        if let Some(completer) = completer {
             drop(start(Box::pin(async move {
-                settler.settle(pending.settled().await);
+                completer.settle(pending.settled().await);
                 Outcome::Done
             })));
         }
-        if !goes_on {
+        if !has_more {
             return;
         }
     }

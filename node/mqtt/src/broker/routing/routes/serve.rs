@@ -105,99 +105,105 @@ impl Routing {
     }
 
     fn serve_delivery(self: &Arc<Self>, from: NodeId, deliver: &Deliver) -> PendingDelivery {
-        let is_named = deliver.message.qos > Qos::AtMostOnce;
-        let sessions = (from, deliver.id, false);
-        let device = (from, deliver.id, true);
-        let (mut known, mut fresh) = (Vec::new(), Vec::new());
-        let homes = self.routes.loaded_shards();
+        let needs_dedup = deliver.message.qos > Qos::AtMostOnce;
+        let sessions_key = (from, deliver.id, false);
+        let device_key = (from, deliver.id, true);
+        let mut outcomes = Vec::new();
+        let mut fresh_shards = Vec::new();
+        let loaded_shards = self.routes.loaded_shards();
         for shard in &deliver.shards {
-            match self.deduplicate(&homes, *shard, (&sessions, is_named)) {
-                DedupResult::Fresh => fresh.push(*shard),
-                DedupResult::Known(pending) => known.push((*shard, pending)),
+            match self.deduplicate(&loaded_shards, *shard, (&sessions_key, needs_dedup)) {
+                DedupResult::Fresh => fresh_shards.push(*shard),
+                DedupResult::Known(pending) => outcomes.push((*shard, pending)),
             }
         }
+
         let mut own = Pending::Ready(Outcome::NoMatch);
-        let place = match self.own_topic_route(&homes, deliver, &device) {
-            Ok(place) => place,
+        let own_route = match self.own_topic_route(&loaded_shards, deliver, &device_key) {
+            Ok(own_route) => own_route,
             Err(pending) => {
                 own = pending;
                 OwnTopicRoute::default()
             },
         };
+
         let scope = Scope {
-            clean: deliver.clean && self.is_first(deliver, sessions),
-            durable: Shards::Of(&homes, Choice::Only(&fresh)),
-            own_clean: place.is_here,
-            own_durable: place.shard.is_some(),
+            clean: deliver.clean && self.is_first(deliver, sessions_key),
+            durable: Shards::Of(&loaded_shards, Choice::Only(&fresh_shards)),
+            own_clean: own_route.is_here,
+            own_durable: own_route.shard.is_some(),
         };
         let envelope = Envelope::from(deliver);
         let (matched, enqueued) = self.deliver_local(from, &envelope, &scope);
+
         // A node that lost or just regained the shard must not even report that there are no
         // subscribers.
-        let of = |shard: ShardId| {
-            if !self.is_served(&homes, shard) {
+        let shard_outcome = |shard: ShardId| {
+            if !self.is_served(&loaded_shards, shard) {
                 return Pending::Ready(Outcome::Unavailable);
             }
             let rows = enqueued.rows.iter().filter(|(other, _)| *other == shard);
-            rows.fold(Pending::Ready(matched), |all, (_, one)| {
-                all.and(one.clone())
+            rows.fold(Pending::Ready(matched), |combined, (_, commit)| {
+                combined.and(commit.clone())
             })
         };
-        let remember = |shard: ShardId, name: DedupKey, outcome: &Pending| {
-            if is_named {
+        let remember = |shard: ShardId, key: DedupKey, outcome: &Pending| {
+            if needs_dedup {
                 let dest = Dest::Shard(shard);
-                self.routes.recent.remember(dest, name, outcome.clone());
+                self.routes.recent.remember(dest, key, outcome.clone());
             }
         };
-        for shard in fresh {
-            let outcome = of(shard);
-            remember(shard, sessions, &outcome);
-            known.push((shard, outcome));
+
+        for shard in fresh_shards {
+            let outcome = shard_outcome(shard);
+            remember(shard, sessions_key, &outcome);
+            outcomes.push((shard, outcome));
         }
-        if let Some(shard) = place.shard {
-            own = of(shard);
-            if let Some(node) = place.gateway {
-                let id = is_named.then(|| relay_id(shard, &device));
+        if let Some(shard) = own_route.shard {
+            own = shard_outcome(shard);
+            if let Some(node) = own_route.gateway {
+                let id = needs_dedup.then(|| relay_id(shard, &device_key));
                 own = own.and(self.forward_to_gateway(node, &envelope, id));
             }
-            remember(shard, device, &own);
+            remember(shard, device_key, &own);
         }
+
         PendingDelivery {
             others: Pending::Ready(matched).and(enqueued.queued),
             own,
-            shards: known,
+            shards: outcomes,
         }
     }
 
     fn deduplicate(
         &self,
-        homes: &LoadedShards,
+        loaded_shards: &LoadedShards,
         shard: ShardId,
-        (name, is_named): (&DedupKey, bool),
+        (key, needs_dedup): (&DedupKey, bool),
     ) -> DedupResult {
-        if !self.is_served(homes, shard) {
+        if !self.is_served(loaded_shards, shard) {
             return DedupResult::Known(Pending::Ready(Outcome::Unavailable));
         }
         match self
             .routes
             .recent
-            .outcome(Dest::Shard(shard), name)
-            .filter(|_| is_named)
+            .outcome(Dest::Shard(shard), key)
+            .filter(|_| needs_dedup)
         {
-            Some(known) => DedupResult::Known(known),
+            Some(pending) => DedupResult::Known(pending),
             None => DedupResult::Fresh,
         }
     }
 
     /// Returns whether the message is new for clean sessions. A lost response causes a retry.
-    fn is_first(&self, deliver: &Deliver, name: DedupKey) -> bool {
+    fn is_first(&self, deliver: &Deliver, key: DedupKey) -> bool {
         if deliver.message.qos == Qos::AtMostOnce {
             return true;
         }
-        let here = Dest::Node(self.routes.me);
+        let dest = Dest::Node(self.routes.me);
         self.routes
             .recent
-            .remember(here, name, Pending::Ready(Outcome::Done))
+            .remember(dest, key, Pending::Ready(Outcome::Done))
     }
 
     /// Returns whether no owner has forwarded the message to this gateway before.
@@ -212,15 +218,15 @@ impl Routing {
     /// error.
     fn own_topic_route(
         &self,
-        homes: &LoadedShards,
+        loaded_shards: &LoadedShards,
         deliver: &Deliver,
-        name: &DedupKey,
+        key: &DedupKey,
     ) -> Result<OwnTopicRoute, Pending> {
         let relay = match &deliver.own {
             OwnTopicScope::None => return Ok(OwnTopicRoute::default()),
             OwnTopicScope::Here => {
                 return Ok(OwnTopicRoute {
-                    is_here: self.is_first(deliver, *name),
+                    is_here: self.is_first(deliver, *key),
                     ..OwnTopicRoute::default()
                 });
             },
@@ -233,16 +239,20 @@ impl Routing {
             OwnTopicScope::Everywhere => None,
             OwnTopicScope::Relay(relay) => Some(&**relay),
         };
+
         let Some(client) = device_of(&deliver.message.topic, relay) else {
             return Ok(OwnTopicRoute::default());
         };
         let shard = self.common.shard_of(&client);
-        let is_named = deliver.message.qos > Qos::AtMostOnce;
-        if let DedupResult::Known(pending) = self.deduplicate(homes, shard, (name, is_named)) {
+        let needs_dedup = deliver.message.qos > Qos::AtMostOnce;
+        if let DedupResult::Known(pending) =
+            self.deduplicate(loaded_shards, shard, (key, needs_dedup))
+        {
             return Err(pending);
         }
+
         // An attempt whose commit failed has already reached a clean session.
-        let is_retry = is_named && self.routes.recent.contains(Dest::Shard(shard), name);
+        let is_retry = needs_dedup && self.routes.recent.contains(Dest::Shard(shard), key);
         let node = self
             .gateway_of(&client)
             .filter(|_| !is_retry)
@@ -250,7 +260,7 @@ impl Routing {
         Ok(OwnTopicRoute {
             shard: Some(shard),
             is_here: node == Some(self.routes.me)
-                && (!is_named || self.is_first_relay(&relay_id(shard, name))),
+                && (!needs_dedup || self.is_first_relay(&relay_id(shard, key))),
             gateway: node.filter(|node| *node != self.routes.me),
         })
     }
@@ -334,8 +344,8 @@ impl PendingDelivery {
 }
 
 impl From<DeliveryOutcome> for Outcome {
-    fn from(delivered: DeliveryOutcome) -> Self {
-        match delivered {
+    fn from(outcome: DeliveryOutcome) -> Self {
+        match outcome {
             DeliveryOutcome::Done { matched: true } => Self::Done,
             DeliveryOutcome::Done { matched: false } => Self::NoMatch,
             DeliveryOutcome::QuotaExceeded => Self::QuotaExceeded,

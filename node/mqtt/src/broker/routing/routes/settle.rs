@@ -53,13 +53,13 @@ struct Failed {
 
 impl Failed {
     /// Records a temporary failure, and returns any other outcome.
-    fn record(&mut self, shard: ShardId, pieces: Recipients, outcome: Outcome) -> Outcome {
+    fn record(&mut self, shard: ShardId, recipients: Recipients, outcome: Outcome) -> Outcome {
         let shards = match outcome {
             Outcome::Unavailable => &mut self.unavailable,
             Outcome::QuotaExceeded => &mut self.rejected,
             Outcome::Done | Outcome::NoMatch | Outcome::TooLarge => return outcome,
         };
-        *shards.entry(shard).or_default() |= pieces;
+        *shards.entry(shard).or_default() |= recipients;
         Outcome::NoMatch
     }
 }
@@ -69,15 +69,16 @@ impl Routing {
     /// without waiting for slower parts, so that it stays ahead of later messages.
     pub(super) async fn await_deliveries(
         self: Arc<Self>,
-        letter: &Envelope,
-        kept: LocalCommits,
-        flights: Vec<RemoteDelivery>,
+        envelope: &Envelope,
+        local_commits: LocalCommits,
+        deliveries: Vec<RemoteDelivery>,
     ) -> Settled {
-        let device = device_of(&letter.message.topic, letter.relay.as_deref());
+        let device = device_of(&envelope.message.topic, envelope.relay.as_deref());
         let own_shard = device.map(|client| self.common.shard_of(&client));
-        let own = kept.own;
-        let is_deferred = kept.is_deferred;
-        let rows = merge_by_shard(kept.rows)
+        let own = local_commits.own;
+        let is_deferred = local_commits.is_deferred;
+
+        let rows = merge_by_shard(local_commits.rows)
             .into_iter()
             .map(|(shard, pending)| {
                 let routing = &self;
@@ -87,52 +88,73 @@ impl Routing {
                 }
                 async move {
                     let mut failed = Failed::default();
-                    let outcome = letter.policy.classify(pending.outcome().await);
+                    let outcome = envelope.policy.classify(pending.outcome().await);
                     if !outcome.is_done() && routing.routes.is_loaded(shard) {
                         routing.routes.recent.remember_failure(
                             Dest::Shard(shard),
-                            (routing.routes.me, letter.id, false),
+                            (routing.routes.me, envelope.id, false),
                         );
                     }
-                    let pieces = Recipients {
+
+                    let recipients = Recipients {
                         sessions: true,
                         own: own == Some(shard),
                     };
-                    let outcome = failed.record(shard, pieces, outcome);
-                    Settled::new(outcome).and(routing.try_again(letter, failed, reservations).await)
+                    let outcome = failed.record(shard, recipients, outcome);
+                    Settled::new(outcome)
+                        .and(routing.try_again(envelope, failed, reservations).await)
                 }
             });
-        let flights = flights
-            .into_iter()
-            .map(|RemoteDelivery { node, part, answer }| {
+
+        let deliveries = deliveries.into_iter().map(
+            |RemoteDelivery {
+                 node,
+                 part: node_recipients,
+                 answer: response,
+             }| {
                 let routing = &self;
                 async move {
                     let mut failed = Failed::default();
-                    let first = answer.await;
+                    let first_response = response.await;
                     let mut reservations = Vec::new();
                     if matches!(
-                        first,
+                        first_response,
                         Ok(PeerResponse::Routes(words::RouteResponse::InProgress))
                     ) {
-                        let own = own_shard.filter(|_| part.own == OwnTopicScope::Everywhere);
-                        for shard in part.shards.iter().copied().chain(own) {
+                        let own =
+                            own_shard.filter(|_| node_recipients.own == OwnTopicScope::Everywhere);
+                        for shard in node_recipients.shards.iter().copied().chain(own) {
                             reservations.push(routing.reserve(shard, node));
                         }
                     }
-                    let answer =
-                        final_response(&*routing.common.peers, node, letter.id, first).await;
-                    let is_lost = answer.is_err() && !part.volatile().is_none();
-                    let mut outcome =
-                        evaluate_response(&part, answer, &mut failed, own_shard, letter.policy);
+
+                    let response =
+                        final_response(&*routing.common.peers, node, envelope.id, first_response)
+                            .await;
+                    let is_lost = response.is_err() && !node_recipients.volatile().is_none();
+                    let mut outcome = evaluate_response(
+                        &node_recipients,
+                        response,
+                        &mut failed,
+                        own_shard,
+                        envelope.policy,
+                    );
                     if is_lost {
-                        outcome = outcome.and(routing.wait_for_node(node, part.volatile(), letter));
+                        outcome = outcome.and(routing.wait_for_node(
+                            node,
+                            node_recipients.volatile(),
+                            envelope,
+                        ));
                     }
-                    Settled::new(outcome).and(routing.try_again(letter, failed, reservations).await)
+                    Settled::new(outcome)
+                        .and(routing.try_again(envelope, failed, reservations).await)
                 }
-            });
-        let (rows, flights) = tokio::join!(join_all(rows), join_all(flights));
-        let all = rows.into_iter().chain(flights);
-        all.fold(Settled::new(Outcome::NoMatch), Settled::and)
+            },
+        );
+
+        let (rows, deliveries) = tokio::join!(join_all(rows), join_all(deliveries));
+        let results = rows.into_iter().chain(deliveries);
+        results.fold(Settled::new(Outcome::NoMatch), Settled::and)
     }
 
     fn reserve(&self, shard: ShardId, node: NodeId) -> Reservation<'_> {
@@ -145,7 +167,7 @@ impl Routing {
 
     async fn try_again(
         self: &Arc<Self>,
-        letter: &Envelope,
+        envelope: &Envelope,
         failed: Failed,
         reservations: Vec<Reservation<'_>>,
     ) -> Settled {
@@ -153,18 +175,18 @@ impl Routing {
         let waiting: Vec<Pending> = failed
             .unavailable
             .into_iter()
-            .map(|(shard, pieces)| self.wait_for_owner(shard, pieces, letter))
+            .map(|(shard, recipients)| self.wait_for_owner(shard, recipients, envelope))
             .collect();
         drop(reservations);
 
         let mut settled = Settled::new(Outcome::NoMatch);
-        for (shard, pieces) in failed.rejected {
+        for (shard, recipients) in failed.rejected {
             let routing = Arc::clone(self);
             settled = settled.and(routing.or_redeliver(
                 Outcome::QuotaExceeded,
                 shard,
-                pieces,
-                letter.clone(),
+                recipients,
+                envelope.clone(),
             ));
         }
         for pending in waiting {
@@ -189,41 +211,43 @@ fn merge_by_shard(mut commits: Vec<(ShardId, Pending)>) -> Vec<(ShardId, Pending
 
 /// Returns the outcome of a response, and adds the parts to retry to `failed`.
 fn evaluate_response(
-    part: &NodeRecipients,
-    answer: Result<PeerResponse, PeerError>,
+    recipients: &NodeRecipients,
+    response: Result<PeerResponse, PeerError>,
     failed: &mut Failed,
     own_shard: Option<ShardId>,
-    policy: RetryPolicy,
+    retry_policy: RetryPolicy,
 ) -> Outcome {
     let mut outcome = Outcome::NoMatch;
     if let Ok(PeerResponse::Routes(words::RouteResponse::Delivered {
         others,
         own,
         shards,
-    })) = answer
+    })) = response
     {
         outcome = outcome.and(others.into());
-        for (shard, delivered) in shards {
-            let delivered = policy.classify(delivered.into());
-            outcome = outcome.and(failed.record(shard, Recipients::SESSIONS, delivered));
+        for (shard, shard_outcome) in shards {
+            let shard_outcome = retry_policy.classify(shard_outcome.into());
+            outcome = outcome.and(failed.record(shard, Recipients::SESSIONS, shard_outcome));
         }
         outcome = outcome.and(match own_shard {
             Some(shard) => failed.record(shard, Recipients::OWN, own.into()),
             None => own.into(),
         });
-        let is_taken = failed.unavailable.is_empty() && failed.rejected.is_empty();
-        metrics::forwarded(if is_taken && outcome.is_done() {
+
+        let is_accepted = failed.unavailable.is_empty() && failed.rejected.is_empty();
+        metrics::forwarded(if is_accepted && outcome.is_done() {
             Forwarded::Done
         } else {
             Forwarded::Refused
         });
         return outcome;
     }
+
     metrics::forwarded(Forwarded::Lost);
-    for shard in &part.shards {
+    for shard in &recipients.shards {
         failed.record(*shard, Recipients::SESSIONS, Outcome::Unavailable);
     }
-    if let Some(shard) = own_shard.filter(|_| part.own == OwnTopicScope::Everywhere) {
+    if let Some(shard) = own_shard.filter(|_| recipients.own == OwnTopicScope::Everywhere) {
         failed.record(shard, Recipients::OWN, Outcome::Unavailable);
     }
     outcome

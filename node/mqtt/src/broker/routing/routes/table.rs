@@ -122,9 +122,9 @@ pub(super) enum Applied {
 }
 
 impl RouteTable {
-    pub(super) fn new(me: NodeId, shards: u16, entries_max: usize) -> Self {
+    pub(super) fn new(node_id: NodeId, shards: u16, entries_max: usize) -> Self {
         let mut table = Self {
-            me,
+            me: node_id,
             shards,
             entries_max,
             direct: Trie::new(),
@@ -161,51 +161,55 @@ impl RouteTable {
     }
 
     /// Finds the remote destinations of a topic. Does not allocate if there are none.
-    pub(in crate::broker) fn find(&self, topic: &str, found: &mut RemoteMatches) {
-        found.dests.extend_from_slice(&self.blind);
+    pub(in crate::broker) fn find(&self, topic: &str, matches: &mut RemoteMatches) {
+        matches.dests.extend_from_slice(&self.blind);
         self.direct.for_each_match(topic, |hit| {
             if let Match::Direct(dest, entry) = hit
                 && self.is_live(dest, entry.0)
-                && !found.dests.contains(dest)
+                && !matches.dests.contains(dest)
             {
-                found.dests.push(*dest);
+                matches.dests.push(*dest);
             }
         });
+
         self.shared.for_each_match(topic, |hit| {
             if let Match::Shared(group) = hit {
-                let there = group
+                let eligible = group
                     .iter()
                     .filter(|(dest, member)| self.is_eligible(dest, member));
-                found.shared.extend(there.map(|(dest, member)| Candidate {
-                    filter: member.filter.clone(),
-                    dest: *dest,
-                    connected: member.connected,
-                }));
+                matches
+                    .shared
+                    .extend(eligible.map(|(dest, member)| Candidate {
+                        filter: member.filter.clone(),
+                        dest: *dest,
+                        connected: member.connected,
+                    }));
             }
         });
         if DeviceTopics::may_cover(topic) {
-            self.find_devices(topic, found);
+            self.find_devices(topic, matches);
         }
     }
 
-    fn find_devices(&self, topic: &str, found: &mut RemoteMatches) {
+    fn find_devices(&self, topic: &str, matches: &mut RemoteMatches) {
         for dest in &self.blind {
             if let Dest::Node(node) = dest {
-                found.gateways.push((*node, None));
+                matches.gateways.push((*node, None));
             }
         }
+
         // Most shards advertise the same level, so the client's shard is computed once.
         let mut client_shard = None;
         self.devices.for_each_match(topic, |hit| match hit {
             Match::Direct((dest, level), entry) if self.is_live(dest, entry.0) => match dest {
-                Dest::Node(node) => found.gateways.push((*node, Some(*level))),
+                Dest::Node(node) => matches.gateways.push((*node, Some(*level))),
                 Dest::Shard(shard) => {
-                    if client_shard.is_none_or(|(known, _)| known != *level) {
+                    if client_shard.is_none_or(|(cached_level, _)| cached_level != *level) {
                         let client = topic.split('/').nth(usize::from(*level));
                         client_shard = client.map(|id| (*level, ShardId::for_key(id, self.shards)));
                     }
-                    if client_shard == Some((*level, *shard)) && !found.dests.contains(dest) {
-                        found.dests.push(*dest);
+                    if client_shard == Some((*level, *shard)) && !matches.dests.contains(dest) {
+                        matches.dests.push(*dest);
                     }
                 },
             },
@@ -217,8 +221,8 @@ impl RouteTable {
     /// there.
     pub(in crate::broker) fn members(&self, filter: &Filter) -> impl Iterator<Item = (Dest, u32)> {
         let members = self.shared.group(filter).into_iter().flat_map(Group::iter);
-        let there = members.filter(|(dest, member)| self.is_eligible(dest, member));
-        there.map(|(dest, member)| (*dest, u32::from(member.connected)))
+        let eligible = members.filter(|(dest, member)| self.is_eligible(dest, member));
+        eligible.map(|(dest, member)| (*dest, u32::from(member.connected)))
     }
 
     fn is_eligible(&self, dest: &Dest, member: &Member) -> bool {
@@ -236,7 +240,7 @@ impl RouteTable {
 
     /// Returns a node's last advertised incarnation.
     pub(in crate::broker) fn boot_of(&self, node: NodeId) -> Option<Boot> {
-        self.heard.get(&node).map(|heard| heard.boot)
+        self.heard.get(&node).map(|position| position.boot)
     }
 
     /// Returns whether every destination has sent a full snapshot.
@@ -246,8 +250,8 @@ impl RouteTable {
 
     /// Returns the destinations that have not sent a full snapshot.
     pub(in crate::broker) fn incomplete(&self) -> impl Iterator<Item = Dest> {
-        let blind = self.blind.iter().copied();
-        blind.filter(|dest| {
+        let flood_dests = self.blind.iter().copied();
+        flood_dests.filter(|dest| {
             self.sources
                 .get(dest)
                 .is_none_or(|source| !source.is_complete)
@@ -256,32 +260,33 @@ impl RouteTable {
 
     /// Returns whether the topic may have a remote subscriber.
     pub(super) fn has_subscribers(&self, topic: &str) -> bool {
-        let mut wanted = !self.blind.is_empty();
-        self.direct.for_each_match(topic, |_| wanted = true);
-        self.shared.for_each_match(topic, |_| wanted = true);
-        self.devices.for_each_match(topic, |_| wanted = true);
-        wanted
+        let mut has_match = !self.blind.is_empty();
+        self.direct.for_each_match(topic, |_| has_match = true);
+        self.shared.for_each_match(topic, |_| has_match = true);
+        self.devices.for_each_match(topic, |_| has_match = true);
+        has_match
     }
 
     /// Applies the current membership.
     pub(super) fn update_peers(&mut self, peers: &[Peer]) {
-        let alive = |node: &NodeId, boot: Boot| {
-            let mut there = peers.iter().filter(|peer| peer.node == *node);
-            there.any(|peer| peer.boot.is_none_or(|now| now <= boot))
+        let is_alive = |node: &NodeId, boot: Boot| {
+            let mut matching = peers.iter().filter(|peer| peer.node == *node);
+            matching.any(|peer| peer.boot.is_none_or(|current| current <= boot))
         };
         let dead: Vec<_> = self
             .heard
             .iter()
-            .filter(|(node, heard)| !alive(node, heard.boot))
+            .filter(|(node, position)| !is_alive(node, position.boot))
             .map(|(node, _)| *node)
             .collect();
         self.forget_all(&dead);
-        let those = |reach: Reachability| {
-            let them = peers.iter().filter(move |peer| peer.reach == reach);
-            them.map(|peer| peer.node).collect()
+
+        let nodes_with = |reachability: Reachability| {
+            let selected = peers.iter().filter(move |peer| peer.reach == reachability);
+            selected.map(|peer| peer.node).collect()
         };
-        self.connected = those(Reachability::Connected);
-        self.gone = those(Reachability::Gone);
+        self.connected = nodes_with(Reachability::Connected);
+        self.gone = nodes_with(Reachability::Gone);
         self.update_blind();
     }
 
@@ -311,10 +316,11 @@ impl RouteTable {
         if self
             .sources
             .get(&dest)
-            .is_some_and(|known| known.term > term)
+            .is_some_and(|existing| existing.term > term)
         {
             return;
         }
+
         let source = Source {
             is_complete: true,
             ..Source::new(self.me, term, self.next_generation())
@@ -331,15 +337,16 @@ impl RouteTable {
     pub(super) fn lost<'a>(
         &mut self,
         shard: ShardId,
-        wanted: impl IntoIterator<Item = (&'a Route, bool)>,
+        routes: impl IntoIterator<Item = (&'a Route, bool)>,
     ) {
         let dest = Dest::Shard(shard);
         let source = self.sources.get(&dest);
         if source.is_none_or(|source| source.from != self.me) {
             return;
         }
+
         self.losses += 1;
-        for (route, connected) in wanted {
+        for (route, connected) in routes {
             self.put(
                 self.me,
                 dest,
@@ -365,6 +372,7 @@ impl RouteTable {
             self.stale -= usize::from(!is_live);
             is_live
         };
+
         let [direct, shared, devices] = &mut self.cursors;
         self.direct
             .sweep(direct, SWEEP_NODES, |dest, entry| keep(dest, entry.0));
@@ -377,13 +385,16 @@ impl RouteTable {
 
     /// Recomputes the blind destinations.
     fn update_blind(&mut self) {
-        let is_seen = |dest: &Dest| {
+        let is_tracked = |dest: &Dest| {
             let source = self.sources.get(dest);
             source.is_some_and(|source| source.is_complete && !source.is_coarse)
         };
         let shards = (0..self.shards).map(|shard| Dest::Shard(ShardId(shard)));
         let nodes = self.connected.iter().map(|node| Dest::Node(*node));
-        self.blind = shards.chain(nodes).filter(|dest| !is_seen(dest)).collect();
+        self.blind = shards
+            .chain(nodes)
+            .filter(|dest| !is_tracked(dest))
+            .collect();
     }
 
     const fn next_generation(&mut self) -> Generation {

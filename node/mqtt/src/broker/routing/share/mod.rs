@@ -56,42 +56,44 @@ impl Routing {
         self: &Arc<Self>,
         message: &Arc<Message>,
         filters: Vec<Filter>,
-        policy: RetryPolicy,
-        otherwise: Outcome,
+        retry_policy: RetryPolicy,
+        fallback: Outcome,
     ) -> Pending {
-        let mut all = Pending::Ready(otherwise);
+        let mut combined = Pending::Ready(fallback);
         for filter in filters {
-            let letter = self.new_envelope(message, policy);
+            let envelope = self.new_envelope(message, retry_policy);
             if message.qos == Qos::AtMostOnce {
-                all = all.and(Pending::Ready(self.share_at_most_once(&letter, &filter)));
+                combined =
+                    combined.and(Pending::Ready(self.share_at_most_once(&envelope, &filter)));
                 continue;
             }
-            all = all.and(Arc::clone(self).share_with_group(letter, filter, otherwise));
+            combined = combined.and(Arc::clone(self).share_with_group(envelope, filter, fallback));
         }
-        all
+        combined
     }
 
     /// After an unconfirmed offer, only the publisher may retry.
     fn share_with_group(
         self: Arc<Self>,
-        letter: Envelope,
+        envelope: Envelope,
         filter: Filter,
-        otherwise: Outcome,
+        fallback: Outcome,
     ) -> Pending {
         start_settled(Box::pin(async move {
             let mut search = MemberSearch::default();
-            let outcome = self.find_member(&letter, &filter, &mut search).await;
+            let outcome = self.find_member(&envelope, &filter, &mut search).await;
             match outcome {
                 Outcome::NoMatch => {
                     let has_members = !self.locate_members(&filter).places.is_empty();
                     metrics::dropped(DropReason::NotAuthorized, has_members.into());
-                    return Settled::new(otherwise);
+                    return Settled::new(fallback);
                 },
                 Outcome::Done => {},
                 Outcome::QuotaExceeded | Outcome::TooLarge => {
                     metrics::dropped(DropReason::QueueFull, 1);
-                    let is_told = matches!(letter.policy, RetryPolicy::Never | RetryPolicy::Bridge);
-                    if !(is_told && self.has_connected_member(&filter)) {
+                    let reports_failure =
+                        matches!(envelope.policy, RetryPolicy::Never | RetryPolicy::Bridge);
+                    if !(reports_failure && self.has_connected_member(&filter)) {
                         return Settled::DONE; // as with any subscriber whose queue is full
                     }
                 },
@@ -100,8 +102,9 @@ impl Routing {
             if search.outcome() == SearchOutcome::Unconfirmed {
                 return Settled::FAILED;
             }
+
             Settled::or_retry(outcome, move |_| {
-                self.share_with_group(letter, filter, otherwise)
+                self.share_with_group(envelope, filter, fallback)
             })
         }))
     }
@@ -110,53 +113,60 @@ impl Routing {
     /// destination gets every message but must not pick group members itself.
     pub(super) fn share_with_late_groups(
         self: &Arc<Self>,
-        letter: &Envelope,
-        known: &[Filter],
-        otherwise: Outcome,
+        envelope: &Envelope,
+        known_groups: &[Filter],
+        fallback: Outcome,
     ) -> Pending {
-        if letter.message.qos == Qos::AtMostOnce || self.routes.table().is_complete() {
-            return Pending::Ready(otherwise);
+        if envelope.message.qos == Qos::AtMostOnce || self.routes.table().is_complete() {
+            return Pending::Ready(fallback);
         }
-        Arc::clone(self).await_late_groups(letter.clone(), known.to_vec(), otherwise)
+        Arc::clone(self).await_late_groups(envelope.clone(), known_groups.to_vec(), fallback)
     }
 
     fn await_late_groups(
         self: Arc<Self>,
-        letter: Envelope,
-        mut known: Vec<Filter>,
-        otherwise: Outcome,
+        envelope: Envelope,
+        mut known_groups: Vec<Filter>,
+        fallback: Outcome,
     ) -> Pending {
         start_settled(Box::pin(async move {
-            let snapshots = self.await_snapshots(letter.policy).await;
-            let mut found = RemoteMatches::default();
-            self.routes.table().find(&letter.message.topic, &mut found);
-            let mut late: Vec<_> = found.shared.into_iter().map(|found| found.filter).collect();
+            let snapshots = self.await_snapshots(envelope.policy).await;
+            let mut matched = RemoteMatches::default();
+            self.routes
+                .table()
+                .find(&envelope.message.topic, &mut matched);
+            let mut late_groups: Vec<_> = matched
+                .shared
+                .into_iter()
+                .map(|matched| matched.filter)
+                .collect();
             // A shard that this node has acquired meanwhile is in the router, not in the table.
-            late.extend(self.router.groups(&letter.message.topic));
-            late.sort_unstable();
-            late.dedup();
-            late.retain(|filter| !known.contains(filter));
-            known.extend_from_slice(&late);
+            late_groups.extend(self.router.groups(&envelope.message.topic));
+            late_groups.sort_unstable();
+            late_groups.dedup();
+            late_groups.retain(|filter| !known_groups.contains(filter));
+            known_groups.extend_from_slice(&late_groups);
 
-            let shared = self.share(&letter.message, late, letter.policy, otherwise);
-            let unknown = Settled::or_retry(snapshots, move |_| {
-                self.await_late_groups(letter, known, otherwise)
+            let shared = self.share(&envelope.message, late_groups, envelope.policy, fallback);
+            let unknown_groups = Settled::or_retry(snapshots, move |_| {
+                self.await_late_groups(envelope, known_groups, fallback)
             });
-            shared.settled().await.and(unknown)
+            shared.settled().await.and(unknown_groups)
         }))
     }
 
     /// Fails if the groups of a shard stay unknown, because its persistent sessions could miss the
     /// message. An unreachable gateway does not fail a publish.
-    async fn await_snapshots(&self, policy: RetryPolicy) -> Outcome {
-        let began = Instant::now();
+    async fn await_snapshots(&self, retry_policy: RetryPolicy) -> Outcome {
+        let started_at = Instant::now();
         let timeout = |dest| match dest {
-            Dest::Shard(_) => policy.owner_timeout(),
+            Dest::Shard(_) => retry_policy.owner_timeout(),
             Dest::Node(_) => RetryPolicy::Never.owner_timeout(),
         };
-        while self.routes.table().incomplete().map(timeout).max() > Some(began.elapsed()) {
+        while self.routes.table().incomplete().map(timeout).max() > Some(started_at.elapsed()) {
             time::sleep(RETRY_DELAY).await;
         }
+
         let is_shard = |dest| matches!(dest, Dest::Shard(_));
         if self.routes.table().incomplete().any(is_shard) {
             Outcome::Unavailable
@@ -166,11 +176,15 @@ impl Routing {
     }
 
     /// Wraps a message with a new ID, because each group's delivery is deduplicated separately.
-    pub(super) fn new_envelope(&self, message: &Arc<Message>, policy: RetryPolicy) -> Envelope {
+    pub(super) fn new_envelope(
+        &self,
+        message: &Arc<Message>,
+        retry_policy: RetryPolicy,
+    ) -> Envelope {
         Envelope {
-            id: self.routes.next_message_id(policy),
+            id: self.routes.next_message_id(retry_policy),
             message: Arc::clone(message),
-            policy,
+            policy: retry_policy,
             lender: None,
             relay: None,
             relay_id: None,
@@ -179,15 +193,22 @@ impl Routing {
 
     /// Sends a QoS 0 message to the first location that may have a connected member, without a
     /// response.
-    fn share_at_most_once(self: &Arc<Self>, letter: &Envelope, filter: &Filter) -> Outcome {
+    fn share_at_most_once(self: &Arc<Self>, envelope: &Envelope, filter: &Filter) -> Outcome {
         let mut is_denied = false;
         let mut search = MemberSearch::default();
         search.begin(&self.locate_members(filter).places, self.router.next_turn());
-        while let Some((at, worst)) = search.next_step() {
-            let dest = match at {
+
+        while let Some((location, worst_readiness)) = search.next_step() {
+            let dest = match location {
                 MemberLocation::Local => {
-                    let me = self.common.nodes.me();
-                    match self.offer_to_local_members(me, letter, filter, |_| true, worst) {
+                    let node_id = self.common.nodes.me();
+                    match self.offer_to_local_members(
+                        node_id,
+                        envelope,
+                        filter,
+                        |_| true,
+                        worst_readiness,
+                    ) {
                         LocalOffer::Accepted(..) => return Outcome::Done,
                         LocalOffer::Full | LocalOffer::NoMember => continue,
                         LocalOffer::Denied => {
@@ -198,20 +219,22 @@ impl Routing {
                 },
                 MemberLocation::Remote(dest) => dest,
             };
+
             let Some(node) = self
                 .node_of(dest)
-                .filter(|_| worst == MemberReadiness::Free)
+                .filter(|_| worst_readiness == MemberReadiness::Free)
             else {
                 continue;
             };
             let pick = PeerNotification::Routes(words::RouteNotification::Pick(
-                letter.pick(filter, dest, false),
+                envelope.pick(filter, dest, false),
             ));
             match self.common.peers.notify(node, pick) {
                 Ok(()) => return Outcome::Done,
                 Err(_unreachable) => metrics::dropped(DropReason::NodeUnreachable, 1),
             }
         }
+
         metrics::dropped(DropReason::NotAuthorized, is_denied.into());
         Outcome::NoMatch
     }
@@ -222,8 +245,8 @@ impl Routing {
         message: &Arc<Message>,
         filter: &Filter,
     ) -> Outcome {
-        let letter = self.new_envelope(message, RetryPolicy::Reassigned);
-        self.find_member(&letter, filter, &mut MemberSearch::default())
+        let envelope = self.new_envelope(message, RetryPolicy::Reassigned);
+        self.find_member(&envelope, filter, &mut MemberSearch::default())
             .await
     }
 
@@ -233,15 +256,16 @@ impl Routing {
         message: &Arc<Message>,
         filter: &Filter,
     ) -> Outcome {
-        let letter = self.new_envelope(message, RetryPolicy::Reassigned);
+        let envelope = self.new_envelope(message, RetryPolicy::Reassigned);
         let mut search = MemberSearch::default();
-        let places = self.locate_members(filter).places;
-        search.begin(&places, self.router.next_turn());
+        let placements = self.locate_members(filter).places;
+        search.begin(&placements, self.router.next_turn());
         while let Some(step) = search.next_step()
             && step.1 == MemberReadiness::Free
         {
-            self.offer(&letter, filter, step, &mut search).await;
+            self.offer(&envelope, filter, step, &mut search).await;
         }
+
         match search.outcome() {
             SearchOutcome::Taken => Outcome::Done,
             SearchOutcome::NoMember
@@ -254,32 +278,36 @@ impl Routing {
     /// Offers a message until a member accepts it, no member exists or the timeout expires.
     async fn find_member(
         self: &Arc<Self>,
-        letter: &Envelope,
+        envelope: &Envelope,
         filter: &Filter,
         search: &mut MemberSearch<MemberLocation>,
     ) -> Outcome {
-        let until = Instant::now() + letter.policy.owner_timeout();
+        let deadline = Instant::now() + envelope.policy.owner_timeout();
         let mut changes = self.common.nodes.changes();
+
         loop {
             changes.mark_unchanged();
-            let seen = self.locate_members(filter);
-            search.begin(&seen.places, self.router.next_turn());
+            let lookup = self.locate_members(filter);
+            search.begin(&lookup.places, self.router.next_turn());
             while let Some(step) = search.next_step() {
-                self.offer(letter, filter, step, search).await;
+                self.offer(envelope, filter, step, search).await;
             }
-            let refusal = match search.outcome() {
+
+            let failure = match search.outcome() {
                 SearchOutcome::Taken => return Outcome::Done,
                 SearchOutcome::Unconfirmed => return Outcome::Unavailable,
-                SearchOutcome::NoMember if self.has_seen_all(&seen) => return Outcome::NoMatch,
+                SearchOutcome::NoMember if self.has_seen_all(&lookup) => return Outcome::NoMatch,
                 SearchOutcome::NoMember | SearchOutcome::Undecided => Outcome::Unavailable,
                 SearchOutcome::Full => Outcome::QuotaExceeded,
             };
+
             // Never wait for an offline member. The cluster's own messages do not wait for a slow
             // one either.
-            let is_room_near = || !letter.policy.retries() && self.has_connected_member(filter);
-            let is_final = refusal == Outcome::QuotaExceeded && self.has_seen_all(&seen);
-            if is_final && !is_room_near() || Instant::now() >= until {
-                return refusal;
+            let expects_capacity =
+                || !envelope.policy.retries() && self.has_connected_member(filter);
+            let is_final = failure == Outcome::QuotaExceeded && self.has_seen_all(&lookup);
+            if is_final && !expects_capacity() || Instant::now() >= deadline {
+                return failure;
             }
             drop(time::timeout(RETRY_DELAY, changes.changed()).await);
         }
@@ -287,7 +315,7 @@ impl Routing {
 
     fn locate_members(&self, filter: &Filter) -> MemberLookup {
         // Read the table first: an acquired shard enters the router before it leaves the table.
-        let (mut places, losses) = {
+        let (mut placements, losses) = {
             let table = self.routes.table();
             let members = table
                 .members(filter)
@@ -297,14 +325,18 @@ impl Routing {
                 });
             (members.collect::<Vec<_>>(), table.losses())
         };
+
         let is_free = |member: &Mailbox| member.readiness() == MemberReadiness::Free;
         if let Some(connected) = self.router.count_members(filter, is_free) {
-            places.push(MemberPlacement {
+            placements.push(MemberPlacement {
                 at: MemberLocation::Local,
                 connected,
             });
         }
-        MemberLookup { places, losses }
+        MemberLookup {
+            places: placements,
+            losses,
+        }
     }
 
     /// Returns whether a member is connected, and so may soon have capacity.
@@ -318,9 +350,9 @@ impl Routing {
     }
 
     /// Returns whether the lookup was complete. A shard that left meanwhile may be in neither list.
-    fn has_seen_all(&self, seen: &MemberLookup) -> bool {
+    fn has_seen_all(&self, lookup: &MemberLookup) -> bool {
         let table = self.routes.table();
-        table.losses() == seen.losses && table.is_complete()
+        table.losses() == lookup.losses && table.is_complete()
     }
 
     fn node_of(&self, dest: Dest) -> Option<NodeId> {

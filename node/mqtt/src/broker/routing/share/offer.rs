@@ -61,15 +61,15 @@ impl Offer<'_> {
             return self.send().await;
         }
         let id = self.envelope.id;
-        let mut process = None;
+        let mut incarnation = None;
         if let Dest::Node(node) = self.dest
             && let Some(boot) = self.routing.boot_for_backup(node)
         {
-            let copy = Delivery::copy_of(self.envelope, Arc::new(self.filter.clone()).into());
-            if !self.routing.lent.keep(node, id, boot, copy) {
+            let backup = Delivery::copy_of(self.envelope, Arc::new(self.filter.clone()).into());
+            if !self.routing.lent.keep(node, id, boot, backup) {
                 return OfferResult::Full;
             }
-            process = Some((node, boot));
+            incarnation = Some((node, boot));
         }
 
         let mut result = self.send().await;
@@ -77,7 +77,7 @@ impl Offer<'_> {
             result = Box::pin(self.confirm()).await;
         }
 
-        let Some((node, boot)) = process else {
+        let Some((node, boot)) = incarnation else {
             return result;
         };
         let is_alive = self.routing.is_alive(node, boot);
@@ -97,8 +97,8 @@ impl Offer<'_> {
     /// Repeats an offer with an unknown result, so that no second member gets the message.
     async fn confirm(&self) -> OfferResult {
         let began = Instant::now();
-        let until = began + self.envelope.policy.delivery_timeout().max(CONFIRM_TIMEOUT);
-        let process = match self.dest {
+        let deadline = began + self.envelope.policy.delivery_timeout().max(CONFIRM_TIMEOUT);
+        let incarnation = match self.dest {
             Dest::Node(node) => match self.routing.boot_for_backup(node) {
                 Some(boot) => Some((node, boot)),
                 None => return OfferResult::Unknown,
@@ -106,11 +106,12 @@ impl Offer<'_> {
             // The shard's next owner has the receipt.
             Dest::Shard(_) => None,
         };
-        while Instant::now() < until
+
+        while Instant::now() < deadline
             && !self.routing.lent.is_stopping()
-            && process.is_none_or(|(node, boot)| self.routing.is_alive(node, boot))
+            && incarnation.is_none_or(|(node, boot)| self.routing.is_alive(node, boot))
         {
-            let result = timeout_at(until, self.send())
+            let result = timeout_at(deadline, self.send())
                 .await
                 .unwrap_or(OfferResult::Unknown);
             if !matches!(result, OfferResult::Unknown | OfferResult::Unavailable) {
@@ -126,11 +127,11 @@ impl Offer<'_> {
         let Some(node) = self.routing.node_of(self.dest) else {
             return OfferResult::Unavailable;
         };
-        let absent_too = self.worst == MemberReadiness::Offline;
-        let pick = self.envelope.pick(self.filter, self.dest, absent_too);
+        let include_offline = self.worst == MemberReadiness::Offline;
+        let pick = self.envelope.pick(self.filter, self.dest, include_offline);
         if node == common.nodes.me() {
-            let picked = self.routing.handle_pick(node, &pick).await;
-            return picked.map_or(OfferResult::Unavailable, |response| {
+            let result = self.routing.handle_pick(node, &pick).await;
+            return result.map_or(OfferResult::Unavailable, |response| {
                 evaluate_response(Ok(&PeerResponse::Routes(response)))
             });
         }
@@ -147,7 +148,7 @@ impl Routing {
         self: &Arc<Self>,
         envelope: &Envelope,
         filter: &Filter,
-        (at, worst): (MemberLocation, MemberReadiness),
+        (location, worst_readiness): (MemberLocation, MemberReadiness),
         search: &mut MemberSearch<MemberLocation>,
     ) {
         let offer_to = |dest| Offer {
@@ -155,32 +156,34 @@ impl Routing {
             envelope,
             filter,
             dest,
-            worst,
+            worst: worst_readiness,
         };
-        if let MemberLocation::Remote(dest) = at {
+        if let MemberLocation::Remote(dest) = location {
             let result = offer_to(dest).send_with_backup().await;
-            search.record_result(worst, continue_if_never_resent(envelope, result));
+            search.record_result(worst_readiness, continue_if_never_resent(envelope, result));
             return;
         }
 
-        let me = self.common.nodes.me();
-        let result = match self.offer_to_local_members(me, envelope, filter, |_| true, worst) {
-            // The log rejected the row at once, so nothing was written.
-            LocalOffer::Accepted(_, Pending::Ready(Outcome::Unavailable)) => {
-                OfferResult::Unavailable
-            },
-            LocalOffer::Accepted(dest, commit) => match commit.outcome().await {
-                // The shard is at capacity, not the member's queue.
-                Outcome::QuotaExceeded => OfferResult::Unavailable,
-                Outcome::Unavailable => Box::pin(offer_to(dest).confirm()).await,
-                outcome @ (Outcome::Done | Outcome::NoMatch | Outcome::TooLarge) => {
-                    answer_of(outcome)
+        let node_id = self.common.nodes.me();
+        let result =
+            match self.offer_to_local_members(node_id, envelope, filter, |_| true, worst_readiness)
+            {
+                // The log rejected the row at once, so nothing was written.
+                LocalOffer::Accepted(_, Pending::Ready(Outcome::Unavailable)) => {
+                    OfferResult::Unavailable
                 },
-            },
-            LocalOffer::Full => OfferResult::Full,
-            LocalOffer::NoMember | LocalOffer::Denied => OfferResult::NoMember,
-        };
-        search.record_result(worst, continue_if_never_resent(envelope, result));
+                LocalOffer::Accepted(dest, commit) => match commit.outcome().await {
+                    // The shard is at capacity, not the member's queue.
+                    Outcome::QuotaExceeded => OfferResult::Unavailable,
+                    Outcome::Unavailable => Box::pin(offer_to(dest).confirm()).await,
+                    outcome @ (Outcome::Done | Outcome::NoMatch | Outcome::TooLarge) => {
+                        answer_of(outcome)
+                    },
+                },
+                LocalOffer::Full => OfferResult::Full,
+                LocalOffer::NoMember | LocalOffer::Denied => OfferResult::NoMember,
+            };
+        search.record_result(worst_readiness, continue_if_never_resent(envelope, result));
     }
 
     /// Offers a message to local members that satisfy `holds` and are at least as ready as `worst`.
@@ -189,33 +192,34 @@ impl Routing {
         gateway: NodeId,
         envelope: &Envelope,
         filter: &Filter,
-        holds: impl Fn(&Mailbox) -> bool,
-        worst: MemberReadiness,
+        is_eligible: impl Fn(&Mailbox) -> bool,
+        worst_readiness: MemberReadiness,
     ) -> LocalOffer {
-        let member = self.router.free_member(filter, &holds);
+        let member = self.router.free_member(filter, &is_eligible);
         match member.map(|member| self.offer_to_member(gateway, envelope, member)) {
             Some(accepted @ LocalOffer::Accepted(..)) => return accepted,
             Some(LocalOffer::Full | LocalOffer::NoMember) | None
-                if worst == MemberReadiness::Free =>
+                if worst_readiness == MemberReadiness::Free =>
             {
                 return LocalOffer::NoMember;
             },
             Some(_) | None => {},
         }
 
-        let mut refusal = LocalOffer::NoMember;
-        let mut full = None;
-        for member in self.router.members(filter, &holds, worst) {
+        let mut rejection = LocalOffer::NoMember;
+        let mut full_member = None;
+        for member in self.router.members(filter, &is_eligible, worst_readiness) {
             let mailbox = Arc::clone(&member.mailbox);
             match self.offer_to_member(gateway, envelope, member) {
                 accepted @ LocalOffer::Accepted(..) => return accepted,
-                LocalOffer::Full => full = Some(mailbox),
+                LocalOffer::Full => full_member = Some(mailbox),
                 LocalOffer::NoMember => {},
-                LocalOffer::Denied => refusal = LocalOffer::Denied,
+                LocalOffer::Denied => rejection = LocalOffer::Denied,
             }
         }
-        let Some(member) = full else {
-            return refusal;
+
+        let Some(member) = full_member else {
+            return rejection;
         };
         self.common
             .report_full_queue(member.client(), &envelope.message.topic);
@@ -241,15 +245,16 @@ impl Routing {
         let origin = Origin::new(&envelope.message, gateway, envelope.id);
         let mut batch = self.batch(envelope.policy).with_receipts(origin);
         let mut delivery = self.delivery_for(&envelope.message, member);
-        let lender = envelope.lender.map(|node| (node, envelope.id));
+        let backup = envelope.lender.map(|node| (node, envelope.id));
         let is_acknowledged = delivery.qos > Qos::AtMostOnce;
         if let Some(share) = &mut delivery.share {
-            share.lender = lender.filter(|_| is_acknowledged);
+            share.lender = backup.filter(|_| is_acknowledged);
         }
+
         match batch.offer(&mailbox, delivery) {
             EnqueueResult::Queued { .. } => {
                 if !is_acknowledged {
-                    self.release_backups(lender.into_iter().collect()); // A QoS 0 delivery is never acknowledged.
+                    self.release_backups(backup.into_iter().collect()); // A QoS 0 delivery is never acknowledged.
                 }
                 LocalOffer::Accepted(dest, Pending::Ready(Outcome::Done))
             },
@@ -287,11 +292,11 @@ const fn answer_of(outcome: Outcome) -> OfferResult {
 }
 
 /// Maps the response of another node.
-fn evaluate_response(answer: Result<&PeerResponse, &PeerError>) -> OfferResult {
-    match answer {
+fn evaluate_response(response: Result<&PeerResponse, &PeerError>) -> OfferResult {
+    match response {
         Ok(PeerResponse::Routes(RouteResponse::Picked(Picked::Nobody))) => OfferResult::NoMember,
-        Ok(PeerResponse::Routes(RouteResponse::Picked(Picked::Taken(delivered)))) => {
-            answer_of((*delivered).into())
+        Ok(PeerResponse::Routes(RouteResponse::Picked(Picked::Taken(outcome)))) => {
+            answer_of((*outcome).into())
         },
         Err(PeerError::Unknown(_)) => OfferResult::Unknown,
         Ok(PeerResponse::Routes(_) | PeerResponse::Home(_))

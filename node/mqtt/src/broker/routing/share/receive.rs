@@ -29,12 +29,13 @@ impl Routing {
         from: NodeId,
         pick: &Pick,
     ) -> BoxFuture<'static, Result<RouteResponse, String>> {
-        let given = match self.pick_local(from, pick) {
-            Ok(given) => given,
-            Err(why) => return Box::pin(std::future::ready(Err(why))),
+        let offer = match self.pick_local(from, pick) {
+            Ok(offer) => offer,
+            Err(reason) => return Box::pin(std::future::ready(Err(reason))),
         };
+
         Box::pin(async move {
-            Ok(RouteResponse::Picked(match given {
+            Ok(RouteResponse::Picked(match offer {
                 LocalOffer::Accepted(_, pending) => match pending.outcome().await {
                     // As an outcome, this would mean that the member's queue is full.
                     Outcome::QuotaExceeded => return Err("the shard is at capacity".to_owned()),
@@ -69,8 +70,8 @@ impl Routing {
     fn pick_local(self: &Arc<Self>, from: NodeId, pick: &Pick) -> Result<LocalOffer, String> {
         let filter =
             Filter::parse(&pick.filter, &Limits::default()).map_err(|error| error.to_string())?;
-        let worst = self.min_readiness(pick);
-        let letter = Envelope {
+        let worst_readiness = self.min_readiness(pick);
+        let envelope = Envelope {
             id: pick.id,
             message: Arc::clone(&pick.message),
             policy: RetryPolicy::from_retry_flag(pick.should_retry),
@@ -83,11 +84,12 @@ impl Routing {
         {
             return Err("the shard is not on this node".to_owned());
         }
-        let is_named = letter.message.qos > Qos::AtMostOnce;
-        let name = (from, pick.id, false);
-        let known = self.routes.recent.outcome(pick.dest, &name);
-        if let Some(known) = known.filter(|_| is_named) {
-            return Ok(LocalOffer::Accepted(pick.dest, known));
+
+        let needs_dedup = envelope.message.qos > Qos::AtMostOnce;
+        let key = (from, pick.id, false);
+        let previous = self.routes.recent.outcome(pick.dest, &key);
+        if let Some(previous) = previous.filter(|_| needs_dedup) {
+            return Ok(LocalOffer::Accepted(pick.dest, previous));
         }
         let origin = Origin::new(&pick.message, from, pick.id);
         if let Dest::Shard(shard) = pick.dest
@@ -99,17 +101,18 @@ impl Routing {
             ));
         }
 
-        let holds = |member: &Mailbox| match pick.dest {
+        let is_eligible = |member: &Mailbox| match pick.dest {
             Dest::Node(_) => !member.is_durable(),
             Dest::Shard(shard) => member.is_durable() && member.shard() == shard,
         };
-        let given = self.offer_to_local_members(from, &letter, &filter, holds, worst);
-        if let LocalOffer::Accepted(_, taken) = &given
-            && is_named
+        let offer =
+            self.offer_to_local_members(from, &envelope, &filter, is_eligible, worst_readiness);
+        if let LocalOffer::Accepted(_, pending) = &offer
+            && needs_dedup
         {
-            self.routes.recent.remember(pick.dest, name, taken.clone());
+            self.routes.recent.remember(pick.dest, key, pending.clone());
         }
-        Ok(given)
+        Ok(offer)
     }
 
     /// Returns the lowest eligible readiness. Busy members are eligible if the offer is not
@@ -126,13 +129,13 @@ impl Routing {
 }
 
 impl Envelope {
-    pub(super) fn pick(&self, filter: &Filter, dest: Dest, absent_too: bool) -> Pick {
+    pub(super) fn pick(&self, filter: &Filter, dest: Dest, include_offline: bool) -> Pick {
         Pick {
             id: self.id,
             message: Arc::clone(&self.message),
             filter: filter.as_str().to_owned(),
             dest,
-            absent_too,
+            absent_too: include_offline,
             should_retry: self.policy.retries(),
         }
     }

@@ -74,24 +74,25 @@ pub(crate) struct SharedBackups {
 impl SharedBackups {
     /// Stores a backup. Returns false if the limit is reached. Otherwise [`Self::end_offer`] must follow.
     pub(super) fn keep(&self, node: NodeId, id: MessageId, boot: Boot, delivery: Delivery) -> bool {
-        let copy = Backup {
+        let backup = Backup {
             state: BackupState::Offering,
             boot,
             delivery,
         };
-        let bytes = cost(&copy.delivery.message);
-        let mut copies = self.copies.lock();
-        if copies.bytes + bytes > BYTES_MAX {
+        let bytes = cost(&backup.delivery.message);
+
+        let mut backups = self.copies.lock();
+        if backups.bytes + bytes > BYTES_MAX {
             return false;
         }
-        if copies
+        if backups
             .nodes
             .entry(node)
             .or_default()
-            .insert(id, copy)
+            .insert(id, backup)
             .is_none()
         {
-            copies.bytes += bytes;
+            backups.bytes += bytes;
         }
         true
     }
@@ -104,13 +105,13 @@ impl SharedBackups {
         id: MessageId,
         is_taken: bool,
     ) -> Option<BackupState> {
-        let mut copies = self.copies.lock();
-        let backup = copies.nodes.get_mut(&node)?.get_mut(&id)?;
+        let mut backups = self.copies.lock();
+        let backup = backups.nodes.get_mut(&node)?.get_mut(&id)?;
         if is_taken && backup.state == BackupState::Offering {
             backup.state = BackupState::Accepted;
         }
         let state = backup.state;
-        drop(copies);
+        drop(backups);
 
         if state != BackupState::Accepted {
             self.forget(node, &[id]);
@@ -120,36 +121,41 @@ impl SharedBackups {
 
     /// Drops backups.
     pub(crate) fn forget(&self, node: NodeId, ids: &[MessageId]) {
-        let mut copies = self.copies.lock();
-        let BackupMap { nodes, bytes } = &mut *copies;
-        let Some(of_node) = nodes.get_mut(&node) else {
+        let mut backups = self.copies.lock();
+        let BackupMap { nodes, bytes } = &mut *backups;
+        let Some(node_backups) = nodes.get_mut(&node) else {
             return;
         };
+
         for id in ids {
-            if let Some(copy) = of_node.remove(id) {
-                *bytes -= cost(&copy.delivery.message);
+            if let Some(backup) = node_backups.remove(id) {
+                *bytes -= cost(&backup.delivery.message);
             }
         }
-        if of_node.is_empty() {
+        if node_backups.is_empty() {
             nodes.remove(&node);
         }
     }
 
     /// Takes the backups for members on failed nodes. Only marks those whose offer is running.
     fn lost(&self, is_lost: impl Fn(NodeId, Boot) -> bool) -> Vec<Delivery> {
-        let mut copies = self.copies.lock();
-        let BackupMap { nodes, bytes } = &mut *copies;
+        let mut backups = self.copies.lock();
+        let BackupMap { nodes, bytes } = &mut *backups;
         let mut lost = Vec::new();
-        for (node, of_node) in nodes.iter_mut() {
-            let gone = of_node.extract_if(.., |_, copy| {
-                is_lost(*node, copy.boot)
-                    && std::mem::replace(&mut copy.state, BackupState::NodeLost)
+        for (node, node_backups) in nodes.iter_mut() {
+            let removed = node_backups.extract_if(.., |_, backup| {
+                is_lost(*node, backup.boot)
+                    && std::mem::replace(&mut backup.state, BackupState::NodeLost)
                         == BackupState::Accepted
             });
-            lost.extend(gone.map(|(_, copy)| copy.delivery));
+            lost.extend(removed.map(|(_, backup)| backup.delivery));
         }
-        nodes.retain(|_, of_node| !of_node.is_empty());
-        *bytes -= lost.iter().map(|one| cost(&one.message)).sum::<usize>();
+
+        nodes.retain(|_, node_backups| !node_backups.is_empty());
+        *bytes -= lost
+            .iter()
+            .map(|delivery| cost(&delivery.message))
+            .sum::<usize>();
         lost
     }
 
@@ -191,25 +197,27 @@ impl Routing {
     }
 
     /// Notifies other nodes that they can drop these backups.
-    pub(crate) fn release_backups(&self, returned: Vec<BackupLocation>) {
-        if returned.is_empty() || self.common.nodes.oldest_release() < Release::V0_2 {
+    pub(crate) fn release_backups(&self, released: Vec<BackupLocation>) {
+        if released.is_empty() || self.common.nodes.oldest_release() < Release::V0_2 {
             return;
         }
-        let mut first = Vec::new();
+
+        let mut new_nodes = Vec::new();
         {
-            let mut returns = self.lent.returns.lock();
-            for (node, id) in returned {
-                let waiting = returns.entry(node).or_insert_with(|| {
-                    first.push(node);
+            let mut releases = self.lent.returns.lock();
+            for (node, id) in released {
+                let ids = releases.entry(node).or_insert_with(|| {
+                    new_nodes.push(node);
                     Vec::new()
                 });
-                waiting.push(id);
+                ids.push(id);
             }
         }
+
         let Ok(runtime) = tokio::runtime::Handle::try_current() else {
             return; // the process ends
         };
-        for node in first {
+        for node in new_nodes {
             runtime.spawn(critical(
                 "shared_acks",
                 report_acks(Weak::clone(&self.this), node),
@@ -222,7 +230,7 @@ impl Routing {
         peers.iter().any(|peer| {
             peer.node == node
                 && peer.reach != Reachability::Gone
-                && peer.boot.is_none_or(|now| now <= boot)
+                && peer.boot.is_none_or(|current| current <= boot)
         })
     }
 }
@@ -231,8 +239,8 @@ impl Routing {
 impl Routing {
     /// Counts the backups for remote members.
     pub(crate) fn backup_count(&self) -> usize {
-        let copies = self.lent.copies.lock();
-        copies.nodes.values().map(BTreeMap::len).sum()
+        let backups = self.lent.copies.lock();
+        backups.nodes.values().map(BTreeMap::len).sum()
     }
 }
 
@@ -240,36 +248,38 @@ impl Routing {
 async fn report_acks(routing: Weak<Routing>, node: NodeId) {
     loop {
         tokio::task::yield_now().await;
-        let names = {
+        let ids = {
             let Some(routing) = routing.upgrade() else {
                 return;
             };
-            let mut returns = routing.lent.returns.lock();
-            let Some(waiting) = returns.get_mut(&node) else {
+            let mut releases = routing.lent.returns.lock();
+            let Some(queued) = releases.get_mut(&node) else {
                 return;
             };
-            let rest = waiting.split_off(waiting.len().min(RELEASE_BATCH_SIZE));
-            let names = std::mem::replace(waiting, rest);
-            if names.is_empty() {
-                returns.remove(&node);
+            let rest = queued.split_off(queued.len().min(RELEASE_BATCH_SIZE));
+            let ids = std::mem::replace(queued, rest);
+            if ids.is_empty() {
+                releases.remove(&node);
                 return;
             }
-            names
+            ids
         };
+
         loop {
-            let asked = {
+            let response = {
                 let Some(routing) = routing.upgrade() else {
                     return;
                 };
-                let boot = names.last().map_or(Boot(0), |name| name.boot);
+                let boot = ids.last().map_or(Boot(0), |id| id.boot);
                 if !routing.is_alive(node, boot) {
                     break;
                 }
-                let ask = PeerRequest::Routes(words::RouteRequest::Returned(names.clone()));
-                routing.common.peers.request(node, ask, FORWARD_TIMEOUT)
+                let request = PeerRequest::Routes(words::RouteRequest::Returned(ids.clone()));
+                routing.common.peers.request(node, request, FORWARD_TIMEOUT)
             };
+
             if matches!(
-                asked.await,
+                response.await,
                 Ok(PeerResponse::Routes(words::RouteResponse::Heard))
             ) {
                 break;
@@ -281,12 +291,12 @@ async fn report_acks(routing: Weak<Routing>, node: NodeId) {
 
 impl Delivery {
     /// Builds a backup that is not tied to a particular member.
-    pub(super) fn copy_of(letter: &Envelope, share: Share) -> Self {
+    pub(super) fn copy_of(envelope: &Envelope, share: Share) -> Self {
         Self {
             sequence: 0,
-            message: Arc::clone(&letter.message),
-            qos: letter.message.qos.max(Qos::AtLeastOnce),
-            retain: letter.message.retain,
+            message: Arc::clone(&envelope.message),
+            qos: envelope.message.qos.max(Qos::AtLeastOnce),
+            retain: envelope.message.retain,
             subscription_ids: Vec::new(),
             released: false,
             share: Some(Box::new(share)),

@@ -50,21 +50,21 @@ impl Latest {
     }
 
     /// Records a live message. Returns false if the topic limit is reached.
-    pub(super) fn record_live(&mut self, topic: &str, accepted: Timestamp) -> bool {
-        let place = self.next_position();
-        let had = TopicEntry {
-            place,
-            accepted,
+    pub(super) fn record_live(&mut self, topic: &str, received_at: Timestamp) -> bool {
+        let position = self.next_position();
+        let entry = TopicEntry {
+            place: position,
+            accepted: received_at,
             copy: None,
         };
-        self.put(topic, had)
+        self.put(topic, entry)
     }
 
-    fn put(&mut self, topic: &str, had: TopicEntry) -> bool {
-        if let Some(known) = self.topics.get_mut(topic) {
-            *known = had;
+    fn put(&mut self, topic: &str, entry: TopicEntry) -> bool {
+        if let Some(existing) = self.topics.get_mut(topic) {
+            *existing = entry;
         } else if self.topics.len() < TOPICS_MAX {
-            self.topics.insert(topic.to_owned(), had);
+            self.topics.insert(topic.to_owned(), entry);
         } else {
             return false;
         }
@@ -73,39 +73,44 @@ impl Latest {
 
     /// Returns whether this or a later message of the topic arrived live after position `since`.
     pub(super) fn covers(&self, retained: &Message, since: u64) -> bool {
-        self.topics.get(&retained.topic).is_some_and(|had| {
-            had.copy.is_none() && had.place > since && had.accepted >= retained.received_at
+        self.topics.get(&retained.topic).is_some_and(|entry| {
+            entry.copy.is_none() && entry.place > since && entry.accepted >= retained.received_at
         })
     }
 
     /// Records a backfilled message that may also arrive live.
-    pub(super) fn record_backfilled(&mut self, retained: &Delivery, kept: &Pending) {
-        let place = self.next_position();
-        let had = TopicEntry {
-            place,
+    pub(super) fn record_backfilled(&mut self, retained: &Delivery, commit: &Pending) {
+        let position = self.next_position();
+        let entry = TopicEntry {
+            place: position,
             accepted: retained.message.received_at,
             copy: Some(Backfilled {
                 print: compute_fingerprint(retained),
                 qos: retained.qos,
-                kept: kept.clone(),
+                kept: commit.clone(),
             }),
         };
         // At the topic limit, the message may arrive twice.
-        self.put(&retained.message.topic, had);
+        self.put(&retained.message.topic, entry);
     }
 
     /// If this message was backfilled and is still the topic's latest, returns the outcome of
     /// storing it.
     pub(super) fn take_duplicate(&mut self, delivery: &Delivery) -> Option<Pending> {
-        let had = self.topics.get_mut(&delivery.message.topic)?;
-        let is_it = |copy: &mut Backfilled| {
-            let is_lost = copy.kept.known().is_some_and(|kept| !kept.is_done());
-            !is_lost && copy.qos >= delivery.qos && copy.print == compute_fingerprint(delivery)
+        let entry = self.topics.get_mut(&delivery.message.topic)?;
+        let is_duplicate = |backfilled: &mut Backfilled| {
+            let is_lost = backfilled
+                .kept
+                .known()
+                .is_some_and(|outcome| !outcome.is_done());
+            !is_lost
+                && backfilled.qos >= delivery.qos
+                && backfilled.print == compute_fingerprint(delivery)
         };
-        let copy = had.copy.take_if(is_it)?;
+        let backfilled = entry.copy.take_if(is_duplicate)?;
         self.place += 1;
-        had.place = self.place;
-        Some(copy.kept)
+        entry.place = self.place;
+        Some(backfilled.kept)
     }
 
     /// Replaces [`Self::record_live`] after the backfill has ended. Later messages of the topic
@@ -116,14 +121,14 @@ impl Latest {
 
     /// Drops the live entries after the backfill has ended.
     pub(super) fn drop_live_entries(&mut self) {
-        self.topics.retain(|_, had| had.copy.is_some());
+        self.topics.retain(|_, entry| entry.copy.is_some());
     }
 
     /// Drops the backfilled entries that are older than one round.
     pub(super) fn expire_backfilled(&mut self) {
-        let awaited = std::mem::replace(&mut self.awaited, self.place);
+        let expiry_position = std::mem::replace(&mut self.awaited, self.place);
         self.topics
-            .retain(|_, had| had.copy.is_none() || had.place > awaited);
+            .retain(|_, entry| entry.copy.is_none() || entry.place > expiry_position);
     }
 
     pub(super) fn is_empty(&self) -> bool {

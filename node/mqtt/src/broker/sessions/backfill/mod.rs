@@ -64,16 +64,17 @@ impl Sessions {
             }
             let owner = |shard| self.common.nodes.owner(shard).map(|owner| owner.node);
             let shards = self.common.ledger.shards();
-            state.with_backfill(|owed| owed.next(shards, owner))
+            state.with_backfill(|backfill| backfill.next(shards, owner))
         };
+
         match next {
             None | Some(Next::Nothing) => false,
             Some(Next::Enqueue) => self.enqueue_retained_page(mailbox),
             Some(Next::Read {
-                leg,
+                leg: cursor,
                 filter,
                 serial,
-            }) => self.read_page(mailbox, (leg, &filter), serial),
+            }) => self.read_page(mailbox, (cursor, &filter), serial),
         }
     }
 
@@ -81,47 +82,51 @@ impl Sessions {
     fn read_page(
         self: &Arc<Self>,
         mailbox: &Arc<Mailbox>,
-        (leg, filter): (ShardCursor, &Filter),
+        (cursor, filter): (ShardCursor, &Filter),
         serial: u64,
     ) -> bool {
-        let asked = RetainedPageRequest {
+        let request = RetainedPageRequest {
             filter: filter.as_str().to_owned(),
-            shards: leg.shards.clone(),
-            after: leg.after,
+            shards: cursor.shards.clone(),
+            after: cursor.after,
             limit: PAGE,
             committed: false,
         };
-        let owner = leg
+
+        let owner = cursor
             .shards
             .first()
             .and_then(|shard| self.common.nodes.owner(*shard));
         let node = owner.map(|owner| owner.node);
         if node == Some(self.common.nodes.me()) {
-            let page = self.routing.retained_page(&asked);
+            let page = self.routing.retained_page(&request);
             if page.refused.is_empty() {
                 return mailbox
                     .lock()
-                    .with_backfill(|owed| owed.on_page(serial, Some(page)))
+                    .with_backfill(|backfill| backfill.on_page(serial, Some(page)))
                     .is_some();
             }
         }
-        let answer = node.map(|node| self.routing.look_up_retained(node, asked));
-        let (sessions, mailbox) = (Arc::downgrade(self), Arc::clone(mailbox));
+
+        let response = node.map(|node| self.routing.look_up_retained(node, request));
+        let sessions = Arc::downgrade(self);
+        let mailbox = Arc::clone(mailbox);
         tokio::spawn(async move {
-            let page = match answer {
-                Some(answer) => answer.await,
+            let page = match response {
+                Some(response) => response.await,
                 None => None,
             };
             let is_stuck = page.as_ref().is_none_or(|page| !page.refused.is_empty());
             if is_stuck {
                 time::sleep(RETRY_DELAY).await;
             }
+
             let Some(sessions) = sessions.upgrade() else {
                 return;
             };
             // Applies to whichever connection is current now.
             let mut state = mailbox.lock();
-            state.with_backfill(|owed| owed.on_page(serial, page));
+            state.with_backfill(|backfill| backfill.on_page(serial, page));
             drop(state);
             sessions.resume_delivery(&mailbox);
         });
@@ -132,43 +137,47 @@ impl Sessions {
     fn enqueue_retained_page(&self, mailbox: &Arc<Mailbox>) -> bool {
         let mut batch = self.batch(RetryPolicy::Never);
         // A live duplicate of one of these messages waits for this commit.
-        let (settler, ticket) = Ticket::pair();
-        let kept = Pending::Waiting(ticket);
-        let mut is_progress = false;
-        let goes_on = loop {
-            match self.enqueue_retained(mailbox, &kept) {
-                BackfillStep::Queued(delivered, delivery) => {
-                    batch.record_offer(mailbox, &delivered, *delivery);
-                    is_progress = true;
+        let (completer, ticket) = Ticket::pair();
+        let commit = Pending::Waiting(ticket);
+
+        let mut has_progressed = false;
+        let should_continue = loop {
+            match self.enqueue_retained(mailbox, &commit) {
+                BackfillStep::Queued(result, delivery) => {
+                    batch.record_offer(mailbox, &result, *delivery);
+                    has_progressed = true;
                 },
                 // Continue after the client has consumed these.
-                BackfillStep::QueueFull => break is_progress,
+                BackfillStep::QueueFull => break has_progressed,
                 BackfillStep::EndOfPage => break true,
             }
         };
+
         drop(batch.commit().then(move |outcome| {
-            settler.complete(outcome);
+            completer.complete(outcome);
             outcome
         }));
+
         let mut state = mailbox.lock();
         let is_first = state.with_backfill(Backfill::claim_expiry_task);
         drop(state);
         if is_first == Some(true) {
             tokio::spawn(expire_backfilled(Arc::downgrade(mailbox)));
         }
-        goes_on
+        should_continue
     }
 
     /// Queues one message under a single lock, so that live deliveries cannot interleave.
-    fn enqueue_retained(&self, mailbox: &Mailbox, kept: &Pending) -> BackfillStep {
+    fn enqueue_retained(&self, mailbox: &Mailbox, commit: &Pending) -> BackfillStep {
         let mut state = mailbox.lock();
-        let next = state.with_backfill(|owed| owed.take(mailbox.client()));
+        let next = state.with_backfill(|backfill| backfill.take(mailbox.client()));
         let Some((message, options)) = next.flatten().filter(|_| !state.ended) else {
             return BackfillStep::EndOfPage;
         };
+
         let delivery = retained_delivery(message, options);
         if !mailbox.has_capacity(&mut state, &delivery, &self.common.bounds) {
-            state.with_backfill(|owed| owed.put_back(delivery.message));
+            state.with_backfill(|backfill| backfill.put_back(delivery.message));
             return BackfillStep::QueueFull;
         }
         let mut queued = delivery.clone();
@@ -176,12 +185,12 @@ impl Sessions {
             // The gateway would otherwise treat the copy as the repetition of a downgraded message.
             Arc::make_mut(&mut queued.message).qos = Qos::AtMostOnce;
         }
-        let delivered = mailbox.enqueue(&mut state, queued, &self.common);
-        let is_young = delivery.message.received_at + LIVE_DELAY_MAX > self.common.now();
-        if is_young && delivered.is_accepted() {
-            state.with_backfill(|owed| owed.record_backfilled(&delivery, kept));
+        let result = mailbox.enqueue(&mut state, queued, &self.common);
+        let is_recent = delivery.message.received_at + LIVE_DELAY_MAX > self.common.now();
+        if is_recent && result.is_accepted() {
+            state.with_backfill(|backfill| backfill.record_backfilled(&delivery, commit));
         }
-        BackfillStep::Queued(delivered, Box::new(delivery))
+        BackfillStep::Queued(result, Box::new(delivery))
     }
 }
 
@@ -199,8 +208,8 @@ async fn expire_backfilled(mailbox: Weak<Mailbox>) {
         let Some(mailbox) = mailbox.upgrade() else {
             return;
         };
-        let is_over = mailbox.lock().with_backfill(Backfill::expire_backfilled);
-        if is_over.unwrap_or(true) {
+        let is_finished = mailbox.lock().with_backfill(Backfill::expire_backfilled);
+        if is_finished.unwrap_or(true) {
             return;
         }
     }

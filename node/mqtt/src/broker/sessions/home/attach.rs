@@ -41,14 +41,10 @@ impl Sessions {
     pub(crate) fn attach_local(
         self: &Arc<Self>,
         request: &Attach,
-        window: &Arc<Mailbox>,
+        proxy: &Arc<Mailbox>,
     ) -> Result<Attachment, AttachRejection> {
-        let policy = window.lock().policy.clone();
-        self.attach_proxy(
-            request,
-            ProxyLocation::Local(Arc::downgrade(window)),
-            policy,
-        )
+        let policy = proxy.lock().policy.clone();
+        self.attach_proxy(request, ProxyLocation::Local(Arc::downgrade(proxy)), policy)
     }
 
     /// Attaches a remote proxy. Nothing is pushed before [`Self::feed`] is called.
@@ -62,15 +58,15 @@ impl Sessions {
     }
 
     pub(super) fn needs_policy(&self, request: &Attach) -> bool {
-        let home = self.homes.get(&request.speaker.client);
+        let session = self.homes.get(&request.speaker.client);
         !request.fresh
-            && home.is_some_and(|home| home.lock().has_shared_subscription())
+            && session.is_some_and(|session| session.lock().has_shared_subscription())
             && self.common.nodes.oldest_release() >= Release::V0_4
     }
 
     pub(crate) fn set_policy(&self, connection: &ConnectionRef, policy: Arc<Compiled>) {
-        if let Some(home) = self.homes.get(&connection.client)
-            && let Some(mut state) = home.lock_as(connection.epoch)
+        if let Some(session) = self.homes.get(&connection.client)
+            && let Some(mut state) = session.lock_as(connection.epoch)
         {
             state.policy = Some(policy);
         }
@@ -79,7 +75,7 @@ impl Sessions {
     fn attach_proxy(
         self: &Arc<Self>,
         request: &Attach,
-        sink: ProxyLocation,
+        location: ProxyLocation,
         policy: Option<Arc<Compiled>>,
     ) -> Result<Attachment, AttachRejection> {
         let ConnectionRef { client, epoch } = &request.speaker;
@@ -89,18 +85,25 @@ impl Sessions {
         if self.is_superseded(client, *epoch) {
             return Err(AttachRejection::Stale);
         }
-        let home = self.session_for(request)?;
+        let session = self.session_for(request)?;
+
         // Detach the current proxy. Messages that arrive meanwhile wait in storage.
         let (deleting, base) = {
-            let mut state = home.lock();
-            check(&home, &state, request)?;
-            let before = state.gateway.take();
-            self.supersede(&home, before.filter(|_| home.epoch() < *epoch).as_deref());
-            home.detach_proxy(&mut state, None);
-            if home.epoch() == *epoch {
+            let mut state = session.lock();
+            check(&session, &state, request)?;
+            let previous_proxy = state.gateway.take();
+            self.supersede(
+                &session,
+                previous_proxy
+                    .filter(|_| session.epoch() < *epoch)
+                    .as_deref(),
+            );
+            session.detach_proxy(&mut state, None);
+            if session.epoch() == *epoch {
                 self.resend_lost_pushes(client, &state);
             }
-            home.set_epoch(*epoch);
+
+            session.set_epoch(*epoch);
             if let Some(sent) = request.sent {
                 state.outbound().set_sent(sent);
             }
@@ -109,21 +112,24 @@ impl Sessions {
                 (outbound.deleting(), outbound.base())
             })
         };
-        let rows = self.rows_up_to(&home, base, request.highest);
-        let mut state = home.lock();
-        check(&home, &state, request)?;
+
+        let rows = self.rows_up_to(&session, base, request.highest);
+        let mut state = session.lock();
+        check(&session, &state, request)?;
         if state.gateway.is_some() {
             return Err(AttachRejection::NotOwner); // Another attempt attached meanwhile, so the rows that were read are outdated.
         }
-        let mut done = Vec::new();
+
+        let mut acknowledged = Vec::new();
         if request.highest > 0 {
-            done =
+            acknowledged =
                 state
                     .outbound()
                     .resume(&rows, &deleting, &request.unacknowledged, request.highest);
         }
         state.policy = policy;
-        home.attach_proxy(&mut state, Box::new(AttachedProxy::new(request, sink)));
+        session.attach_proxy(&mut state, Box::new(AttachedProxy::new(request, location)));
+
         let ids: Vec<_> = state.inbound.keys().copied().collect();
         let inbound = ids
             .into_iter()
@@ -131,17 +137,19 @@ impl Sessions {
             .collect();
         let subscriptions = state.subscriptions.len();
         drop(state);
-        for sequence in done {
-            self.delete_soon(&home, sequence);
+
+        for sequence in acknowledged {
+            self.delete_soon(&session, sequence);
         }
-        self.routing.groups_changed(&home);
+        self.routing.groups_changed(&session);
         let cleared = if request.fresh {
-            self.wait_for_cleanup(&home)
+            self.wait_for_cleanup(&session)
         } else {
             Pending::Ready(Outcome::Done)
         };
+
         Ok(Attachment {
-            home,
+            home: session,
             inbound,
             subscriptions,
             cleared,
@@ -172,57 +180,61 @@ impl Sessions {
     /// the old one.
     fn session_for(self: &Arc<Self>, request: &Attach) -> Result<Arc<Mailbox>, AttachRejection> {
         let ConnectionRef { client, epoch } = &request.speaker;
-        let mut place = self.homes.lock(client);
-        if let Some(known) = place.get(client).cloned() {
-            if known.epoch() > *epoch {
+        let mut mailboxes = self.homes.lock(client);
+        if let Some(existing) = mailboxes.get(client).cloned() {
+            if existing.epoch() > *epoch {
                 return Err(AttachRejection::Stale);
             }
-            let is_over = request.fresh && known.epoch() < *epoch || known.lock().ended;
-            if !is_over {
-                return Ok(known);
+            let has_ended = request.fresh && existing.epoch() < *epoch || existing.lock().ended;
+            if !has_ended {
+                return Ok(existing);
             }
-            place.remove(client);
-            self.dispose(&known, Some(*epoch));
+            mailboxes.remove(client);
+            self.dispose(&existing, Some(*epoch));
         }
+
         let shard = self.common.shard_of(client);
-        let (term, floor) = (self.loaded_term(shard), self.homes.floor(shard));
-        let began = if request.fresh {
+        let term = self.loaded_term(shard);
+        let floor = self.homes.floor(shard);
+        let start_epoch = if request.fresh {
             *epoch
         } else {
             SessionEpoch::default()
         };
-        let home = Arc::new(Mailbox::durable(
+        let session = Arc::new(Mailbox::durable(
             client.clone(),
             self.common.summaries.of(shard),
             term,
-            began,
+            start_epoch,
             floor,
         ));
-        place.insert(Arc::clone(&home));
-        Ok(home)
+        mailboxes.insert(Arc::clone(&session));
+        Ok(session)
     }
 
     /// Notifies the proxy of an older connection that it is superseded. The fleet also evicts it,
     /// and the first notice wins.
-    fn supersede(&self, home: &Mailbox, before: Option<&AttachedProxy>) {
-        if let Some(ProxyLocation::Remote(node)) = before.map(|before| &before.sink) {
-            let speaker = ConnectionRef {
-                client: home.client().clone(),
-                epoch: home.epoch(),
+    fn supersede(&self, session: &Mailbox, previous_proxy: Option<&AttachedProxy>) {
+        if let Some(ProxyLocation::Remote(node)) =
+            previous_proxy.map(|previous_proxy| &previous_proxy.sink)
+        {
+            let connection = ConnectionRef {
+                client: session.client().clone(),
+                epoch: session.epoch(),
             };
             // If this is lost, the proxy closes when it tries to reattach.
-            drop(self.notify_peer(*node, SessionNotification::Ended(speaker)));
+            drop(self.notify_peer(*node, SessionNotification::Ended(connection)));
         }
     }
 
-    fn rows_up_to(&self, home: &Mailbox, base: u64, highest: u64) -> Vec<Row> {
+    fn rows_up_to(&self, session: &Mailbox, base: u64, highest: u64) -> Vec<Row> {
         let mut rows: Vec<Row> = Vec::new();
         let mut after = base;
         while after < highest {
-            let (page, is_last) = self.read_queue(home, after, RESUME_PAGE);
+            let (page, is_last) = self.read_queue(session, after, RESUME_PAGE);
             after = page.last().map_or(highest, |last| last.sequence);
-            let known = page.into_iter().filter(|row| row.sequence <= highest);
-            rows.extend(known.map(|row| Row {
+            let in_range = page.into_iter().filter(|row| row.sequence <= highest);
+            rows.extend(in_range.map(|row| Row {
                 sequence: row.sequence,
                 cost: cost(&row.message),
                 qos: row.qos,
@@ -236,20 +248,25 @@ impl Sessions {
     }
 
     /// Detaches the proxy of this epoch.
-    pub(crate) fn detach_proxy(&self, home: &Arc<Mailbox>, epoch: SessionEpoch, sent: Option<u64>) {
-        let Some(mut state) = home.lock_as(epoch) else {
+    pub(crate) fn detach_proxy(
+        &self,
+        session: &Arc<Mailbox>,
+        epoch: SessionEpoch,
+        sent: Option<u64>,
+    ) {
+        let Some(mut state) = session.lock_as(epoch) else {
             return;
         };
-        let lost = home.detach_proxy(&mut state, sent);
+        let lost = session.detach_proxy(&mut state, sent);
         drop(state);
         metrics::dropped(DropReason::ConnectionEnded, lost);
-        self.routing.groups_changed(home);
+        self.routing.groups_changed(session);
     }
 
     /// Handles a detach from a remote gateway.
-    pub(crate) fn on_detach(&self, speaker: &ConnectionRef, sent: Option<u64>) {
-        if let Some(home) = self.homes.get(&speaker.client) {
-            self.detach_proxy(&home, speaker.epoch, sent);
+    pub(crate) fn on_detach(&self, connection: &ConnectionRef, sent: Option<u64>) {
+        if let Some(session) = self.homes.get(&connection.client) {
+            self.detach_proxy(&session, connection.epoch, sent);
         }
     }
 
@@ -259,23 +276,25 @@ impl Sessions {
         is_lost: impl Fn(NodeId, umbel_storage::nodes::Boot) -> bool,
     ) {
         let mut lost = 0_usize;
-        for home in self.homes.iter() {
+        for session in self.homes.iter() {
             consume_budget().await;
-            let mut state = home.lock();
-            let gone = state
-                .gateway
-                .as_ref()
-                .is_some_and(|gateway| match gateway.sink {
-                    ProxyLocation::Remote(node) => is_lost(node, gateway.boot),
-                    ProxyLocation::Local(_) => false,
-                });
-            if gone {
-                home.detach_proxy(&mut state, None);
+            let mut state = session.lock();
+            let is_gateway_lost =
+                state
+                    .gateway
+                    .as_ref()
+                    .is_some_and(|gateway| match gateway.sink {
+                        ProxyLocation::Remote(node) => is_lost(node, gateway.boot),
+                        ProxyLocation::Local(_) => false,
+                    });
+            if is_gateway_lost {
+                session.detach_proxy(&mut state, None);
                 drop(state);
-                self.routing.groups_changed(&home);
+                self.routing.groups_changed(&session);
                 lost += 1;
             }
         }
+
         if lost > 0 {
             tracing::info!(sessions = lost, "detached sessions from failed gateways");
         }
@@ -285,35 +304,35 @@ impl Sessions {
     pub(crate) fn notify_peer(
         &self,
         node: NodeId,
-        tell: SessionNotification,
+        notification: SessionNotification,
     ) -> Result<(), umbel_storage::PeerError> {
         self.common
             .peers
-            .notify(node, peers::PeerNotification::Home(tell))
+            .notify(node, peers::PeerNotification::Home(notification))
     }
 }
 
 /// Checks that an attach attempt is still current.
-fn check(home: &Mailbox, state: &State, request: &Attach) -> Result<(), AttachRejection> {
+fn check(session: &Mailbox, state: &State, request: &Attach) -> Result<(), AttachRejection> {
     if state.ended {
         return Err(AttachRejection::NotOwner);
     }
-    let is_over = home.epoch() > request.speaker.epoch
-        || home.epoch() == request.speaker.epoch
+    let is_stale = session.epoch() > request.speaker.epoch
+        || session.epoch() == request.speaker.epoch
             && state
                 .gateway
                 .as_ref()
                 .is_some_and(|gateway| gateway.generation > request.generation);
-    if is_over {
+    if is_stale {
         return Err(AttachRejection::Stale);
     }
     Ok(())
 }
 
 impl AttachedProxy {
-    fn new(request: &Attach, sink: ProxyLocation) -> Self {
+    fn new(request: &Attach, location: ProxyLocation) -> Self {
         Self {
-            sink,
+            sink: location,
             boot: request.boot,
             generation: request.generation,
             window: usize::from(request.window),

@@ -26,27 +26,30 @@ impl Sessions {
         mailbox: &Arc<Mailbox>,
         delivery: &Delivery,
     ) -> EnqueueResult {
-        let mut delivered = mailbox.deliver(delivery.clone(), &self.common);
-        if matches!(delivered, EnqueueResult::Full) && self.evict_expired(mailbox) {
-            delivered = mailbox.deliver(delivery.clone(), &self.common);
+        let mut result = mailbox.deliver(delivery.clone(), &self.common);
+        if matches!(result, EnqueueResult::Full) && self.evict_expired(mailbox) {
+            result = mailbox.deliver(delivery.clone(), &self.common);
         }
+
         // After a shard move, a session drops QoS 0 messages until its proxy has attached.
-        let awaits_proxy = matches!(delivered, EnqueueResult::Absent)
-            && mailbox.epoch() == SessionEpoch::default();
-        if awaits_proxy || matches!(delivered, EnqueueResult::Full) {
+        let awaits_proxy =
+            matches!(result, EnqueueResult::Absent) && mailbox.epoch() == SessionEpoch::default();
+        if awaits_proxy || matches!(result, EnqueueResult::Full) {
             self.common
                 .resends
                 .add_lost(mailbox.client(), &delivery.message);
         }
-        if let EnqueueResult::Queued { dropped, expired } = delivered {
-            let (client, topic) = (mailbox.client(), &delivery.message.topic);
+
+        if let EnqueueResult::Queued { dropped, expired } = result {
+            let client = mailbox.client();
+            let topic = &delivery.message.topic;
             self.common.record_queue_overflow(client, topic, dropped);
             metrics::dropped(DropReason::Expired, expired);
             if mailbox.is_durable() {
                 self.feed(mailbox);
             }
         }
-        delivered
+        result
     }
 
     /// Resumes delivery after retained messages were read or a row was committed.
@@ -59,61 +62,63 @@ impl Sessions {
     }
 
     /// Pushes as many messages as the in-flight window allows.
-    pub(crate) fn feed(&self, home: &Arc<Mailbox>) {
-        let mut state = home.lock();
-        let is_far = self.push(home, &mut state);
-        home.update_busy(&state);
+    pub(crate) fn feed(&self, session: &Arc<Mailbox>) {
+        let mut state = session.lock();
+        let is_remote = self.push(session, &mut state);
+        session.update_busy(&state);
         // A local proxy reads storage itself, on its connection's task.
-        let must_read = is_far && !state.reading && state.wants_refill(&self.common.bounds);
+        let must_read = is_remote && !state.reading && state.wants_refill(&self.common.bounds);
         state.reading |= must_read;
         drop(state);
         if must_read && let Some(sessions) = self.this.upgrade() {
-            let home = Arc::clone(home);
-            tokio::spawn(async move { sessions.read_for(&home).await });
+            let session = Arc::clone(session);
+            tokio::spawn(async move { sessions.read_for(&session).await });
         }
     }
 
     /// Reads from storage for a remote proxy until nothing is left or the queue is full.
-    async fn read_for(self: Arc<Self>, home: &Arc<Mailbox>) {
+    async fn read_for(self: Arc<Self>, session: &Arc<Mailbox>) {
         loop {
-            let is_there = {
-                let mut state = home.lock();
-                let goes_on = state.gateway.is_some() && !state.ended;
-                state.reading = goes_on;
-                goes_on
+            let should_read = {
+                let mut state = session.lock();
+                let is_attached = state.gateway.is_some() && !state.ended;
+                state.reading = is_attached;
+                is_attached
             };
-            if !is_there || !self.refill(home, home.epoch()) {
+            if !should_read || !self.refill(session, session.epoch()) {
                 break;
             }
-            self.push(home, &mut home.lock());
+            self.push(session, &mut session.lock());
             tokio::task::yield_now().await;
         }
-        home.lock().reading = false;
+        session.lock().reading = false;
     }
 
     /// See [`Self::feed`]. Returns true if the proxy is remote.
-    fn push(&self, home: &Arc<Mailbox>, state: &mut State) -> bool {
+    fn push(&self, session: &Arc<Mailbox>, state: &mut State) -> bool {
         let Some(mut gateway) = state.gateway.take() else {
             return false;
         };
-        let goes_on = match gateway.sink.clone() {
-            ProxyLocation::Local(window) => {
-                if let Some(window) = window.upgrade() {
-                    self.push_local(&window, home, state, &mut gateway);
+
+        let result = match gateway.sink.clone() {
+            ProxyLocation::Local(proxy) => {
+                if let Some(proxy) = proxy.upgrade() {
+                    self.push_local(&proxy, session, state, &mut gateway);
                 }
                 Ok(false)
             },
             ProxyLocation::Remote(node) => self
-                .push_remote(node, home, state, &mut gateway)
+                .push_remote(node, session, state, &mut gateway)
                 .map(|()| true),
         };
-        if let Ok(is_far) = goes_on {
+        if let Ok(is_remote) = result {
             state.gateway = Some(gateway);
-            return is_far;
+            return is_remote;
         }
+
         // Messages that count as sent may be lost. The gateway finds out at its next
         // reconciliation.
-        let lost = home.detach_proxy(state, None);
+        let lost = session.detach_proxy(state, None);
         metrics::dropped(DropReason::ConnectionEnded, lost);
         false
     }
@@ -122,7 +127,7 @@ impl Sessions {
     /// while its policy was different or unknown.
     fn next_permitted(
         &self,
-        home: &Arc<Mailbox>,
+        session: &Arc<Mailbox>,
         state: &mut State,
         window: usize,
     ) -> Option<Delivery> {
@@ -134,35 +139,37 @@ impl Sessions {
             else {
                 break None;
             };
+
             let sequence = next.sequence;
-            let is_for_others = next.share.is_some()
+            let must_reassign = next.share.is_some()
                 && !next.released
                 && state.denies(&next.message.topic)
                 && should_reassign(next.qos, state.outbound().was_sent(sequence));
-            if !is_for_others {
+            if !must_reassign {
                 break Some(Delivery {
                     share: None,
                     ..next
                 });
             }
             state.outbound().reassign_inflight(sequence);
-            denied.push(Leftover::with_row(next, home, sequence));
+            denied.push(Leftover::with_row(next, session, sequence));
         };
+
         self.redistribute(denied);
         next
     }
 
     fn push_local(
         &self,
-        window: &Mailbox,
-        home: &Arc<Mailbox>,
+        proxy: &Mailbox,
+        session: &Arc<Mailbox>,
         state: &mut State,
         gateway: &mut AttachedProxy,
     ) {
-        let Some(mut there) = window.lock_as(home.epoch()) else {
+        let Some(mut proxy_state) = proxy.lock_as(session.epoch()) else {
             return;
         };
-        let Some(link) = there
+        let Some(link) = proxy_state
             .link
             .as_mut()
             .filter(|link| link.generation == gateway.generation)
@@ -170,49 +177,52 @@ impl Sessions {
             return;
         };
         let mut times = link.push_times;
+
         let mut dropped = 0;
         if let Some(outbound) = state.outbound_if_any() {
             let sent = outbound.sent();
             link.sent = Some(sent);
-            while let Some(next) = self.next_permitted(home, state, gateway.window) {
-                let taker = there.outbound();
-                taker.set_sent(sent);
+            while let Some(next) = self.next_permitted(session, state, gateway.window) {
+                let proxy_queue = proxy_state.outbound();
+                proxy_queue.set_sent(sent);
                 if self.common.record_push(
-                    home.client(),
-                    home.epoch(),
+                    session.client(),
+                    session.epoch(),
                     gateway.generation,
                     &mut times,
                     &next,
                 ) {
-                    dropped += taker.accept_pushed(next, &self.common.bounds);
+                    dropped += proxy_queue.accept_pushed(next, &self.common.bounds);
                 }
-                taker.report_evicted(window.client(), &self.common.resends);
+                proxy_queue.report_evicted(proxy.client(), &self.common.resends);
                 gateway.pushed += 1;
             }
         }
-        if let Some(link) = &mut there.link {
+        if let Some(link) = &mut proxy_state.link {
             link.push_times = times;
         }
+
         state.shrink_if_idle();
-        there.hungry |= state.wants_refill(&self.common.bounds);
-        if there.hungry || there.outbound_if_any().is_some() {
-            there.wake();
+        proxy_state.hungry |= state.wants_refill(&self.common.bounds);
+        if proxy_state.hungry || proxy_state.outbound_if_any().is_some() {
+            proxy_state.wake();
         }
-        drop(there);
+        drop(proxy_state);
         metrics::dropped(DropReason::QueueFull, dropped);
     }
 
     fn push_remote(
         &self,
         node: NodeId,
-        home: &Arc<Mailbox>,
+        session: &Arc<Mailbox>,
         state: &mut State,
         gateway: &mut AttachedProxy,
     ) -> Result<(), ()> {
         loop {
-            let (mut items, mut bytes) = (Vec::new(), 0);
+            let mut items = Vec::new();
+            let mut bytes = 0;
             while bytes < PUSH_BYTES
-                && let Some(next) = self.next_permitted(home, state, gateway.window)
+                && let Some(next) = self.next_permitted(session, state, gateway.window)
             {
                 bytes += cost(&next.message);
                 items.push(PushedMessage::from(next));
@@ -221,11 +231,12 @@ impl Sessions {
                 state.shrink_if_idle();
                 return Ok(());
             }
+
             let count = items.len() as u64;
             let push = Push {
                 speaker: ConnectionRef {
-                    client: home.client().clone(),
-                    epoch: home.epoch(),
+                    client: session.client().clone(),
+                    epoch: session.epoch(),
                 },
                 generation: gateway.generation,
                 before: gateway.pushed,
@@ -252,6 +263,7 @@ impl Sessions {
                 .and_then(|outbound| outbound.wants_page(&self.common.bounds))
         });
         let Some(request) = request else { return false };
+
         let (rows, is_last) = self.read_queue(mailbox, request.after, request.limit);
         let Some(mut state) = mailbox
             .lock_as(epoch)
@@ -260,9 +272,9 @@ impl Sessions {
             return false;
         };
         let outbound = state.outbound();
-        let before = outbound.loaded();
+        let loaded_before = outbound.loaded();
         outbound.page_in(&request, rows, is_last, &self.common.bounds);
-        outbound.loaded() > before
+        outbound.loaded() > loaded_before
     }
 }
 

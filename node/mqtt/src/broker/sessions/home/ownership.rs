@@ -33,14 +33,17 @@ impl Sessions {
     /// Loads newly owned shards and unloads lost ones.
     pub(in crate::broker) fn follow_shards(self: &Arc<Self>) {
         for shard in (0..self.common.ledger.shards()).map(ShardId) {
-            let (before, term) = (self.homes.readiness(shard), self.common.ledger.term(shard));
-            match (before, term) {
-                (Readiness::Ready(known) | Readiness::Recovering(known), Some(term))
-                    if known == term => {},
+            let readiness = self.homes.readiness(shard);
+            let term = self.common.ledger.term(shard);
+            match (readiness, term) {
+                (
+                    Readiness::Ready(loaded_term) | Readiness::Recovering(loaded_term),
+                    Some(term),
+                ) if loaded_term == term => {},
                 (_, Some(term)) => {
                     if self
                         .homes
-                        .transition(shard, before, Readiness::Recovering(term))
+                        .transition(shard, readiness, Readiness::Recovering(term))
                     {
                         self.start_unload(shard);
                         let sessions = Arc::clone(self);
@@ -51,8 +54,10 @@ impl Sessions {
                 },
                 // A lease may lapse briefly. The sessions stay loaded but unserved until another
                 // owner is known.
-                (Readiness::Ready(known), None) if self.has_newer_owner(shard, known) => {
-                    if self.homes.transition(shard, before, Readiness::Absent) {
+                (Readiness::Ready(loaded_term), None)
+                    if self.has_newer_owner(shard, loaded_term) =>
+                {
+                    if self.homes.transition(shard, readiness, Readiness::Absent) {
                         self.start_unload(shard);
                     }
                 },
@@ -61,17 +66,17 @@ impl Sessions {
         }
     }
 
-    fn has_newer_owner(&self, shard: ShardId, known: Term) -> bool {
+    fn has_newer_owner(&self, shard: ShardId, loaded_term: Term) -> bool {
         self.common
             .nodes
             .owner(shard)
-            .is_some_and(|owner| owner.term > known && owner.node != self.common.nodes.me())
+            .is_some_and(|owner| owner.term > loaded_term && owner.node != self.common.nodes.me())
     }
 
     fn start_unload(self: &Arc<Self>, shard: ShardId) {
         let sessions = Arc::clone(self);
         start_critical("session_unloading", async move {
-            let _turn = sessions.homes.lock_for_load(shard).await;
+            let _guard = sessions.homes.lock_for_load(shard).await;
             // A load that got the lock first has unloaded the old sessions itself.
             if !matches!(sessions.homes.readiness(shard), Readiness::Ready(_)) {
                 sessions.unload_shard(shard).await;
@@ -82,35 +87,36 @@ impl Sessions {
     /// Unloads the sessions of a shard, under its load lock. Their rows stay for the next owner.
     async fn unload_shard(&self, shard: ShardId) {
         self.routing.shard_lost(shard).await;
-        for home in self.homes.of_shard(shard) {
+        for session in self.homes.of_shard(shard) {
             // The work grows with the subscriptions.
-            let subscriptions = home.lock().subscriptions.len();
+            let subscriptions = session.lock().subscriptions.len();
             for _ in 0..=subscriptions / 8 {
                 consume_budget().await;
             }
 
-            let mut place = self.homes.lock(home.client());
-            if place
-                .get(home.client())
-                .is_some_and(|known| Arc::ptr_eq(known, &home))
+            let mut mailboxes = self.homes.lock(session.client());
+            if mailboxes
+                .get(session.client())
+                .is_some_and(|existing| Arc::ptr_eq(existing, &session))
             {
-                place.remove(home.client());
+                mailboxes.remove(session.client());
             }
-            let ended = home.end(None);
+            let ended = session.end(None);
             self.routing
-                .remove_subscriptions(&ended.subscriptions, &home);
+                .remove_subscriptions(&ended.subscriptions, &session);
         }
     }
 
     /// Loads the sessions of a shard and starts serving them.
     async fn load_shard(self: Arc<Self>, shard: ShardId, term: Term) {
         let recovering = Readiness::Recovering(term);
-        let is_taken_up = {
+        let is_loaded = {
             // A load for an older term may still be running and must clean up first.
-            let _turn = self.homes.lock_for_load(shard).await;
+            let _guard = self.homes.lock_for_load(shard).await;
             self.homes.readiness(shard) == recovering && self.try_load_shard(shard, term).await
         };
-        if is_taken_up {
+
+        if is_loaded {
             self.end_orphans_of(shard).await;
             let sessions = Arc::clone(&self);
             self.homes
@@ -118,6 +124,7 @@ impl Sessions {
                 .await;
             return;
         }
+
         // The next check retries if this node still owns the shard.
         tokio::time::sleep(TICK).await;
         self.homes.transition(shard, recovering, Readiness::Absent);
@@ -126,21 +133,22 @@ impl Sessions {
     async fn try_load_shard(self: &Arc<Self>, shard: ShardId, term: Term) -> bool {
         let recovering = Readiness::Recovering(term);
         self.unload_shard(shard).await;
-        let found = self.recover_in(shard, term).await;
-        let found = found.filter(|_| {
+        let recovered = self.recover_in(shard, term).await;
+        let recovered = recovered.filter(|_| {
             let ready = Readiness::Ready(term);
             self.homes.transition(shard, recovering, ready)
         });
-        let Some(found) = found else {
+        let Some(recovered) = recovered else {
             self.unload_shard(shard).await;
             return false;
         };
+
         self.routing.shard_ready(shard, term);
         tracing::debug!(
             %shard,
-            sessions = found.sessions,
-            queued = found.queued,
-            unreadable = found.unreadable,
+            sessions = recovered.sessions,
+            queued = recovered.queued,
+            unreadable = recovered.unreadable,
             "sessions loaded"
         );
         true
@@ -152,6 +160,7 @@ impl Sessions {
         if !queues.is_whole {
             return None; // An incomplete scan could lead to a reused sequence number.
         }
+
         // Exceeds every sequence number used so far. See the parent module.
         let generation = queues.generation.max(queues.highest >> GENERATION_SHIFT) + 1;
         self.homes.begin_generation(shard, generation);
@@ -167,11 +176,12 @@ impl Sessions {
             },
             Err(_) => return None,
         }
+
         let sessions = Arc::clone(self);
         let load = move || {
-            let mut found = Recovered::default();
-            sessions.recover_shard(shard, term, queues, &mut found);
-            found
+            let mut recovered = Recovered::default();
+            sessions.recover_shard(shard, term, queues, &mut recovered);
+            recovered
         };
         self.homes.scan(load).await
     }
@@ -180,27 +190,32 @@ impl Sessions {
     /// recovered.
     async fn end_orphans_of(self: &Arc<Self>, shard: ShardId) {
         let mut recovered: Vec<_> = self.homes.of_shard(shard).collect();
-        let (mut tries, mut ended) = (0, 0_usize);
-        while !recovered.is_empty() && tries < ORPHAN_TRIES && self.is_shard_ready(shard) {
-            for home in std::mem::take(&mut recovered) {
+        let mut attempts = 0;
+        let mut ended = 0_usize;
+        while !recovered.is_empty() && attempts < ORPHAN_TRIES && self.is_shard_ready(shard) {
+            for session in std::mem::take(&mut recovered) {
                 consume_budget().await;
-                if home.epoch() != SessionEpoch::default() {
+                if session.epoch() != SessionEpoch::default() {
                     continue;
                 }
-                let known = self.common.fleet().map_or(SessionLookup::Unknown, |fleet| {
-                    fleet.lookup_session(home.client())
+
+                let lookup = self.common.fleet().map_or(SessionLookup::Unknown, |fleet| {
+                    fleet.lookup_session(session.client())
                 });
-                if known == SessionLookup::NoSession && home.epoch() == SessionEpoch::default() {
-                    self.end_durable(home.client(), SessionEpoch::default());
+                if lookup == SessionLookup::NoSession && session.epoch() == SessionEpoch::default()
+                {
+                    self.end_durable(session.client(), SessionEpoch::default());
                     ended += 1;
                 }
-                if known == SessionLookup::Unknown {
-                    recovered.push(home);
+                if lookup == SessionLookup::Unknown {
+                    recovered.push(session);
                 }
             }
-            tries += 1;
+
+            attempts += 1;
             tokio::time::sleep(TICK).await;
         }
+
         if ended > 0 {
             tracing::warn!(%shard, sessions = ended, "removed the stored data of ended sessions");
         }
@@ -209,12 +224,13 @@ impl Sessions {
     /// Detaches the proxies of failed gateways and redistributes their shared subscription
     /// messages.
     pub(in crate::broker) fn follow_gateways(self: &Arc<Self>, peers: &[Peer]) {
-        let state: BTreeMap<NodeId, Peer> = peers.iter().map(|peer| (peer.node, *peer)).collect();
+        let by_node: BTreeMap<NodeId, Peer> = peers.iter().map(|peer| (peer.node, *peer)).collect();
         let is_lost = move |node, boot: Boot| {
-            state.get(&node).is_none_or(|peer| {
-                peer.reach == Reachability::Gone || peer.boot.is_some_and(|now| now > boot)
+            by_node.get(&node).is_none_or(|peer| {
+                peer.reach == Reachability::Gone || peer.boot.is_some_and(|current| current > boot)
             })
         };
+
         let reclaimed = self.routing.reclaim(&is_lost);
         let sessions = Arc::clone(self);
         start_critical("gateway_detach", async move {
@@ -232,13 +248,13 @@ async fn write_generation(
 ) {
     loop {
         tokio::time::sleep(TICK).await;
-        let Some(written) = sessions
+        let Some(receipt) = sessions
             .upgrade()
             .map(|sessions| sessions.propose(shard, term, Vec::new()))
         else {
             return;
         };
-        match written.await {
+        match receipt.await {
             Ok(()) => break,
             Err(ProposeError::StorageFull | ProposeError::Busy | ProposeError::Unknown) => {},
             Err(ProposeError::NotOwner | ProposeError::TooLarge | ProposeError::Quarantined) => {
@@ -246,6 +262,7 @@ async fn write_generation(
             },
         }
     }
+
     if let Some(sessions) = sessions.upgrade() {
         sessions.homes.generation_written(shard, generation);
     }

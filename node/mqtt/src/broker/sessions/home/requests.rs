@@ -30,26 +30,32 @@ impl Sessions {
     pub(crate) fn handle_request(
         self: &Arc<Self>,
         from: NodeId,
-        ask: SessionRequest,
+        request: SessionRequest,
     ) -> BoxFuture<'static, SessionResponse> {
-        let answer = match ask {
-            SessionRequest::Attach(request) if self.needs_policy(&request) => {
+        let result = match request {
+            SessionRequest::Attach(attach) if self.needs_policy(&attach) => {
                 Err(SessionResponse::NeedsPolicy)
             },
-            SessionRequest::Attach(request) => return self.serve_attach(from, &request, None),
-            SessionRequest::AttachWithPolicy(request, rules) => {
-                return self.serve_attach(from, &request, Some(Arc::new(rules.into())));
+            SessionRequest::Attach(attach) => return self.serve_attach(from, &attach, None),
+            SessionRequest::AttachWithPolicy(attach, rules) => {
+                return self.serve_attach(from, &attach, Some(Arc::new(rules.into())));
             },
-            SessionRequest::Received(speaker, sequence) => self.persist_pubrec(&speaker, sequence),
-            SessionRequest::Remember(speaker, id) => self.persist_inbound_id(from, &speaker, id),
-            SessionRequest::Free(speaker, id) => self.release_inbound_id(&speaker, id),
-            SessionRequest::Subscribe(speaker, wanted) => {
-                return self.serve_subscribe(&speaker, wanted);
+            SessionRequest::Received(connection, sequence) => {
+                self.persist_pubrec(&connection, sequence)
             },
-            SessionRequest::Unsubscribe(speaker, filters) => {
-                return self.serve_unsubscribe(&speaker, &filters);
+            SessionRequest::Remember(connection, id) => {
+                self.persist_inbound_id(from, &connection, id)
             },
-            SessionRequest::Hold(held) => Err(SessionResponse::Lost(self.reconcile(from, &held))),
+            SessionRequest::Free(connection, id) => self.release_inbound_id(&connection, id),
+            SessionRequest::Subscribe(connection, subscriptions) => {
+                return self.serve_subscribe(&connection, subscriptions);
+            },
+            SessionRequest::Unsubscribe(connection, filters) => {
+                return self.serve_unsubscribe(&connection, &filters);
+            },
+            SessionRequest::Hold(progress) => {
+                Err(SessionResponse::Lost(self.reconcile(from, &progress)))
+            },
             SessionRequest::Digests(shards) => {
                 let digests = shards.into_iter().map(|shard| {
                     let summary = self.common.summaries.of(shard);
@@ -64,10 +70,11 @@ impl Sessions {
                 Err(SessionResponse::Digests(digests.collect()))
             },
         };
+
         Box::pin(async move {
-            match answer {
+            match result {
                 Ok(pending) => SessionResponse::Settled(pending.outcome().await.into()),
-                Err(reply) => reply,
+                Err(response) => response,
             }
         })
     }
@@ -80,19 +87,25 @@ impl Sessions {
     ) -> BoxFuture<'static, SessionResponse> {
         let attachment = match self.attach_remote(request, from, policy) {
             Ok(attachment) => attachment,
-            Err(why) => {
-                let reply = match why {
+            Err(rejection) => {
+                let response = match rejection {
                     AttachRejection::NotOwner => SessionResponse::NotHere,
                     AttachRejection::Stale => SessionResponse::Stale,
                 };
-                return Box::pin(std::future::ready(reply));
+                return Box::pin(std::future::ready(response));
             },
         };
-        let settled = |(id, entry)| matches!(entry, Inbound::Received).then_some(id);
+
+        let received_id = |(id, entry)| matches!(entry, Inbound::Received).then_some(id);
         let attached = Attached {
-            inbound: attachment.inbound.into_iter().filter_map(settled).collect(),
+            inbound: attachment
+                .inbound
+                .into_iter()
+                .filter_map(received_id)
+                .collect(),
             subscriptions: attachment.subscriptions,
         };
+
         self.feed(&attachment.home);
         Box::pin(async move {
             if attachment.cleared.outcome().await.is_done() {
@@ -104,19 +117,23 @@ impl Sessions {
     }
 
     /// Returns the session that this connection is attached to, or the error response.
-    fn attached_session(&self, speaker: &ConnectionRef) -> Result<Arc<Mailbox>, SessionResponse> {
-        let home = self
+    fn attached_session(
+        &self,
+        connection: &ConnectionRef,
+    ) -> Result<Arc<Mailbox>, SessionResponse> {
+        let session = self
             .homes
-            .get(&speaker.client)
+            .get(&connection.client)
             .ok_or(SessionResponse::NotAttached)?;
-        if home.epoch() > speaker.epoch {
+        if session.epoch() > connection.epoch {
             return Err(SessionResponse::Stale);
         }
-        let is_attached = home
-            .lock_as(speaker.epoch)
+
+        let is_attached = session
+            .lock_as(connection.epoch)
             .is_some_and(|state| state.gateway.is_some());
         if is_attached {
-            Ok(home)
+            Ok(session)
         } else {
             Err(SessionResponse::NotAttached)
         }
@@ -125,12 +142,12 @@ impl Sessions {
     /// Persists a PUBREC, after which only PUBREL remains to be sent.
     fn persist_pubrec(
         self: &Arc<Self>,
-        speaker: &ConnectionRef,
+        connection: &ConnectionRef,
         sequence: u64,
     ) -> Result<Pending, SessionResponse> {
-        let home = self.attached_session(speaker)?;
-        let mut state = home
-            .lock_as(speaker.epoch)
+        let session = self.attached_session(connection)?;
+        let mut state = session
+            .lock_as(connection.epoch)
             .ok_or(SessionResponse::NotAttached)?;
         let is_due = state
             .outbound_if_any()
@@ -138,15 +155,17 @@ impl Sessions {
         if !is_due {
             return Ok(Pending::Ready(Outcome::Done)); // Already persisted.
         }
+
         // Propose under the lock, so that the row cannot follow the deletions of a session that
         // ends now.
-        let key = rows::queue_key(home.client(), sequence);
+        let key = rows::queue_key(session.client(), sequence);
         let row = Write::put(Table::Queue, key, rows::encode_released());
-        let written = self.write(&home, vec![row]);
+        let commit = self.write(&session, vec![row]);
         drop(state);
-        Ok(written.then(move |outcome| {
+
+        Ok(commit.then(move |outcome| {
             if outcome.is_done()
-                && let Some(outbound) = home.lock().outbound_if_any()
+                && let Some(outbound) = session.lock().outbound_if_any()
             {
                 outbound.release(sequence);
             }
@@ -160,43 +179,45 @@ impl Sessions {
     fn persist_inbound_id(
         self: &Arc<Self>,
         from: NodeId,
-        speaker: &ConnectionRef,
+        connection: &ConnectionRef,
         id: NonZeroU16,
     ) -> Result<Pending, SessionResponse> {
-        let shard = self.common.shard_of(&speaker.client);
+        let shard = self.common.shard_of(&connection.client);
         if !self.is_shard_ready(shard) {
             return Err(SessionResponse::NotHere);
         }
-        let over = || Ok(Pending::Ready(Outcome::Done));
-        let Some(home) = self.homes.get(&speaker.client) else {
+        let done = || Ok(Pending::Ready(Outcome::Done));
+        let Some(session) = self.homes.get(&connection.client) else {
             // A new owner learns of a session without rows when its proxy attaches.
             let fleet = self.common.fleet();
-            if fleet.and_then(|fleet| fleet.current_epoch(&speaker.client)) == Some(speaker.epoch) {
+            if fleet.and_then(|fleet| fleet.current_epoch(&connection.client))
+                == Some(connection.epoch)
+            {
                 return Err(SessionResponse::NotAttached);
             }
-            return over();
+            return done();
         };
 
         // A session that was just loaded does not know its epoch.
-        let is_superseded =
-            home.epoch() != speaker.epoch && self.is_superseded(&speaker.client, speaker.epoch);
-        let state = home.lock();
-        if state.ended || speaker.epoch < home.start_epoch() {
-            return over();
+        let is_superseded = session.epoch() != connection.epoch
+            && self.is_superseded(&connection.client, connection.epoch);
+        let state = session.lock();
+        if state.ended || connection.epoch < session.start_epoch() {
+            return done();
         }
         let is_tracked = from == self.common.nodes.me()
             && matches!(state.inbound.get(&id), Some(Inbound::Committing(_)));
-        if !is_tracked && (is_superseded || home.epoch() > speaker.epoch) {
+        if !is_tracked && (is_superseded || session.epoch() > connection.epoch) {
             return Err(SessionResponse::Stale);
         }
 
-        let key = rows::inbound_key(home.client(), id);
+        let key = rows::inbound_key(session.client(), id);
         let row = Write::put(Table::Inbound, key, rows::encode_inbound());
-        let written = self.write(&home, vec![row]);
+        let commit = self.write(&session, vec![row]);
         drop(state);
-        Ok(written.then(move |outcome| {
+        Ok(commit.then(move |outcome| {
             if outcome.is_done() {
-                home.lock().inbound.insert(id, Inbound::Received);
+                session.lock().inbound.insert(id, Inbound::Received);
             }
             outcome
         }))
@@ -205,14 +226,14 @@ impl Sessions {
     /// Handles PUBREL. The identifier is free once its row is deleted.
     fn release_inbound_id(
         self: &Arc<Self>,
-        speaker: &ConnectionRef,
+        connection: &ConnectionRef,
         id: NonZeroU16,
     ) -> Result<Pending, SessionResponse> {
-        let home = self.attached_session(speaker)?;
-        let row = Write::delete(Table::Inbound, rows::inbound_key(home.client(), id));
-        Ok(self.write(&home, vec![row]).then(move |outcome| {
+        let session = self.attached_session(connection)?;
+        let row = Write::delete(Table::Inbound, rows::inbound_key(session.client(), id));
+        Ok(self.write(&session, vec![row]).then(move |outcome| {
             if outcome.is_done() {
-                home.lock().inbound.remove(&id);
+                session.lock().inbound.remove(&id);
             }
             outcome
         }))
@@ -220,55 +241,63 @@ impl Sessions {
 
     fn serve_subscribe(
         self: &Arc<Self>,
-        speaker: &ConnectionRef,
-        wanted: Vec<SubscriptionRequest>,
+        connection: &ConnectionRef,
+        requests: Vec<SubscriptionRequest>,
     ) -> BoxFuture<'static, SessionResponse> {
-        let asked: Vec<_> = wanted.into_iter().map(NewSubscription::try_from).collect();
-        let kept = self.attached_session(speaker).and_then(|home| {
+        let subscriptions: Vec<_> = requests
+            .into_iter()
+            .map(NewSubscription::try_from)
+            .collect();
+        let pending = self.attached_session(connection).and_then(|session| {
             // The gateway validated the filters, so only a faulty one sends an invalid filter.
-            let valid: Vec<_> = asked.iter().flatten().cloned().collect();
-            self.add_subscriptions(&home, speaker.epoch, &valid)
-                .map(|(granted, kept)| {
+            let valid: Vec<_> = subscriptions.iter().flatten().cloned().collect();
+            self.add_subscriptions(&session, connection.epoch, &valid)
+                .map(|(granted, pending)| {
                     let mut granted = granted.into_iter();
-                    let of = |one: &Result<_, _>| one.is_ok() && granted.next().unwrap_or(false);
-                    let granted: Vec<_> = asked.iter().map(of).collect();
-                    (home, granted, kept)
+                    let is_granted =
+                        |parsed: &Result<_, _>| parsed.is_ok() && granted.next().unwrap_or(false);
+                    let granted: Vec<_> = subscriptions.iter().map(is_granted).collect();
+                    (session, granted, pending)
                 })
                 .ok_or(SessionResponse::NotAttached)
         });
+
         let sessions = Arc::clone(self);
-        let (home, granted, kept) = match kept {
-            Ok(kept) => kept,
-            Err(reply) => return Box::pin(std::future::ready(reply)),
+        let (session, granted, pending) = match pending {
+            Ok(pending) => pending,
+            Err(response) => return Box::pin(std::future::ready(response)),
         };
-        sessions.feed(&home);
-        Box::pin(async move { SessionResponse::Subscribed(granted, kept.outcome().await.into()) })
+        sessions.feed(&session);
+        Box::pin(
+            async move { SessionResponse::Subscribed(granted, pending.outcome().await.into()) },
+        )
     }
 
     fn serve_unsubscribe(
         self: &Arc<Self>,
-        speaker: &ConnectionRef,
+        connection: &ConnectionRef,
         filters: &[String],
     ) -> BoxFuture<'static, SessionResponse> {
         let filters: Vec<_> = filters
             .iter()
             .map(|text| Filter::parse(text, &Limits::default()).ok())
             .collect();
-        let forgotten = self.attached_session(speaker).and_then(|home| {
-            self.remove_subscriptions(&home, speaker.epoch, &filters)
+        let removal = self.attached_session(connection).and_then(|session| {
+            self.remove_subscriptions(&session, connection.epoch, &filters)
                 .ok_or(SessionResponse::NotAttached)
         });
-        match forgotten {
-            Ok((existed, forgotten)) => Box::pin(async move {
-                SessionResponse::Unsubscribed(existed, forgotten.outcome().await.into())
+
+        match removal {
+            Ok((existed, removal)) => Box::pin(async move {
+                SessionResponse::Unsubscribed(existed, removal.outcome().await.into())
             }),
-            Err(reply) => Box::pin(std::future::ready(reply)),
+            Err(response) => Box::pin(std::future::ready(response)),
         }
     }
 
     /// Applies a proxy's acknowledgments.
-    pub(crate) fn apply_acks(self: &Arc<Self>, home: &Arc<Mailbox>, acked: &Acked) {
-        let Some(mut state) = home.lock_as(acked.speaker.epoch) else {
+    pub(crate) fn apply_acks(self: &Arc<Self>, session: &Arc<Mailbox>, acked: &Acked) {
+        let Some(mut state) = session.lock_as(acked.speaker.epoch) else {
             return;
         };
         let Some(gateway) = state
@@ -279,45 +308,49 @@ impl Sessions {
             return;
         };
         gateway.acked += acked.sequences.len() as u64;
+
         let Some(outbound) = state.outbound_if_any() else {
             return;
         };
-        let mut done = Vec::new();
+        let mut finished = Vec::new();
         for sequence in &acked.sequences {
             if outbound.finish_sequence(*sequence) {
                 outbound.begin_delete(*sequence);
-                done.push(*sequence);
+                finished.push(*sequence);
             }
         }
         drop(state);
-        for sequence in done {
-            self.delete_soon(home, sequence);
+
+        for sequence in finished {
+            self.delete_soon(session, sequence);
         }
-        self.feed(home);
+        self.feed(session);
     }
 
     /// Handles acknowledgments from a remote gateway.
     pub(crate) fn on_remote_acks(self: &Arc<Self>, acked: &Acked) {
-        if let Some(home) = self.homes.get(&acked.speaker.client) {
-            self.apply_acks(&home, acked);
+        if let Some(session) = self.homes.get(&acked.speaker.client) {
+            self.apply_acks(&session, acked);
         }
     }
 
     /// Returns the indexes of the proxies that must reattach: those that are not attached, and
     /// those with pushes or acknowledgments missing since the last reconciliation.
-    fn reconcile(&self, from: NodeId, held: &[ProxyProgress]) -> Vec<u32> {
+    fn reconcile(&self, from: NodeId, progress: &[ProxyProgress]) -> Vec<u32> {
         let mut lost = Vec::new();
-        for (index, held) in (0..).zip(held) {
-            let home = self.homes.get(&held.speaker.client);
-            let is_whole = home.is_some_and(|home| {
-                home.lock_as(held.speaker.epoch).is_some_and(|mut state| {
-                    state
-                        .gateway
-                        .as_mut()
-                        .is_some_and(|gateway| gateway.is_in_sync(from, held))
-                })
+        for (index, progress) in (0..).zip(progress) {
+            let session = self.homes.get(&progress.speaker.client);
+            let is_in_sync = session.is_some_and(|session| {
+                session
+                    .lock_as(progress.speaker.epoch)
+                    .is_some_and(|mut state| {
+                        state
+                            .gateway
+                            .as_mut()
+                            .is_some_and(|gateway| gateway.is_in_sync(from, progress))
+                    })
             });
-            if !is_whole {
+            if !is_in_sync {
                 lost.push(index);
             }
         }
@@ -326,46 +359,47 @@ impl Sessions {
 }
 
 impl super::AttachedProxy {
-    fn is_in_sync(&mut self, from: NodeId, held: &ProxyProgress) -> bool {
-        let is_it = self.generation == held.generation
+    fn is_in_sync(&mut self, from: NodeId, progress: &ProxyProgress) -> bool {
+        let is_same_proxy = self.generation == progress.generation
             && matches!(self.sink, ProxyLocation::Remote(node) if node == from);
-        let is_whole =
-            is_it && held.received >= self.pushed_before && self.acked >= self.acked_before;
+        let is_in_sync = is_same_proxy
+            && progress.received >= self.pushed_before
+            && self.acked >= self.acked_before;
         self.pushed_before = self.pushed;
-        self.acked_before = held.acked;
-        is_whole
+        self.acked_before = progress.acked;
+        is_in_sync
     }
 }
 
 impl TryFrom<SubscriptionRequest> for NewSubscription {
     type Error = umbel_core::topic::TopicError;
 
-    fn try_from(wanted: SubscriptionRequest) -> Result<Self, Self::Error> {
+    fn try_from(request: SubscriptionRequest) -> Result<Self, Self::Error> {
         Ok(Self {
-            filter: Filter::parse(&wanted.filter, &Limits::default())?,
+            filter: Filter::parse(&request.filter, &Limits::default())?,
             options: Options {
-                qos: wanted.qos,
-                no_local: wanted.no_local,
-                retain_as_published: wanted.retain_as_published,
-                id: wanted.id,
+                qos: request.qos,
+                no_local: request.no_local,
+                retain_as_published: request.retain_as_published,
+                id: request.id,
             },
-            retained_if_known: wanted.retained_if_known,
-            retained_if_new: wanted.retained_if_new,
+            retained_if_known: request.retained_if_known,
+            retained_if_new: request.retained_if_new,
         })
     }
 }
 
 impl From<&NewSubscription> for SubscriptionRequest {
-    fn from(asked: &NewSubscription) -> Self {
-        let id: Option<NonZeroU32> = asked.options.id;
+    fn from(subscription: &NewSubscription) -> Self {
+        let id: Option<NonZeroU32> = subscription.options.id;
         Self {
-            filter: asked.filter.as_str().to_owned(),
-            qos: asked.options.qos,
-            no_local: asked.options.no_local,
-            retain_as_published: asked.options.retain_as_published,
+            filter: subscription.filter.as_str().to_owned(),
+            qos: subscription.options.qos,
+            no_local: subscription.options.no_local,
+            retain_as_published: subscription.options.retain_as_published,
             id,
-            retained_if_known: asked.retained_if_known,
-            retained_if_new: asked.retained_if_new,
+            retained_if_known: subscription.retained_if_known,
+            retained_if_new: subscription.retained_if_new,
         }
     }
 }

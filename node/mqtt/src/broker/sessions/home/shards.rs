@@ -111,11 +111,11 @@ impl DurableSessions {
             return false;
         };
         let mut shard = shard.lock();
-        let is_so = shard.readiness == from;
-        if is_so {
+        let is_expected = shard.readiness == from;
+        if is_expected {
             shard.readiness = to;
         }
-        is_so
+        is_expected
     }
 
     /// Acquires a shard's load lock.
@@ -123,8 +123,8 @@ impl DurableSessions {
         &self,
         shard: ShardId,
     ) -> Option<tokio::sync::MutexGuard<'_, ()>> {
-        let turn = self.taking_up.get(usize::from(shard.0))?;
-        Some(turn.lock().await)
+        let load_lock = self.taking_up.get(usize::from(shard.0))?;
+        Some(load_lock.lock().await)
     }
 
     /// Runs a scan of a shard on a blocking thread. Returns `None` if it panics.
@@ -170,7 +170,7 @@ impl DurableSessions {
             shard
                 .lock()
                 .generation
-                .take_if(|known| *known == generation);
+                .take_if(|current| *current == generation);
         }
     }
 

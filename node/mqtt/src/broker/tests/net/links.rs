@@ -199,25 +199,32 @@ impl Peers for TestPeers {
     fn request(
         &self,
         to: NodeId,
-        ask: PeerRequest,
-        within: Duration,
+        request: PeerRequest,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
         let (sender, receiver) = oneshot::channel();
-        let posted = self
-            .links
-            .post((self.me, to), LinkMessage::Request(encode(&ask), sender));
+        let posted = self.links.post(
+            (self.me, to),
+            LinkMessage::Request(encode(&request), sender),
+        );
+
         Box::pin(async move {
             posted?;
-            match tokio::time::timeout(within, receiver).await {
+            match tokio::time::timeout(timeout, receiver).await {
                 Ok(Ok(Ok(bytes))) => Ok(decode(&bytes)),
-                Ok(Ok(Err(why))) => Err(PeerError::Refused { node: to, why }),
+                Ok(Ok(Err(reason))) => Err(PeerError::Refused {
+                    node: to,
+                    why: reason,
+                }),
                 Ok(Err(_)) | Err(_) => Err(PeerError::Unknown(to)),
             }
         })
     }
 
-    fn notify(&self, to: NodeId, tell: PeerNotification) -> Result<(), PeerError> {
-        self.links
-            .post((self.me, to), LinkMessage::Notification(encode(&tell)))
+    fn notify(&self, to: NodeId, notification: PeerNotification) -> Result<(), PeerError> {
+        self.links.post(
+            (self.me, to),
+            LinkMessage::Notification(encode(&notification)),
+        )
     }
 }

@@ -458,10 +458,13 @@ pub(super) async fn sleep_briefly() {
     tokio::time::sleep(Duration::from_millis(50)).await;
 }
 
-pub(super) async fn eventually(why: &str, mut condition: impl FnMut() -> bool) {
+pub(super) async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
     while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "never: {why}");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "never: {description}"
+        );
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

@@ -249,34 +249,36 @@ fn a_bridge_of_mosquitto_is_known_by_its_level() {
 
 #[test]
 fn mqtt_3_1_ignores_the_bits_it_does_not_use() {
-    let old = |first: u8, flags: u8, payload: &[u8]| {
+    let decode_v31 = |first_byte: u8, flags: u8, payload: &[u8]| {
         let mut bytes = connect("MQIsdp", 3, flags, payload);
-        bytes[0] = first;
+        bytes[0] = first_byte;
         decode(None, &bytes)
     };
     let id = s("c");
-    assert!(old(0x1B, 2, &id).is_ok(), "header flags");
+    assert!(decode_v31(0x1B, 2, &id).is_ok(), "header flags");
     assert!(
-        old(0x10, 0b0011_1011, &id).is_ok(),
+        decode_v31(0x10, 0b0011_1011, &id).is_ok(),
         "will flags without will"
     );
-    let Ok(Decoded::Packet(Packet::Connect(said), _)) = old(0x10, 0b1100_0010, &id) else {
+    let Ok(Decoded::Packet(Packet::Connect(decoded), _)) = decode_v31(0x10, 0b1100_0010, &id)
+    else {
         panic!("the packet length overrides the user name flag");
     };
-    assert_eq!((&said.username, &said.password), (&None, &None));
+    assert_eq!((&decoded.username, &decoded.password), (&None, &None));
 
     let v31 = ProtocolVersion::V31;
     let filter = cat(&[&[0, 7], &s("a"), &[0b1111_0001]]);
-    for first in [0x82, 0x8A, 0x80, 0x8F] {
-        accepts(v31, "subscribe", &packet(first, &filter));
+    for first_byte in [0x82, 0x8A, 0x80, 0x8F] {
+        accepts(v31, "subscribe", &packet(first_byte, &filter));
     }
     let filter = cat(&[&[0, 7], &s("a")]);
-    for first in [0xA2, 0xAA] {
-        accepts(v31, "unsubscribe", &packet(first, &filter));
+    for first_byte in [0xA2, 0xAA] {
+        accepts(v31, "unsubscribe", &packet(first_byte, &filter));
     }
-    for first in [0x62, 0x6A, 0x60, 0x41, 0x58, 0x7F] {
-        accepts(v31, "acknowledgement", &packet(first, &[0, 9]));
+    for first_byte in [0x62, 0x6A, 0x60, 0x41, 0x58, 0x7F] {
+        accepts(v31, "acknowledgement", &packet(first_byte, &[0, 9]));
     }
+
     accepts(v31, "ping", &[0xC8, 0]);
     accepts(v31, "disconnect", &[0xE1, 0]);
     let Packet::Publish(publish) = accepts(v31, "dup", &packet(0x38, &s("a"))) else {

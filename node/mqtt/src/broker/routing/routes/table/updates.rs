@@ -15,34 +15,38 @@ impl RouteTable {
         from: NodeId,
         advertisement: &Advertisement,
     ) -> Applied {
-        let now = StreamPosition {
+        let position = StreamPosition {
             boot: advertisement.boot,
             stream: advertisement.stream,
             sequence: advertisement.sequence,
         };
-        let before = self.heard.get(&from);
-        let place = before.map(|heard| (heard.boot, heard.stream, heard.sequence));
-        let follows = match place {
-            Some((boot, stream, _)) if (boot, stream) > (now.boot, now.stream) => {
+        let previous = self.heard.get(&from);
+        let previous_key = previous.map(|last| (last.boot, last.stream, last.sequence));
+
+        let is_in_order = match previous_key {
+            Some((boot, stream, _)) if (boot, stream) > (position.boot, position.stream) => {
                 return Applied::Missed; // From an old incarnation or stream.
             },
-            Some((boot, stream, sequence)) if (boot, stream) == (now.boot, now.stream) => {
-                if now.sequence < sequence {
+            Some((boot, stream, sequence))
+                if (boot, stream) == (position.boot, position.stream) =>
+            {
+                if position.sequence < sequence {
                     return Applied::Yes;
                 }
-                now.sequence <= sequence + 1
+                position.sequence <= sequence + 1
             },
-            Some(_) | None => now.sequence == 0,
+            Some(_) | None => position.sequence == 0,
         };
-        if !follows {
+        if !is_in_order {
             return Applied::Missed;
         }
-        self.heard.insert(from, now);
-        let mut is_closed = false;
+
+        self.heard.insert(from, position);
+        let mut has_closed_snapshot = false;
         for item in &advertisement.items {
-            is_closed |= self.apply_update(from, item);
+            has_closed_snapshot |= self.apply_update(from, item);
         }
-        if is_closed {
+        if has_closed_snapshot {
             self.update_blind();
         }
         Applied::Yes
@@ -89,20 +93,21 @@ impl RouteTable {
         if matches!(dest, Dest::Node(node) if node != from) {
             return;
         }
+
         let generation = self.next_generation();
         match self.sources.get_mut(&dest) {
             Some(source) if source.term > term => {}, // Outdated term.
             Some(source) => {
                 // The filters of a local shard are in the router, not in this table, so wait for
                 // the full snapshot.
-                let was_here = source.from == self.me;
-                source.is_complete &= !was_here;
+                let was_local = source.from == self.me;
+                source.is_complete &= !was_local;
                 source.from = from;
                 source.term = term;
                 source.generation = generation;
                 source.is_coarse = false;
                 source.fresh = 0;
-                if was_here {
+                if was_local {
                     self.losses += 1;
                     self.update_blind();
                 }
@@ -126,6 +131,7 @@ impl RouteTable {
         let Some(source) = self.sources.get_mut(&dest) else {
             return;
         };
+
         // A later release may allow filters that this one cannot parse, and thus cannot match.
         let filter = Filter::parse(filter, &Limits::default()).ok();
         let filter = filter.filter(|filter| !is_full || filter.group().is_some());
@@ -143,8 +149,9 @@ impl RouteTable {
         if source.from != from {
             return;
         }
+
         let generation = source.generation;
-        let before = if let Some(level) = client_level {
+        let replaced = if let Some(level) = client_level {
             self.devices
                 .insert(&filter, (dest, level), DirectEntry(generation))
                 .map(|old| old.0)
@@ -162,18 +169,24 @@ impl RouteTable {
                 .insert(&filter, dest, DirectEntry(generation))
                 .map(|old| old.0)
         };
-        source.uncount(before, &mut self.stale);
+
+        source.uncount(replaced, &mut self.stale);
         source.entries += 1;
         source.fresh += 1;
     }
 
     fn remove(&mut self, from: NodeId, dest: Dest, filter: &str, client_level: Option<u8>) {
-        let Some(source) = self.sources.get_mut(&dest).filter(|s| s.from == from) else {
+        let Some(source) = self
+            .sources
+            .get_mut(&dest)
+            .filter(|source| source.from == from)
+        else {
             return;
         };
         let Ok(filter) = Filter::parse(filter, &Limits::default()) else {
             return;
         };
+
         let removed = if let Some(level) = client_level {
             self.devices
                 .remove(&filter, &(dest, level))

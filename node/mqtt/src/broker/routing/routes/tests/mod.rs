@@ -56,15 +56,15 @@ impl Advertiser {
     /// Returns the next advertisement, and repeats it until it is acknowledged.
     fn next(&mut self, local: &LocalFilters) -> Option<Advertisement> {
         if self.open.is_none() {
-            let said = self.cursor.read(local)?;
-            if said.is_first {
+            let batch = self.cursor.read(local)?;
+            if batch.is_first {
                 (self.stream, self.sequence) = (self.stream + 1, 0);
             }
             self.open = Some(Advertisement {
                 boot: self.boot,
                 stream: self.stream,
                 sequence: self.sequence,
-                items: said.items,
+                items: batch.items,
             });
         }
         self.open.clone()
@@ -80,9 +80,9 @@ impl Advertiser {
 
     /// Sends all pending advertisements without loss.
     fn send_all(&mut self, local: &LocalFilters, from: NodeId, table: &mut RouteTable) {
-        while let Some(said) = self.next(local) {
-            let answer = table.apply(from, &said);
-            self.answered(answer);
+        while let Some(advertisement) = self.next(local) {
+            let applied = table.apply(from, &advertisement);
+            self.answered(applied);
         }
     }
 }
@@ -116,54 +116,57 @@ fn a_destination_without_a_snapshot_gets_every_message() {
 
 #[test]
 fn a_filter_is_advertised_once_and_withdrawn_with_its_last_session() {
-    let (mut local, mut mouth, mut table) = sender_and_receiver();
-    mouth.send_all(&local, A, &mut table);
+    let (mut local, mut advertiser, mut table) = sender_and_receiver();
+    advertiser.send_all(&local, A, &mut table);
+
     local.add(Dest::Node(A), &filter("a"));
     local.add(Dest::Node(A), &filter("a"));
-    let said = mouth.next(&local).expect("news");
-    assert_eq!(said.items.len(), 1);
-    table.apply(A, &said);
-    mouth.answered(Applied::Yes);
+    let advertisement = advertiser.next(&local).expect("news");
+    assert_eq!(advertisement.items.len(), 1);
+    table.apply(A, &advertisement);
+    advertiser.answered(Applied::Yes);
+
     local.remove(Dest::Node(A), &filter("a"));
     assert!(
-        mouth.next(&local).is_none(),
+        advertiser.next(&local).is_none(),
         "another session still wants it"
     );
     local.remove(Dest::Node(A), &filter("a"));
-    mouth.send_all(&local, A, &mut table);
+    advertiser.send_all(&local, A, &mut table);
     assert_eq!((find(&table, "a"), table.len()), ([].into(), 0));
 }
 
 #[test]
 fn a_burst_of_subscriptions_goes_in_one_message() {
-    let (mut local, mut mouth, mut table) = sender_and_receiver();
-    mouth.send_all(&local, A, &mut table);
+    let (mut local, mut advertiser, mut table) = sender_and_receiver();
+    advertiser.send_all(&local, A, &mut table);
     for number in 0..500 {
         local.add(Dest::Node(A), &filter(&format!("a/{number}")));
     }
-    let said = mouth.next(&local).expect("news");
-    assert_eq!(said.items.len(), 500);
-    table.apply(A, &said);
-    mouth.answered(Applied::Yes);
-    assert!(mouth.next(&local).is_none());
-    assert_eq!(mouth.cursor.covered(), local.version());
+    let advertisement = advertiser.next(&local).expect("news");
+    assert_eq!(advertisement.items.len(), 500);
+    table.apply(A, &advertisement);
+    advertiser.answered(Applied::Yes);
+    assert!(advertiser.next(&local).is_none());
+    assert_eq!(advertiser.cursor.covered(), local.version());
 }
 
 #[test]
 fn a_large_snapshot_is_split_into_messages() {
-    let (mut local, mut mouth, mut table) = sender_and_receiver();
+    let (mut local, mut advertiser, mut table) = sender_and_receiver();
     for number in 0..10_000 {
         local.add(Dest::Node(A), &filter(&format!("a/{number}")));
     }
-    let mut table_of_many = RouteTable::new(B, 0, 100_000);
-    table_of_many.update_peers(&[peer(A, 1, Reachability::Connected)]);
-    std::mem::swap(&mut table, &mut table_of_many);
+    let mut large_table = RouteTable::new(B, 0, 100_000);
+    large_table.update_peers(&[peer(A, 1, Reachability::Connected)]);
+    std::mem::swap(&mut table, &mut large_table);
+
     let mut messages = 0;
-    while let Some(said) = mouth.next(&local) {
-        assert!(said.items.len() < 5_000);
+    while let Some(advertisement) = advertiser.next(&local) {
+        assert!(advertisement.items.len() < 5_000);
         messages += 1;
-        let answer = table.apply(A, &said);
-        mouth.answered(answer);
+        let applied = table.apply(A, &advertisement);
+        advertiser.answered(applied);
     }
     assert!(messages > 2, "{messages}");
     assert_eq!(table.len(), 10_000);
@@ -172,18 +175,21 @@ fn a_large_snapshot_is_split_into_messages() {
 
 #[test]
 fn a_gap_triggers_a_snapshot_that_replaces_old_filters() {
-    let (mut local, mut mouth, mut table) = sender_and_receiver();
+    let (mut local, mut advertiser, mut table) = sender_and_receiver();
     local.add(Dest::Node(A), &filter("old"));
-    mouth.send_all(&local, A, &mut table);
+    advertiser.send_all(&local, A, &mut table);
+
     local.remove(Dest::Node(A), &filter("old"));
-    drop(mouth.next(&local).expect("news")); // Lose the message, but treat it as acknowledged.
-    mouth.answered(Applied::Yes);
+    drop(advertiser.next(&local).expect("news")); // Lose the message, but treat it as acknowledged.
+    advertiser.answered(Applied::Yes);
+
     local.add(Dest::Node(A), &filter("new"));
-    let said = mouth.next(&local).expect("news");
-    assert_eq!(table.apply(A, &said), Applied::Missed);
-    mouth.answered(Applied::Missed);
+    let advertisement = advertiser.next(&local).expect("news");
+    assert_eq!(table.apply(A, &advertisement), Applied::Missed);
+    advertiser.answered(Applied::Missed);
     assert_eq!(find(&table, "old"), [Dest::Node(A)].into());
-    mouth.send_all(&local, A, &mut table);
+
+    advertiser.send_all(&local, A, &mut table);
     assert_eq!(find(&table, "old"), [].into());
     assert_eq!(find(&table, "new"), [Dest::Node(A)].into());
     assert_eq!(table.len(), 1);

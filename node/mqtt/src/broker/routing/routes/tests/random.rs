@@ -155,14 +155,14 @@ impl Cluster {
         }
     }
 
-    fn advertise(&mut self, from: usize, to: usize, is_answer_lost: bool) {
-        let Some(mouth) = self.mouths.get_mut(&(from, to)) else {
+    fn advertise(&mut self, from: usize, to: usize, is_response_lost: bool) {
+        let Some(advertiser) = self.mouths.get_mut(&(from, to)) else {
             return;
         };
-        if let Some(said) = mouth.next(&self.locals[from]) {
-            let answer = self.tables[to].apply(id(from), &said);
-            if !is_answer_lost {
-                mouth.answered(answer);
+        if let Some(advertisement) = advertiser.next(&self.locals[from]) {
+            let applied = self.tables[to].apply(id(from), &advertisement);
+            if !is_response_lost {
+                advertiser.answered(applied);
             }
         }
     }

@@ -87,8 +87,8 @@ impl Backfill {
     }
 
     /// Activates the subscriptions at these positions, which every node now knows.
-    fn activate(&mut self, places: &[u64]) {
-        let is_due = |cursor: &mut Cursor| places.contains(&cursor.since);
+    fn activate(&mut self, positions: &[u64]) {
+        let is_due = |cursor: &mut Cursor| positions.contains(&cursor.since);
         self.cursors.extend(self.expected.extract_if(.., is_due));
     }
 
@@ -126,40 +126,43 @@ impl Backfill {
         let Some(cursor) = self.cursors.front_mut() else {
             return Next::Nothing;
         };
+
         let filter = cursor.filter.clone();
-        let legs = cursor.legs.get_or_insert_with(|| {
-            let all = if filter.has_wildcards() {
+        let shard_cursors = cursor.legs.get_or_insert_with(|| {
+            let target_shards = if filter.has_wildcards() {
                 (0..shards).map(ShardId).collect()
             } else {
                 vec![ShardId::for_key(filter.pattern(), shards)]
             };
-            let leg = ShardCursor {
-                shards: all,
+            let shard_cursor = ShardCursor {
+                shards: target_shards,
                 after: None,
             };
-            VecDeque::from([leg])
+            VecDeque::from([shard_cursor])
         });
-        let Some(mut leg) = legs.pop_front() else {
+        let Some(mut shard_cursor) = shard_cursors.pop_front() else {
             self.cursors.pop_front();
             return Next::Nothing;
         };
-        let first = leg.shards.first().and_then(|shard| owner(*shard));
-        let (mine, others) = leg
+
+        let first_owner = shard_cursor.shards.first().and_then(|shard| owner(*shard));
+        let (same_owner, others) = shard_cursor
             .shards
             .into_iter()
-            .partition(|shard| owner(*shard) == first);
+            .partition(|shard| owner(*shard) == first_owner);
         let others: Vec<_> = others;
         if !others.is_empty() {
-            legs.push_front(ShardCursor {
+            shard_cursors.push_front(ShardCursor {
                 shards: others,
-                after: leg.after.clone(),
+                after: shard_cursor.after.clone(),
             });
         }
-        leg.shards = mine;
-        legs.push_front(leg.clone());
+
+        shard_cursor.shards = same_owner;
+        shard_cursors.push_front(shard_cursor.clone());
         self.step = Step::Reading;
         Next::Read {
-            leg,
+            leg: shard_cursor,
             filter,
             serial: self.serial,
         }
@@ -171,27 +174,31 @@ impl Backfill {
             return;
         }
         self.step = Step::Idle;
-        let legs = self
+        let shard_cursors = self
             .cursors
             .front_mut()
             .and_then(|cursor| cursor.legs.as_mut());
-        let (Some(legs), Some(page)) = (legs, page) else {
+        let (Some(shard_cursors), Some(page)) = (shard_cursors, page) else {
             return;
         };
-        if let Some(mut leg) = legs.pop_front() {
+
+        if let Some(mut shard_cursor) = shard_cursors.pop_front() {
             if !page.refused.is_empty() {
-                leg.shards.retain(|shard| !page.refused.contains(shard));
+                shard_cursor
+                    .shards
+                    .retain(|shard| !page.refused.contains(shard));
                 // Retry these last, when they have a new owner.
-                legs.push_back(ShardCursor {
+                shard_cursors.push_back(ShardCursor {
                     shards: page.refused,
-                    after: leg.after.clone(),
+                    after: shard_cursor.after.clone(),
                 });
             }
-            if page.next.is_some() && !leg.shards.is_empty() {
-                leg.after = page.next;
-                legs.push_front(leg);
+            if page.next.is_some() && !shard_cursor.shards.is_empty() {
+                shard_cursor.after = page.next;
+                shard_cursors.push_front(shard_cursor);
             }
         }
+
         self.step = Step::Page(page.messages.into_iter().map(Arc::new).collect());
     }
 
@@ -200,13 +207,15 @@ impl Backfill {
         let (Step::Page(page), Some(cursor)) = (&mut self.step, self.cursors.front()) else {
             return None;
         };
-        let (options, since) = (cursor.options, cursor.since);
+        let options = cursor.options;
+        let since = cursor.since;
         while let Some(message) = page.pop_front() {
             let is_own = options.no_local && message.publisher.as_ref() == Some(client);
             if !is_own && !self.latest.covers(&message, since) {
                 return Some((message, options));
             }
         }
+
         self.step = Step::Idle;
         if cursor.legs.as_ref().is_some_and(VecDeque::is_empty) {
             self.cursors.pop_front();
@@ -222,8 +231,8 @@ impl Backfill {
     }
 
     /// Records a backfilled message that may also arrive live. `kept` is the outcome of storing it.
-    pub(super) fn record_backfilled(&mut self, retained: &Delivery, kept: &Pending) {
-        self.latest.record_backfilled(retained, kept);
+    pub(super) fn record_backfilled(&mut self, retained: &Delivery, commit: &Pending) {
+        self.latest.record_backfilled(retained, commit);
     }
 
     /// If a live message was already backfilled, returns the outcome of storing that copy.
@@ -233,13 +242,15 @@ impl Backfill {
 
     /// Records a live message with the retain flag.
     fn record_live(&mut self, message: &Message) {
-        let (topic, accepted) = (&message.topic, message.received_at);
+        let topic = &message.topic;
+        let received_at = message.received_at;
         if self.is_finished() {
             return self.latest.forget(topic);
         }
-        if self.latest.record_live(topic, accepted) {
+        if self.latest.record_live(topic, received_at) {
             return;
         }
+
         // At the topic limit, filter the current page one last time and repeat any read in
         // progress.
         match (&mut self.step, self.cursors.front()) {
@@ -250,7 +261,7 @@ impl Backfill {
             (Step::Page(_) | Step::Idle, _) => {},
         }
         self.latest.clear();
-        self.latest.record_live(topic, accepted);
+        self.latest.record_live(topic, received_at);
     }
 
     /// Returns true if the caller must start the task that expires backfilled entries.
@@ -272,11 +283,11 @@ impl State {
         &mut self,
         change: impl FnOnce(&mut Backfill) -> R,
     ) -> Option<R> {
-        let owed = self.backfill.as_deref_mut()?;
-        let result = change(owed);
-        if owed.is_finished() {
-            owed.latest.drop_live_entries();
-            if owed.latest.is_empty() {
+        let backfill = self.backfill.as_deref_mut()?;
+        let result = change(backfill);
+        if backfill.is_finished() {
+            backfill.latest.drop_live_entries();
+            if backfill.latest.is_empty() {
                 self.backfill = None;
             }
         }
@@ -284,8 +295,8 @@ impl State {
     }
 
     /// Starts the backfill of the subscriptions at these positions.
-    pub(crate) fn activate_backfill(&mut self, places: &[u64]) {
-        self.with_backfill(|owed| owed.activate(places));
+    pub(crate) fn activate_backfill(&mut self, positions: &[u64]) {
+        self.with_backfill(|backfill| backfill.activate(positions));
     }
 
     /// See [`Backfill::take_duplicate`].
@@ -293,14 +304,14 @@ impl State {
         if !delivery.message.retain || delivery.share.is_some() {
             return None;
         }
-        self.with_backfill(|owed| owed.take_duplicate(delivery))
+        self.with_backfill(|backfill| backfill.take_duplicate(delivery))
             .flatten()
     }
 
     /// Records a live message, which may be newer than the topic's retained one.
     pub(crate) fn record_live(&mut self, message: &Message) {
         if message.retain {
-            self.with_backfill(|owed| owed.record_live(message));
+            self.with_backfill(|backfill| backfill.record_live(message));
         }
     }
 }
