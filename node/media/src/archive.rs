@@ -63,7 +63,7 @@ impl AttachmentWriter for Upload {
 /// is stored unchanged. Blocking.
 pub fn unpack(
     mut file: impl Read + Seek,
-    into: &mut impl AttachmentWriter,
+    writer: &mut impl AttachmentWriter,
     bytes_max: u64,
 ) -> Result<Vec<Entry>, ArchiveError> {
     let size = file.seek(SeekFrom::End(0)).map_err(MediaError::from)?;
@@ -73,24 +73,29 @@ pub fn unpack(
         if size > PICTURE_BYTES_MAX {
             return Err(ArchiveError::TooLarge(PICTURE_BYTES_MAX));
         }
-        copy(Entry::Picture, head.as_slice().chain(file), size, into)?;
+        copy(Entry::Picture, head.as_slice().chain(file), size, writer)?;
         return Ok(vec![Entry::Picture]);
     }
-    let left = Cell::new(DIRECTORY_BYTES_MAX);
+
+    let remaining = Cell::new(DIRECTORY_BYTES_MAX);
     let inner = BufReader::new(file);
-    let mut archive = match ZipArchive::new(LimitedReader { inner, left: &left }) {
-        Err(_) if left.get() == 0 => return Err(ArchiveError::TooManyEntries),
-        opened => opened.map_err(damaged)?,
+    let mut archive = match ZipArchive::new(LimitedReader {
+        inner,
+        left: &remaining,
+    }) {
+        Err(_) if remaining.get() == 0 => return Err(ArchiveError::TooManyEntries),
+        result => result.map_err(damaged)?,
     };
+
     // Bound the input: entries may overlap, and a long deflate stream may produce no output.
-    left.set(size.saturating_mul(2).saturating_add(DIRECTORY_BYTES_MAX));
-    let wanted = select_entries(&archive, bytes_max)?;
-    for (entry, index) in &wanted {
+    remaining.set(size.saturating_mul(2).saturating_add(DIRECTORY_BYTES_MAX));
+    let entries = select_entries(&archive, bytes_max)?;
+    for (entry, index) in &entries {
         let file = archive.by_index(*index).map_err(damaged)?;
         let size = file.size();
-        copy(*entry, file, size, into)?;
+        copy(*entry, file, size, writer)?;
     }
-    Ok(wanted.into_keys().collect())
+    Ok(entries.into_keys().collect())
 }
 
 /// Validates all entries before any is read. Returns the entries to unpack, with their indexes.
@@ -104,52 +109,58 @@ fn select_entries(
     if archive.has_duplicate_names() {
         return Err(damaged("two entries have the same name"));
     }
-    let (mut wanted, mut bytes) = (BTreeMap::new(), 0_u64);
+
+    let mut selected = BTreeMap::new();
+    let mut bytes = 0_u64;
     for index in 0..archive.len() {
         let file = archive.by_index_data(index).map_err(damaged)?;
         let name = String::from_utf8_lossy(file.name_raw());
-        let refused = |why| ArchiveError::Entry {
+        let entry_error = |reason| ArchiveError::Entry {
             name: name.chars().take(SHOWN_CHARS_MAX).collect(),
-            why,
+            why: reason,
         };
-        let entry = Entry::from_name(&name).map_err(|bad| match bad {
-            FileNameError::Unsafe => refused("has `..` or a control character"),
+        let entry = Entry::from_name(&name).map_err(|error| match error {
+            FileNameError::Unsafe => entry_error("has `..` or a control character"),
             FileNameError::Unnumbered => {
-                refused("is a segment whose name does not end in its number")
+                entry_error("is a segment whose name does not end in its number")
             },
         })?;
+
         bytes = bytes.saturating_add(file.size());
         match entry {
             _ if bytes > bytes_max => return Err(ArchiveError::TooLarge(bytes_max)),
-            _ if file.is_symlink() => return Err(refused("is a symbolic link")),
+            _ if file.is_symlink() => return Err(entry_error("is a symbolic link")),
             None => {},
             Some(Entry::Key) if file.size() != KEY_BYTES => {
-                return Err(refused("is not a key of 16 bytes"));
+                return Err(entry_error("is not a key of 16 bytes"));
             },
             Some(_) if file.size() == 0 => {},
-            Some(Entry::Picture) if wanted.contains_key(&Entry::Picture) => {},
+            Some(Entry::Picture) if selected.contains_key(&Entry::Picture) => {},
             Some(Entry::Picture) if file.size() > PICTURE_BYTES_MAX => {
-                return Err(refused("is a picture of more than 10 MiB"));
+                return Err(entry_error("is a picture of more than 10 MiB"));
             },
-            Some(entry) if wanted.contains_key(&entry) => return Err(refused("appears twice")),
-            Some(entry) => wanted.extend([(entry, index)]),
+            Some(entry) if selected.contains_key(&entry) => {
+                return Err(entry_error("appears twice"));
+            },
+            Some(entry) => selected.extend([(entry, index)]),
         }
     }
-    if wanted.is_empty() {
+
+    if selected.is_empty() {
         return Err(ArchiveError::Empty);
     }
-    Ok(wanted)
+    Ok(selected)
 }
 
 /// Copies an entry that must have exactly `size` bytes. The library verifies the checksum at the
 /// end.
 fn copy(
     entry: Entry,
-    mut from: impl Read,
+    mut reader: impl Read,
     size: u64,
-    into: &mut impl AttachmentWriter,
+    writer: &mut impl AttachmentWriter,
 ) -> Result<(), ArchiveError> {
-    let head = read_magic(&mut from).map_err(damaged)?;
+    let head = read_magic(&mut reader).map_err(damaged)?;
     let content_type = match entry {
         Entry::Key => "application/octet-stream",
         Entry::Segment { .. } => "video/MP2T",
@@ -157,21 +168,23 @@ fn copy(
         Entry::Picture => "image/jpeg",
     };
     let name = entry.attachment();
-    into.begin(&name, content_type);
-    let mut from = head.as_slice().chain(from);
-    let (mut buffer, mut left) = (vec![0; BUFFER_BYTES], size);
+    writer.begin(&name, content_type);
+
+    let mut reader = head.as_slice().chain(reader);
+    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut remaining = size;
     loop {
-        let read = from.read(&mut buffer).map_err(damaged)?;
-        left = match left.checked_sub(read as u64) {
-            Some(0) if read == 0 => return Ok(()),
-            Some(left) if read > 0 => left,
+        let bytes_read = reader.read(&mut buffer).map_err(damaged)?;
+        remaining = match remaining.checked_sub(bytes_read as u64) {
+            Some(0) if bytes_read == 0 => return Ok(()),
+            Some(remaining) if bytes_read > 0 => remaining,
             Some(_) | None => {
-                let why = "does not have the size that the archive declares";
-                return Err(ArchiveError::Entry { name, why });
+                let reason = "does not have the size that the archive declares";
+                return Err(ArchiveError::Entry { name, why: reason });
             },
         };
-        let written = into.write_all(buffer.get(..read).unwrap_or_default());
-        written.map_err(MediaError::from)?;
+        let result = writer.write_all(buffer.get(..bytes_read).unwrap_or_default());
+        result.map_err(MediaError::from)?;
     }
 }
 
@@ -183,8 +196,8 @@ fn read_magic(file: &mut impl Read) -> io::Result<Vec<u8>> {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-fn damaged(why: impl ToString) -> ArchiveError {
-    ArchiveError::Damaged(why.to_string())
+fn damaged(reason: impl ToString) -> ArchiveError {
+    ArchiveError::Damaged(reason.to_string())
 }
 
 /// Reader with a limit on the total bytes read.
@@ -198,9 +211,10 @@ impl<R: Read> Read for LimitedReader<'_, R> {
         if self.left.get() == 0 {
             return Err(io::Error::other("its entries overlap"));
         }
-        let read = self.inner.read(buffer)?;
-        self.left.set(self.left.get().saturating_sub(read as u64));
-        Ok(read)
+        let bytes_read = self.inner.read(buffer)?;
+        self.left
+            .set(self.left.get().saturating_sub(bytes_read as u64));
+        Ok(bytes_read)
     }
 }
 
@@ -307,29 +321,33 @@ mod tests {
         let options = SimpleFileOptions::default();
         link.add_symlink("1080p/1.ts", "elsewhere", options)
             .unwrap();
-        let many = |count: usize| {
+        let with_entries = |count: usize| {
             let names: Vec<_> = (0..count).map(|n| format!("{n:0200}")).collect();
             let entries: Vec<_> = names.iter().map(|name| (name.as_str(), &b""[..])).collect();
             zip(&entries)
         };
-        let two = zip(&[("720p/1.ts", b"a"), ("720p/2.ts", b"b")]);
+        let two_entries = zip(&[("720p/1.ts", b"a"), ("720p/2.ts", b"b")]);
+
         for (file, cause) in [
             (zip(&[("720p/1.ts", b"a"), ("../x", b"b")]), "has `..`"),
             (zip(&[("a\\..\\..\\x.jpg", b"b")]), "has `..`"),
             (link.finish().unwrap().into_inner(), "symbolic link"),
             (zip(&[("720p/1.ts", b"a"), ("/720p/01.ts", b"b")]), "twice"),
-            (forged(two.clone(), b"2.ts", b"1.ts"), "same name"),
-            (many(501), "more than 500 entries"),
-            (many(5000), "more than 500 entries"),
+            (forged(two_entries.clone(), b"2.ts", b"1.ts"), "same name"),
+            (with_entries(501), "more than 500 entries"),
+            (with_entries(5000), "more than 500 entries"),
             (zip(&[("720p/1.ts", &vec![0; 2 << 20])]), "unpacks to more"),
             (zip(&[("aes.key", b"short")]), "16 bytes"),
             (zip(&[("notes.txt", b"x")]), "neither"),
             (zip(&[KEY, ("720p/clip.ts", b"x")]), "its number"),
-            (two[..two.len() / 2].to_vec(), "complete ZIP"),
+            (
+                two_entries[..two_entries.len() / 2].to_vec(),
+                "complete ZIP",
+            ),
             (vec![1; 3 << 20], "complete ZIP"),
         ] {
-            let (why, written) = refused(&file);
-            assert!(why.contains(cause) && written == 0, "{cause}: {why}");
+            let (error, written) = refused(&file);
+            assert!(error.contains(cause) && written == 0, "{cause}: {error}");
         }
     }
 

@@ -67,19 +67,20 @@ impl Bucket {
     pub fn new(
         endpoint: &str,
         (name, region): (&str, &str),
-        is_in_host: bool,
+        is_virtual_host: bool,
         (key, secret): (&str, &str),
         tls: ClientConfig,
     ) -> Result<Self, String> {
-        let style = if is_in_host {
+        let style = if is_virtual_host {
             UrlStyle::VirtualHost
         } else {
             UrlStyle::Path
         };
         let url = endpoint.parse().map_err(|_malformed| "not a valid URL")?;
         let bucket = rusty_s3::Bucket::new(url, style, name.to_owned(), region.to_owned());
+
         Ok(Self {
-            address: bucket.map_err(|why| why.to_string())?,
+            address: bucket.map_err(|error| error.to_string())?,
             credentials: Credentials::new(key, secret),
             prefix: String::new(),
             allows_http: endpoint.starts_with("http://"),
@@ -124,9 +125,9 @@ impl Client {
         self
     }
 
-    fn error(&self, why: String) -> MediaError {
+    fn error(&self, reason: String) -> MediaError {
         counter!(BUCKET_FAILURES).increment(self.counts_failures.into());
-        MediaError::Store(why)
+        MediaError::Store(reason)
     }
 
     fn full_key(&self, key: &str) -> String {
@@ -145,15 +146,16 @@ impl Client {
 
     /// Reads a whole object into memory.
     pub async fn get(&self, key: &str, bytes_max: usize) -> Result<Bytes, MediaError> {
-        let (bucket, key) = (&self.bucket, self.full_key(key));
+        let bucket = &self.bucket;
+        let key = self.full_key(key);
         let action = bucket.address.get_object(Some(&bucket.credentials), &key);
         let url = action.sign(SIGNATURE_TTL);
         let attempt = || (request(Method::GET, url.as_str()), empty_body());
-        let answer = self.call(&attempt, response_bounds(bytes_max)).await?;
-        if answer.is_cut {
+        let response = self.call(&attempt, response_bounds(bytes_max)).await?;
+        if response.is_cut {
             return Err(self.error(format!("{key} exceeds {bytes_max} bytes")));
         }
-        Ok(answer.body)
+        Ok(response.body)
     }
 
     pub(crate) async fn put(
@@ -173,19 +175,21 @@ impl Client {
         bytes: u64,
         body: &(dyn Fn() -> Body + Sync),
     ) -> Result<(), MediaError> {
-        let (bucket, key) = (&self.bucket, self.full_key(key));
+        let bucket = &self.bucket;
+        let key = self.full_key(key);
         let action = bucket.address.put_object(Some(&bucket.credentials), &key);
-        let bounds = ResponseLimits {
+        let limits = ResponseLimits {
             bytes: ERROR_BODY_BYTES_MAX,
             time: REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN),
         };
+
         let url = action.sign(SIGNATURE_TTL);
         let attempt = || {
             // S3 requires the content length in advance.
             let request = request(Method::PUT, url.as_str()).header(header::CONTENT_LENGTH, bytes);
             (request, body())
         };
-        self.call(&attempt, bounds).await.map(drop)
+        self.call(&attempt, limits).await.map(drop)
     }
 
     pub(crate) async fn read(
@@ -197,7 +201,9 @@ impl Client {
         if bytes == 0 {
             return Ok(Bytes::new());
         }
-        let (bucket, key) = (&self.bucket, self.full_key(&key_of(id)));
+
+        let bucket = &self.bucket;
+        let key = self.full_key(&key_of(id));
         let action = bucket.address.get_object(Some(&bucket.credentials), &key);
         let range = format!("bytes={offset}-{}", offset + bytes as u64 - 1);
         let url = action.sign(SIGNATURE_TTL);
@@ -207,18 +213,20 @@ impl Client {
                 empty_body(),
             )
         };
-        let answer = self.call(&attempt, response_bounds(bytes)).await?;
-        if answer.is_cut || answer.body.len() != bytes {
+
+        let response = self.call(&attempt, response_bounds(bytes)).await?;
+        if response.is_cut || response.body.len() != bytes {
             return Err(
                 self.error("the response does not match the requested byte range".to_owned())
             );
         }
-        Ok(answer.body)
+        Ok(response.body)
     }
 
     /// Idempotent.
     pub async fn delete(&self, key: &str) -> Result<(), MediaError> {
-        let (bucket, key) = (&self.bucket, self.full_key(key));
+        let bucket = &self.bucket;
+        let key = self.full_key(key);
         let action = bucket
             .address
             .delete_object(Some(&bucket.credentials), &key);
@@ -226,7 +234,7 @@ impl Client {
         let attempt = || (request(Method::DELETE, url.as_str()), empty_body());
         match self.call(&attempt, response_bounds(0)).await {
             Ok(_) | Err(MediaError::Gone) => Ok(()),
-            Err(why) => Err(why),
+            Err(error) => Err(error),
         }
     }
 
@@ -234,30 +242,37 @@ impl Client {
     async fn call(
         &self,
         attempt: &(dyn Fn() -> (Builder, Body) + Sync),
-        bounds: ResponseLimits,
+        limits: ResponseLimits,
     ) -> Result<WebResponse, MediaError> {
-        let (began, mut pauses) = (Instant::now(), RETRY_PAUSES.into_iter());
-        let answer = loop {
+        let started_at = Instant::now();
+        let mut pauses = RETRY_PAUSES.into_iter();
+        let response = loop {
             let (request, body) = attempt();
             let request = request
                 .body(body)
-                .map_err(|why| self.error(why.to_string()))?;
-            let answer = self.web.call(request, bounds).await;
-            let is_final = answer.as_ref().is_ok_and(|answer| !is_retryable(answer));
+                .map_err(|error| self.error(error.to_string()))?;
+            let response = self.web.call(request, limits).await;
+            let is_final = response
+                .as_ref()
+                .is_ok_and(|response| !is_retryable(response));
             match pauses.next() {
-                Some(pause) if !is_final && began.elapsed() < bounds.time => sleep(pause).await,
-                Some(_) | None => break answer,
+                Some(pause) if !is_final && started_at.elapsed() < limits.time => {
+                    sleep(pause).await
+                },
+                Some(_) | None => break response,
             }
         };
-        let answer = answer.map_err(|unanswered| self.error(unanswered.detail))?;
-        if answer.status.is_success() {
-            return Ok(answer);
+
+        let response = response.map_err(|error| self.error(error.detail))?;
+        if response.status.is_success() {
+            return Ok(response);
         }
-        let code = error_code(&answer);
-        if answer.status == StatusCode::NOT_FOUND && code == "NoSuchKey" {
+
+        let code = error_code(&response);
+        if response.status == StatusCode::NOT_FOUND && code == "NoSuchKey" {
             return Err(MediaError::Gone);
         }
-        Err(self.error(format!("it answers {} {code}", answer.status.as_u16())))
+        Err(self.error(format!("it answers {} {code}", response.status.as_u16())))
     }
 }
 
@@ -266,8 +281,8 @@ pub(crate) fn key_of(id: FileId) -> String {
 }
 
 /// The `Code` of an S3 error. The rest of the body may repeat the signed request.
-fn error_code(answer: &WebResponse) -> String {
-    let text = String::from_utf8_lossy(&answer.body);
+fn error_code(response: &WebResponse) -> String {
+    let text = String::from_utf8_lossy(&response.body);
     let code = text.split_once("<Code>").map_or("", |(_, rest)| rest);
     code.chars()
         .take_while(char::is_ascii_alphanumeric)
@@ -275,10 +290,10 @@ fn error_code(answer: &WebResponse) -> String {
 }
 
 /// S3 reports a stalled upload with status 400, and a concurrent operation with 409.
-fn is_retryable(answer: &WebResponse) -> bool {
-    answer.is_transient()
-        || (answer.status.is_client_error()
-            && ["RequestTimeout", "OperationAborted"].contains(&error_code(answer).as_str()))
+fn is_retryable(response: &WebResponse) -> bool {
+    response.is_transient()
+        || (response.status.is_client_error()
+            && ["RequestTimeout", "OperationAborted"].contains(&error_code(response).as_str()))
 }
 
 fn request(method: Method, url: &str) -> Builder {

@@ -47,12 +47,13 @@ impl Folder {
     }
 
     fn marker(&self, pending: PendingFile) -> PathBuf {
-        let place = match pending.file.place {
+        let location = match pending.file.place {
             MediaLocation::Node(_) => "disk",
             MediaLocation::Bucket => "s3",
         };
-        let (id, shard) = (pending.file.id, pending.shard.0);
-        self.0.join(format!("pending/{id}.{shard}.{place}"))
+        let id = pending.file.id;
+        let shard = pending.shard.0;
+        self.0.join(format!("pending/{id}.{shard}.{location}"))
     }
 
     pub(crate) fn create(&self, id: FileId) -> io::Result<File> {
@@ -103,11 +104,11 @@ impl Folder {
     /// Deletes a file and returns the bytes freed.
     pub(crate) fn delete(&self, id: FileId) -> io::Result<u64> {
         let path = self.file(id);
-        let deleted = fs::metadata(&path).and_then(|facts| {
+        let freed = fs::metadata(&path).and_then(|metadata| {
             fs::remove_file(&path)?;
-            Ok(allocated_bytes(facts.len()))
+            Ok(allocated_bytes(metadata.len()))
         });
-        ignore_not_found(deleted)
+        ignore_not_found(freed)
     }
 
     /// Deletes the files of all earlier hours and returns the bytes freed.
@@ -132,9 +133,11 @@ impl Folder {
         after: Option<FileId>,
         limit: usize,
     ) -> io::Result<Vec<(FileId, u64)>> {
-        let (mut hours, mut files) = (self.hours()?, Vec::new());
+        let mut hours = self.hours()?;
+        let mut files = Vec::new();
         hours.retain(|hour| Some(*hour) >= after.map(|id| hour_of(id.at)));
         hours.sort_unstable();
+
         for hour in hours {
             let entries = entries(&self.hour(hour))?.into_iter();
             let ids = entries.filter_map(|entry| FileId::parse(entry.file_name().to_str()?));
@@ -151,31 +154,39 @@ impl Folder {
 
     /// Returns the quota usage of an hour's files that are older than `before`.
     pub(crate) fn measure(&self, hour: u64, before: Timestamp) -> io::Result<u64> {
-        let cost_of = |entry: &DirEntry| {
+        let allocated_size = |entry: &DirEntry| {
             let id = FileId::parse(entry.file_name().to_str()?)?;
             let bytes = entry.metadata().ok()?.len();
             (id.at < before).then(|| allocated_bytes(bytes))
         };
-        Ok(entries(&self.hour(hour))?.iter().filter_map(cost_of).sum())
+        Ok(entries(&self.hour(hour))?
+            .iter()
+            .filter_map(allocated_size)
+            .sum())
     }
 
     /// Deletes the partial uploads of the previous run and returns its pending files.
-    pub(crate) fn recover(&self, me: NodeId) -> io::Result<Vec<PendingFile>> {
+    pub(crate) fn recover(&self, node_id: NodeId) -> io::Result<Vec<PendingFile>> {
         ignore_not_found(fs::remove_dir_all(self.0.join("incoming")))?;
-        let pending = |entry: &DirEntry| {
+
+        let parse_marker = |entry: &DirEntry| {
             let name = entry.file_name();
             let mut parts = name.to_str()?.split('.');
             let id = FileId::parse(parts.next()?)?;
             let shard = ShardId(parts.next()?.parse().ok()?);
-            let place = match parts.next()? {
+            let location = match parts.next()? {
                 "s3" => MediaLocation::Bucket,
-                _ => MediaLocation::Node(me),
+                _ => MediaLocation::Node(node_id),
             };
-            let file = MediaFile { id, place };
+            let file = MediaFile {
+                id,
+                place: location,
+            };
             Some(PendingFile { file, shard })
         };
+
         let markers = entries(&self.0.join("pending"))?;
-        Ok(markers.iter().filter_map(pending).collect())
+        Ok(markers.iter().filter_map(parse_marker).collect())
     }
 }
 

@@ -103,21 +103,21 @@ impl Media {
     /// Opens the store and deletes partial uploads. `shards` is the cluster's shard count.
     pub fn open(
         config: Config,
-        (me, shards): (NodeId, u16),
+        (node_id, shards): (NodeId, u16),
         environment: Arc<dyn Environment>,
     ) -> io::Result<Self> {
         let folder = Folder(config.folder.clone());
-        let pending = folder.recover(me)?.into_iter();
+        let pending = folder.recover(node_id)?.into_iter();
         Ok(Self(Arc::new(Inner {
             client: config.bucket.clone().map(Client::new),
-            abandoned: Mutex::new(pending.map(|one| (Instant::now(), one)).collect()),
+            abandoned: Mutex::new(pending.map(|file| (Instant::now(), file)).collect()),
             opened_at: environment.now(),
             used_bytes: AtomicI64::new(0),
             is_leaving: AtomicBool::new(false),
             config,
             folder,
             environment,
-            me,
+            me: node_id,
             shards,
         })))
     }
@@ -154,16 +154,18 @@ impl Media {
     /// Starts an upload for an event of `device`. Both `bytes_max` and the configured limit bound
     /// its size.
     pub async fn upload(&self, device: &DeviceId, bytes_max: u64) -> Result<Upload, MediaError> {
-        let (now, bytes_max) = (
-            self.0.environment.now(),
-            bytes_max.min(self.file_bytes_max()),
-        );
+        let now = self.0.environment.now();
+        let bytes_max = bytes_max.min(self.file_bytes_max());
         self.create(device, now, bytes_max).await
     }
 
     /// Starts a copy of another node's file. The copy expires at the same time as the original.
-    pub async fn upload_copy(&self, device: &DeviceId, of: FileId) -> Result<Upload, MediaError> {
-        self.create(device, of.at, u64::MAX).await
+    pub async fn upload_copy(
+        &self,
+        device: &DeviceId,
+        source: FileId,
+    ) -> Result<Upload, MediaError> {
+        self.create(device, source.at, u64::MAX).await
     }
 
     async fn create(
@@ -173,6 +175,7 @@ impl Media {
         bytes_max: u64,
     ) -> Result<Upload, MediaError> {
         self.0.check_staying()?;
+
         let id = FileId {
             at,
             nonce: rand::random(),
@@ -184,6 +187,7 @@ impl Media {
             },
             shard: ShardId::for_key(device.as_str(), self.0.shards),
         };
+
         let media = self.clone();
         self.blocking(move |_| Upload::create(media, pending, bytes_max))
             .await
@@ -252,8 +256,13 @@ impl Media {
     /// earlier, when their events release them. This sweep catches orphans, for example after a
     /// restore.
     pub async fn delete_expired(&self) -> Result<(), MediaError> {
-        let keep = u64::try_from(self.0.config.keep.as_millis()).unwrap_or(u64::MAX);
-        let oldest = self.0.environment.now().millis().saturating_sub(keep);
+        let retention_millis = u64::try_from(self.0.config.keep.as_millis()).unwrap_or(u64::MAX);
+        let oldest = self
+            .0
+            .environment
+            .now()
+            .millis()
+            .saturating_sub(retention_millis);
         let hour = hour_of(Timestamp::from_millis(oldest)).saturating_sub(1);
         let delete = move |inner: &Inner| {
             inner.release(inner.folder.delete_before(hour)?);
@@ -265,8 +274,8 @@ impl Media {
     /// Returns the pending files that were abandoned long enough ago for the shard owner to know
     /// whether an event references them.
     pub fn abandoned(&self) -> Vec<PendingFile> {
-        let all = self.0.abandoned.lock();
-        let due = all
+        let abandoned = self.0.abandoned.lock();
+        let due = abandoned
             .iter()
             .filter(|(at, _)| at.elapsed() >= PENDING_GRACE_PERIOD);
         due.map(|(_, pending)| *pending).collect()
@@ -276,14 +285,14 @@ impl Media {
     pub async fn resolve_pending(
         &self,
         pending: PendingFile,
-        is_held: bool,
+        is_referenced: bool,
     ) -> Result<(), MediaError> {
-        if !is_held {
+        if !is_referenced {
             self.delete(pending.file).await?;
         }
         self.blocking(move |inner| Ok(inner.folder.unmark(pending)?))
             .await?;
-        self.0.abandoned.lock().retain(|(_, one)| *one != pending);
+        self.0.abandoned.lock().retain(|(_, file)| *file != pending);
         Ok(())
     }
 
@@ -299,14 +308,14 @@ impl Media {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, MediaError> + Send + 'static,
 ) -> Result<T, MediaError> {
-    let done = spawn_blocking(work).await;
-    done.unwrap_or_else(|ended| Err(MediaError::Io(ended.to_string())))
+    let result = spawn_blocking(work).await;
+    result.unwrap_or_else(|error| Err(MediaError::Io(error.to_string())))
 }
 
 impl Inner {
     pub(crate) fn client(&self) -> Result<&Client, MediaError> {
-        let unknown = || MediaError::Store("this node has no `media.s3_bucket`".to_owned());
-        self.client.as_ref().ok_or_else(unknown)
+        let no_bucket = || MediaError::Store("this node has no `media.s3_bucket`".to_owned());
+        self.client.as_ref().ok_or_else(no_bucket)
     }
 
     pub(crate) fn check_staying(&self) -> Result<(), MediaError> {
@@ -347,9 +356,9 @@ impl Inner {
     }
 }
 
-fn full(why: &'static str) -> MediaError {
+fn full(reason: &'static str) -> MediaError {
     counter!(FULL).increment(1);
-    MediaError::Full(why)
+    MediaError::Full(reason)
 }
 
 fn signed(bytes: u64) -> i64 {

@@ -92,20 +92,23 @@ impl Upload {
     }
 
     fn append(&mut self, bytes: &[u8]) -> Result<(), MediaError> {
-        let (inner, after) = (&self.media.0, self.bytes + bytes.len() as u64);
-        if after > self.bytes_max {
+        let inner = &self.media.0;
+        let new_size = self.bytes + bytes.len() as u64;
+        if new_size > self.bytes_max {
             return Err(MediaError::TooLarge(self.bytes_max));
         }
-        if after / DISK_CHECK_INTERVAL_BYTES > self.bytes / DISK_CHECK_INTERVAL_BYTES {
+        if new_size / DISK_CHECK_INTERVAL_BYTES > self.bytes / DISK_CHECK_INTERVAL_BYTES {
             inner.check_disk(DISK_CHECK_INTERVAL_BYTES + bytes.len() as u64)?;
         }
-        inner.reserve(allocated_bytes(after).saturating_sub(self.reserved_bytes))?;
-        self.reserved_bytes = self.reserved_bytes.max(allocated_bytes(after));
+
+        inner.reserve(allocated_bytes(new_size).saturating_sub(self.reserved_bytes))?;
+        self.reserved_bytes = self.reserved_bytes.max(allocated_bytes(new_size));
         self.file.write_all(bytes)?;
-        self.bytes = after;
+        self.bytes = new_size;
+
         let current = self.current.as_ref();
         if let Some(attachment) = current.and_then(|name| self.attachments.get_mut(name)) {
-            attachment.size = after - attachment.offset;
+            attachment.size = new_size - attachment.offset;
         }
         Ok(())
     }
@@ -120,7 +123,8 @@ impl Upload {
         mut self,
         stream: impl Stream<Item = Result<Bytes, E>>,
     ) -> Result<Self, MediaError> {
-        let (mut stream, mut buffer) = (pin!(stream), Vec::new());
+        let mut stream = pin!(stream);
+        let mut buffer = Vec::new();
         while let Some(chunk) = stream.next().await.map(Result::ok) {
             buffer.extend_from_slice(&chunk.ok_or(MediaError::Incomplete)?);
             if buffer.len() >= BUFFER_BYTES {
@@ -134,7 +138,8 @@ impl Upload {
     pub async fn finish(self) -> Result<StoredFile, MediaError> {
         let (upload, stored) = blocking(move || self.persist()).await?;
         if stored.pending.file.place == MediaLocation::Bucket {
-            let (client, file) = (upload.media.0.client()?, upload.reader()?);
+            let client = upload.media.0.client()?;
+            let file = upload.reader()?;
             client.put(stored.id(), file, upload.bytes).await?;
         }
         counter!(STORED).increment(1);
@@ -150,6 +155,7 @@ impl Upload {
             pending: self.pending,
             is_settled: false,
         };
+
         // After the marker exists, so that a handover either sees the marker or stops this upload.
         self.media.0.check_staying()?;
         if self.pending.file.place != MediaLocation::Bucket {
@@ -188,10 +194,10 @@ impl StoredFile {
     }
 
     /// Records whether an event references the file, and deletes the file if none does.
-    pub async fn resolve(mut self, is_held: bool) {
+    pub async fn resolve(mut self, is_referenced: bool) {
         self.is_settled = self
             .media
-            .resolve_pending(self.pending, is_held)
+            .resolve_pending(self.pending, is_referenced)
             .await
             .is_ok();
     }
@@ -200,8 +206,8 @@ impl StoredFile {
 impl Drop for StoredFile {
     fn drop(&mut self) {
         if !self.is_settled {
-            let since = (Instant::now(), self.pending);
-            self.media.0.abandoned.lock().push(since);
+            let entry = (Instant::now(), self.pending);
+            self.media.0.abandoned.lock().push(entry);
         }
     }
 }

@@ -62,6 +62,7 @@ impl Client {
                 TIMEOUT,
             )
             .await?;
+
         let id = elements(&response, "UploadId").pop();
         Ok(MultipartUpload {
             client: self,
@@ -83,10 +84,11 @@ impl Client {
     ) -> Result<WebResponse, MediaError> {
         let bucket = &self.bucket;
         // A bucket with Object Lock requires this checksum.
-        let hashed = body.clone();
-        let md5 = tokio::task::spawn_blocking(move || BASE64.encode(Md5::digest(hashed))).await;
+        let body_copy = body.clone();
+        let md5 = tokio::task::spawn_blocking(move || BASE64.encode(Md5::digest(body_copy))).await;
         let md5 = md5.map_err(|panic| self.error(panic.to_string()))?;
         let checksum = (!body.is_empty()).then_some(("content-md5", md5.as_str()));
+
         let url = sign(
             &jiff::Timestamp::now(),
             method,
@@ -99,6 +101,7 @@ impl Client {
             query.iter().copied(),
             checksum.into_iter(),
         );
+
         let limits = ResponseLimits {
             bytes: RESPONSE_BYTES_MAX,
             time: timeout + Duration::from_secs(body.len() as u64 / BYTES_PER_SECOND_MIN),
@@ -135,6 +138,7 @@ impl MultipartUpload<'_> {
         } else {
             LARGE_PART_BYTES
         };
+
         while self.buffer.len() > part_bytes {
             let rest = self.buffer.split_off(part_bytes);
             self.upload_buffer().await?;
@@ -179,6 +183,7 @@ impl MultipartUpload<'_> {
                 COMPLETION_TIMEOUT,
             )
             .await?;
+
         // S3 sends the status 200 before it knows the result.
         if String::from_utf8_lossy(&response.body).contains("<CompleteMultipartUploadResult") {
             return Ok(());
