@@ -39,8 +39,11 @@ pub fn route(
 fn expand_route(arguments: TokenStream, handler: &ItemFn) -> syn::Result<TokenStream> {
     let tokens = Vec::from_iter(arguments);
     let is_comma = |token: &_| matches!(token, TokenTree::Punct(punct) if punct.as_char() == ',');
-    let (mut permission, mut audit, mut kind) = (None, None, Vec::new());
-    let (mut flags, mut openapi) = (Vec::new(), Vec::new());
+    let mut permission = None;
+    let mut audit = None;
+    let mut kind = Vec::new();
+    let mut flags = Vec::new();
+    let mut openapi = Vec::new();
     for (key, rest) in tokens.split(is_comma).filter_map(<[_]>::split_first) {
         let value = rest.iter().skip(1);
         match key.to_string().as_str() {
@@ -52,8 +55,10 @@ fn expand_route(arguments: TokenStream, handler: &ItemFn) -> syn::Result<TokenSt
         }
     }
 
-    let (visibility, name) = (&handler.vis, &handler.sig.ident);
-    let missing = |what| Error::new(name.span(), format!("this route must declare `{what}`"));
+    let visibility = &handler.vis;
+    let name = &handler.sig.ident;
+    let missing =
+        |argument| Error::new(name.span(), format!("this route must declare `{argument}`"));
     let permission = permission.ok_or_else(|| missing("permission"))?;
     let is_get = matches!(tokens.first(), Some(TokenTree::Ident(method)) if method == "get");
     if audit.is_none() && !is_get {
