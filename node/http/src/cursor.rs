@@ -44,17 +44,18 @@ tokio::task_local! {
 /// Runs a request handler, with encrypted cursors if the caller has a device scope.
 pub(crate) async fn with_cursor_encryption<T>(
     services: &Services,
-    rights: &Permissions,
+    permissions: &Permissions,
     handler: impl Future<Output = T>,
 ) -> T {
     let handler = REPAIRS.scope(services.cluster.repair_count(), handler);
-    if !rights.is_scoped() {
+    if !permissions.is_scoped() {
         return handler.await;
     }
-    let shared = timeout(KEY_TIMEOUT, services.issuer.cursor_key())
+
+    let cluster_key = timeout(KEY_TIMEOUT, services.issuer.cursor_key())
         .await
         .ok();
-    let key = shared.flatten().unwrap_or(*PROCESS_KEY);
+    let key = cluster_key.flatten().unwrap_or(*PROCESS_KEY);
     KEY.scope(key, handler).await
 }
 
@@ -84,13 +85,15 @@ fn repair_prefix() -> Vec<u8> {
 /// Adds the number of repairs to a cursor, and encrypts it if the current caller has a device scope.
 pub(crate) fn encrypt(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes = [repair_prefix(), bytes].concat();
-    let Some((cipher, nonces)) = keys() else {
+    let Some((cipher, nonce_key)) = keys() else {
         return bytes;
     };
+
     bytes.push(END);
     bytes.resize(bytes.len().next_multiple_of(BLOCK_BYTES), 0);
+
     // A nonce that is derived from the text repeats only for the same text.
-    let digest = hmac::sign(&nonces, &bytes);
+    let digest = hmac::sign(&nonce_key, &bytes);
     let nonce = *digest
         .as_ref()
         .first_chunk::<NONCE_LEN>()
@@ -129,8 +132,8 @@ fn keys() -> Option<(LessSafeKey, hmac::Key)> {
         .try_with(|key| hmac::Key::new(hmac::HMAC_SHA256, key))
         .ok()?;
     let cipher = UnboundKey::new(&CHACHA20_POLY1305, hmac::sign(&key, b"cipher").as_ref()).ok()?;
-    let nonces = hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&key, b"nonces").as_ref());
-    Some((LessSafeKey::new(cipher), nonces))
+    let nonce_key = hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&key, b"nonces").as_ref());
+    Some((LessSafeKey::new(cipher), nonce_key))
 }
 
 #[cfg(test)]

@@ -72,10 +72,11 @@ impl Holder {
         device: Option<DeviceTag>,
         address: Option<&ClientAddress>,
     ) -> Self {
-        let named = |name: String| Requester {
+        let requester = |name: String| Requester {
             name: Some(name.into()),
             reserve: Reserve::None,
         };
+
         let address = address
             .map(|ClientAddress(ip)| address_key(*ip))
             .unwrap_or_default();
@@ -88,9 +89,10 @@ impl Holder {
             },
             |tag| format!("the device whose URL signatures start with {tag:016x}"),
         );
+
         Self {
-            requester: named(name),
-            address: named(format!("client {address}")),
+            requester: requester(name),
+            address: requester(format!("client {address}")),
             device,
         }
     }
@@ -149,9 +151,9 @@ impl Slots {
     /// Socket buffers make a slow reader look stalled too. A download therefore counts as abandoned only if its device
     /// has sent a later request.
     fn evict_abandoned(&self, caller: Option<DeviceTag>) {
-        let mut taken = self.taken.lock();
-        taken.retain(|slot| slot.strong_count() > 0);
-        let newest_first = || taken.iter().rev().filter_map(Weak::upgrade);
+        let mut active = self.taken.lock();
+        active.retain(|slot| slot.strong_count() > 0);
+        let newest_first = || active.iter().rev().filter_map(Weak::upgrade);
         let is_at_quota = caller.is_some()
             && newest_first().filter(|slot| slot.device == caller).count() >= self.device_quota;
         if !is_at_quota && self.all.available_permits() > 0 {
@@ -167,7 +169,7 @@ impl Slots {
         if let Some(slot) = abandoned
             && let Some(connection) = &slot.connection
         {
-            taken.retain(|other| other.as_ptr() != Arc::as_ptr(&slot));
+            active.retain(|other| other.as_ptr() != Arc::as_ptr(&slot));
             connection.evict();
             quota_exceeded(Quota::Downloads);
         }

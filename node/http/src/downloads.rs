@@ -86,9 +86,11 @@ async fn signed_path(request: &mut Parts) -> Option<SignedPath> {
         .await
         .ok()?;
     let query = request.uri.query()?.as_bytes();
-    let parameter = |wanted: &str| {
-        form_urlencoded::parse(query).find_map(|(key, value)| (key == wanted).then_some(value))
+    let parameter = |parameter_name: &str| {
+        form_urlencoded::parse(query)
+            .find_map(|(key, value)| (key == parameter_name).then_some(value))
     };
+
     Some(SignedPath {
         artifact: Name::parse(&name).ok()?,
         expires: parameter("expires")?.parse().ok()?,
@@ -138,16 +140,17 @@ impl Transfer {
         if self.remaining.is_empty() {
             return Ok(None);
         }
-        let part = self.remaining.start..self.remaining.end.min(self.remaining.start + CHUNK_BYTES);
-        self.remaining.start = part.end;
+        let range =
+            self.remaining.start..self.remaining.end.min(self.remaining.start + CHUNK_BYTES);
+        self.remaining.start = range.end;
         self.slot.record_progress();
         if let Some(connection) = &self.download.connection {
-            connection.read_allowance().add(part.end - part.start);
+            connection.read_allowance().add(range.end - range.start);
         }
 
         let files = &self.download.listener.store.files;
         let mut chunks = files
-            .read(&self.download.artifact.sha256, vec![part])
+            .read(&self.download.artifact.sha256, vec![range])
             .await
             .map_err(|error| {
                 Problem::new(Kind::Overloaded)

@@ -90,6 +90,7 @@ fn condition(
         if text.trim() == "*" {
             return Ok(Some(Condition::Any));
         }
+
         let versions = versions.get_or_insert_with(Vec::new);
         for tag in tags_of(name, text)? {
             versions.extend(version_of(name, tag, comparison)?);
@@ -126,6 +127,7 @@ fn version_of(
         .and_then(|rest| rest.strip_suffix('"'))
         .filter(|inner| !inner.contains('"'))
         .ok_or_else(|| Problem::header(name.as_str()))?;
+
     if weak && comparison == Comparison::Strong {
         return Ok(None);
     }

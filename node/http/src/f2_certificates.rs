@@ -32,6 +32,7 @@ pub fn router(issuer: Arc<F2Issuer>, limits: &Limits) -> Router {
         .route("/issue", post(issue))
         .route("/health", get(async move || Json(health)))
         .with_state(issuer);
+
     let limits = Limits {
         body_bytes_max: BODY_BYTES_MAX,
         ..limits.clone()
@@ -46,7 +47,7 @@ pub fn router(issuer: Arc<F2Issuer>, limits: &Limits) -> Router {
 
 async fn issue(
     State(issuer): State<Arc<F2Issuer>>,
-    origin: Option<Extension<ClientAddress>>,
+    client_address: Option<Extension<ClientAddress>>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
@@ -57,37 +58,39 @@ async fn issue(
             &json!("This service does not answer web pages"),
         );
     }
-    let from = origin.map(|Extension(ClientAddress(address))| address);
-    let said = match parse_mac_field(&body) {
-        Ok(said) => said,
-        Err((kind, why)) => {
-            issuer.malformed("the body must be JSON with the string field `mac`", from);
-            let detail = json!([{ "type": kind, "loc": ["body", "mac"], "msg": why }]);
+
+    let ip = client_address.map(|Extension(ClientAddress(address))| address);
+    let mac_text = match parse_mac_field(&body) {
+        Ok(mac_text) => mac_text,
+        Err((kind, reason)) => {
+            issuer.malformed("the body must be JSON with the string field `mac`", ip);
+            let detail = json!([{ "type": kind, "loc": ["body", "mac"], "msg": reason }]);
             return error_response(StatusCode::UNPROCESSABLE_ENTITY, &detail);
         },
     };
-    let Some(mac) = Mac::with_colons(&said) else {
-        issuer.malformed(
-            "`mac` must be like 02:00:5e:10:00:a1, with its colons",
-            from,
-        );
+    let Some(mac) = Mac::with_colons(&mac_text) else {
+        issuer.malformed("`mac` must be like 02:00:5e:10:00:a1, with its colons", ip);
         return error_response(StatusCode::BAD_REQUEST, &json!("Invalid MAC format"));
     };
-    match issuer.issue(mac, from).await {
-        Ok(given) => {
-            let end = given.expires_at.rfc3339();
+
+    match issuer.issue(mac, ip).await {
+        Ok(credentials) => {
+            let expires_at = credentials.expires_at.rfc3339();
             Json(json!({
-                "mac": said,
-                "client_cert": given.certificate.trim_end(),
-                "private_key": given.key.trim_end(),
-                "ca_cert": given.authorities.trim_end(),
-                "expires_at": format!("{}Z", end.get(..19).unwrap_or_default()),
+                "mac": mac_text,
+                "client_cert": credentials.certificate.trim_end(),
+                "private_key": credentials.key.trim_end(),
+                "ca_cert": credentials.authorities.trim_end(),
+                "expires_at": format!("{}Z", expires_at.get(..19).unwrap_or_default()),
             }))
             .into_response()
         },
-        Err(EnrolmentError { status, why }) => {
+        Err(EnrolmentError {
+            status,
+            why: reason,
+        }) => {
             let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-            error_response(status, &why.into())
+            error_response(status, &reason.into())
         },
     }
 }

@@ -14,6 +14,7 @@ pub(crate) fn read(body: &[u8]) -> Result<Json, Problem> {
         wide_numbers: true,
         ..JsonLimits::default()
     };
+
     json::read(body, &limits).map_err(|error| {
         let code = match &error {
             JsonError::Utf8 => {
@@ -43,7 +44,7 @@ pub(crate) fn bytes(value: &impl Serialize) -> Bytes {
 /// Serializes a value and returns the fields of the resulting object.
 pub(crate) fn to_fields(value: &impl Serialize) -> JsonObject {
     match read(&bytes(value)) {
-        Ok(Json::Object(members)) => members,
+        Ok(Json::Object(fields)) => fields,
         Ok(_) | Err(_) => JsonObject::default(),
     }
 }

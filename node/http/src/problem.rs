@@ -135,8 +135,8 @@ impl Problem {
         ServiceError::precondition_failed(header, current).into()
     }
 
-    pub(crate) fn not_found(what: &str, name: &str) -> Self {
-        ServiceError::not_found(what, name).into()
+    pub(crate) fn not_found(resource: &str, name: &str) -> Self {
+        ServiceError::not_found(resource, name).into()
     }
 
     /// The body, once the request id is known.
@@ -178,6 +178,7 @@ impl IntoResponse for Problem {
                 .headers_mut()
                 .insert(header::RETRY_AFTER, HeaderValue::from(seconds));
         }
+
         if self.kind == Kind::Unauthorized {
             response
                 .headers_mut()
@@ -188,6 +189,7 @@ impl IntoResponse for Problem {
                 .headers_mut()
                 .insert(header::ETAG, crate::etag::for_version(version));
         }
+
         response.extensions_mut().insert(self);
         response
     }
@@ -267,17 +269,17 @@ mod tests {
 
     #[test]
     fn idempotent_methods_get_retry_after() {
-        let answer = || Problem::new(Kind::OutcomeUnknown).into_response();
-        for (method, is_told) in [
+        let new_response = || Problem::new(Kind::OutcomeUnknown).into_response();
+        for (method, expected) in [
             (Method::GET, true),
             (Method::PATCH, true),
             (Method::DELETE, true),
             (Method::POST, false),
         ] {
-            let response = add_retry_hint(answer(), &method);
+            let response = add_retry_hint(new_response(), &method);
             assert_eq!(response.status(), StatusCode::GATEWAY_TIMEOUT);
-            let told = response.headers().contains_key(header::RETRY_AFTER);
-            assert_eq!(told, is_told, "{method}");
+            let has_retry_after = response.headers().contains_key(header::RETRY_AFTER);
+            assert_eq!(has_retry_after, expected, "{method}");
         }
     }
 

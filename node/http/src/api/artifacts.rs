@@ -41,9 +41,9 @@ const UPLOAD_PAUSE_MAX: Duration = Duration::from_mins(2);
 pub(super) fn routes() -> Vec<Route> {
     let mut upload = upload_route();
     upload.policy.body_pause_max = Some(UPLOAD_PAUSE_MAX);
-    let mut all = routes![create_url, download];
-    all.push(upload);
-    all
+    let mut routes = routes![create_url, download];
+    routes.push(upload);
+    routes
 }
 
 /// A firmware file. An upload creates it, and only its description and device types can change.
@@ -171,7 +171,9 @@ async fn upload(
             .await
             .map_err(|error| file_problem(&error))?,
     );
-    let (audit, spec) = (Change::created(&spec), json::Json::Object(spec));
+
+    let audit = Change::created(&spec);
+    let spec = json::Json::Object(spec);
     let change = catalog::Change {
         kind: Kind::Artifact,
         name,
@@ -179,15 +181,16 @@ async fn upload(
         conditions: Conditions::default(),
         by: caller.name.to_string(),
     };
-    let stored = async {
+    let store_change = async {
         services
             .catalog
             .change(services.catalog.prepare(change).await?.change)
             .await
     };
-    stored
+    store_change
         .await
         .map_err(|error| problem(error, &Conditions::default()))?;
+
     Ok((Extension(audit), Json(spec.into())))
 }
 
@@ -212,12 +215,12 @@ fn body_error(error: axum::Error) -> io::Error {
 }
 
 fn file_problem(error: &io::Error) -> Problem {
-    let known = [
+    let mappings = [
         (io::ErrorKind::InvalidData, ProblemKind::InvalidRequest),
         (io::ErrorKind::TimedOut, ProblemKind::RequestTimeout),
         (io::ErrorKind::StorageFull, ProblemKind::StorageFull),
     ];
-    let kind = known
+    let kind = mappings
         .into_iter()
         .find_map(|(cause, kind)| (cause == error.kind()).then_some(kind));
     Problem::new(kind.unwrap_or(ProblemKind::Internal)).with_detail(error.to_string())
@@ -263,7 +266,7 @@ async fn create_url(
         .as_deref()
         .map_or(Some(URL_LIFETIME), parse_span)
         .filter(|span| *span <= URL_LIFETIME_MAX);
-    let until = context.services.clock.shared()
+    let expires_at = context.services.clock.shared()
         + lifetime.ok_or_else(|| {
             Problem::invalid(
                 "#/expires_in",
@@ -271,12 +274,13 @@ async fn create_url(
                 "must be like `10m`, and at most `7d`",
             )
         })?;
+
     let path = context
         .services
         .cluster
         .0
         .artifacts
-        .sign(&name, until)
+        .sign(&name, expires_at)
         .ok_or_else(|| {
             match context
                 .services
@@ -288,9 +292,10 @@ async fn create_url(
                 None => Problem::not_found("artifact", name.as_str()),
             }
         })?;
+
     Ok(Json(ArtifactUrl {
         path,
-        expires_at: until.into(),
+        expires_at: expires_at.into(),
     }))
 }
 

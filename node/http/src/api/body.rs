@@ -31,16 +31,16 @@ pub(super) fn object(
 ) -> Result<JsonObject, Problem> {
     check_type(headers, accepted)?;
     match read(body)? {
-        Json::Object(members) if accepted == MERGE_PATCH && has_unset_marker(&members) => {
+        Json::Object(fields) if accepted == MERGE_PATCH && has_unset_marker(&fields) => {
             let detail = "the client sent unset fields as null, which would remove them: send only the fields to change. In a generated Python client, use the constructor or a plain dict instead of `from_dict`";
             Err(Problem::invalid("#", "invalid", detail))
         },
-        Json::Object(mut members) => {
+        Json::Object(mut fields) => {
             // The PUT of a shadow shares its schema with the PATCH.
-            if members.get(UNSET_MARKER) == Some(&Json::Null) {
-                members.remove(UNSET_MARKER);
+            if fields.get(UNSET_MARKER) == Some(&Json::Null) {
+                fields.remove(UNSET_MARKER);
             }
-            Ok(members)
+            Ok(fields)
         },
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) | Json::Array(_) => Err(
             Problem::invalid("#", "type", "the body must be a JSON object"),
@@ -74,8 +74,8 @@ pub(super) fn parse_body<T: DeserializeOwned>(
     headers: &HeaderMap,
     body: &[u8],
 ) -> Result<T, Problem> {
-    let members = object(headers, body, JSON)?;
-    deserialize_json(Value::from(Json::Object(members)))
+    let fields = object(headers, body, JSON)?;
+    deserialize_json(Value::from(Json::Object(fields)))
 }
 
 /// Deserializes a body whose raw values must keep their full precision. Their fields are sorted,
@@ -94,12 +94,12 @@ pub(super) fn deserialize_json<'a, T: DeserializeOwned>(
 ) -> Result<T, Problem> {
     serde_path_to_error::deserialize(json).map_err(|error| {
         // The line and column do not refer to the original body.
-        let place = format!(" at line 1 column {}", error.inner().column());
+        let position = format!(" at line 1 column {}", error.inner().column());
         let detail = error.inner().to_string();
         Problem::invalid(
             pointer(error.path()),
             "shape",
-            detail.trim_end_matches(&place),
+            detail.trim_end_matches(&position),
         )
     })
 }
@@ -120,30 +120,32 @@ fn pointer(path: &serde_path_to_error::Path) -> String {
 }
 
 /// Serializes an object to JSON text.
-pub(super) fn text(members: JsonObject) -> String {
+pub(super) fn text(fields: JsonObject) -> String {
     let mut out = String::new();
-    json::write_value(&mut out, &Json::Object(members));
+    json::write_value(&mut out, &Json::Object(fields));
     out
 }
 
 /// Checks that the content type is in `accepted` and the charset is UTF-8.
 pub(super) fn check_type(headers: &HeaderMap, accepted: &[&str]) -> Result<(), Problem> {
-    let given = headers
+    let content_type = headers
         .get(header::CONTENT_TYPE)
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
-    let mut parts = given.split(';').map(str::trim);
+    let mut parts = content_type.split(';').map(str::trim);
     let essence = parts.next().unwrap_or_default();
-    let is_known = |name: &&str| essence.eq_ignore_ascii_case(name);
+    let matches_type = |name: &&str| essence.eq_ignore_ascii_case(name);
+
     let cause = if essence.is_empty() {
         "the request has no Content-Type".to_owned()
-    } else if !accepted.iter().any(is_known) {
+    } else if !accepted.iter().any(matches_type) {
         format!("the Content-Type is `{essence}`")
     } else if let Some(charset) = parts.find_map(unsupported_charset) {
         format!("the charset is `{charset}`, but only UTF-8 is supported")
     } else {
         return Ok(());
     };
+
     let expected = accepted.join(" or ");
     let detail = format!("{cause}; send {expected}");
     Err(Problem::new(Kind::UnsupportedMediaType).with_detail(detail))
@@ -154,10 +156,10 @@ pub(super) fn check_type(headers: &HeaderMap, accepted: &[&str]) -> Result<(), P
 fn unsupported_charset(parameter: &str) -> Option<&str> {
     let (name, value) = parameter.split_once('=')?;
     let value = value.trim().trim_matches('"');
-    let is_ours = ["utf-8", "utf8", "us-ascii"]
+    let is_supported = ["utf-8", "utf8", "us-ascii"]
         .iter()
-        .any(|known| value.eq_ignore_ascii_case(known));
-    (name.trim().eq_ignore_ascii_case("charset") && !is_ours).then_some(value)
+        .any(|charset| value.eq_ignore_ascii_case(charset));
+    (name.trim().eq_ignore_ascii_case("charset") && !is_supported).then_some(value)
 }
 
 #[cfg(test)]

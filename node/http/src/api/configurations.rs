@@ -100,50 +100,60 @@ pub(super) struct ConfigurationParams {
 )]
 pub(super) async fn get(
     State(context): State<Context>,
-    Extension(asker): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
     PathParams(DevicePath { id }): PathParams<DevicePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     let query: ConfigurationParams = parameters.parse()?;
-    let is_explained = query.origin;
+    let with_origins = query.origin;
+
     let device = context.services.devices.get(&id).await?;
     let device = device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
-    let (held, wanted) = reconcile_shadow(&context.services, &id, &device).await?;
-    let told = held.desired.get(VERSION).and_then(Value::as_str);
-    if let Some(has) = query.version.as_deref().filter(|has| !has.is_empty()) {
+    let (shadow, effective) = reconcile_shadow(&context.services, &id, &device).await?;
+
+    let desired_version = shadow.desired.get(VERSION).and_then(Value::as_str);
+    if let Some(device_version) = query
+        .version
+        .as_deref()
+        .filter(|device_version| !device_version.is_empty())
+    {
         // An unescaped `+` in the version is decoded as a space.
-        let has = &has.replace(' ', "+");
-        if may_report(&asker) {
-            record_reported_version(&context.services, &id, &held, has).await;
+        let device_version = &device_version.replace(' ', "+");
+        if may_report(&auth) {
+            record_reported_version(&context.services, &id, &shadow, device_version).await;
         }
-        if told == Some(has.as_str()) && !is_explained {
+        if desired_version == Some(device_version.as_str()) && !with_origins {
             return Ok(StatusCode::NOT_MODIFIED.into_response());
         }
     }
-    let mut answer = configuration_body(&held);
-    if is_explained {
-        let origins = wanted.map(|wanted| wanted.origins).unwrap_or_default();
-        let word = |origin: Origin| Value::Text(origin.to_string().into());
+
+    let mut response = configuration_body(&shadow);
+    if with_origins {
+        let origins = effective
+            .map(|effective| effective.origins)
+            .unwrap_or_default();
+        let to_text = |origin: Origin| Value::Text(origin.to_string().into());
         let origins = origins.into_iter();
-        let origins = origins.map(|(place, origin)| (place.into(), word(origin)));
-        answer.insert("origin", Value::Object(origins.collect()));
-        answer.insert("reported", Value::Object(held.reported));
+        let origins = origins.map(|(pointer, origin)| (pointer.into(), to_text(origin)));
+        response.insert("origin", Value::Object(origins.collect()));
+        response.insert("reported", Value::Object(shadow.reported));
     }
+
     let json = [(header::CONTENT_TYPE, "application/json")];
-    Ok((json, body::text(answer)).into_response())
+    Ok((json, body::text(response)).into_response())
 }
 
 /// Returns the desired configuration with the version for the next poll.
-fn configuration_body(held: &ConfigShadow) -> JsonObject {
-    let mut shown = held.body();
-    if let Some(told) = held.desired.get(VERSION).and_then(Value::as_str) {
-        shown.insert("config_version", Value::Text(told.into()));
+fn configuration_body(shadow: &ConfigShadow) -> JsonObject {
+    let mut body = shadow.body();
+    if let Some(version) = shadow.desired.get(VERSION).and_then(Value::as_str) {
+        body.insert("config_version", Value::Text(version.into()));
     }
-    if let Some(at) = held.told_at {
-        shown.insert("updated_at", Value::Text(at.rfc3339().into()));
+    if let Some(at) = shadow.told_at {
+        body.insert("updated_at", Value::Text(at.rfc3339().into()));
     }
-    shown
+    body
 }
 
 /// Returns a new device's configuration, or an empty one if none is available. The device polls
@@ -153,8 +163,8 @@ pub(super) async fn initial_configuration(services: &Services, id: &DeviceId) ->
         return JsonObject::default();
     };
     match reconcile_shadow(services, id, &device).await {
-        Ok((held, _)) => configuration_body(&held),
-        Err(_nothing) => JsonObject::default(),
+        Ok((shadow, _)) => configuration_body(&shadow),
+        Err(_error) => JsonObject::default(),
     }
 }
 
@@ -172,39 +182,45 @@ pub(super) async fn initial_configuration(services: &Services, id: &DeviceId) ->
 )]
 pub(super) async fn progress(
     State(context): State<Context>,
-    Extension(asker): Extension<AuthContext>,
-    cluster: Scope,
+    Extension(auth): Extension<AuthContext>,
+    cluster_scope: Scope,
 ) -> Result<Json<Following>, Problem> {
     let services = &context.services;
-    let progress = services.devices.configuration_progress(&cluster).await?;
-    let scope = Scope(asker.principal.rights.scope(Area::Devices, Verb::Read));
-    let mut following = Following::from(&progress);
+    let progress = services
+        .devices
+        .configuration_progress(&cluster_scope)
+        .await?;
+    let scope = Scope(auth.principal.rights.scope(Area::Devices, Verb::Read));
+
+    let mut response = Following::from(&progress);
     for id in progress.stuck {
         if let Some(device) = services.devices.find(&scope, &id).await? {
-            let misfit = services
+            let config_error = services
                 .devices
                 .configurations()
                 .resolve(&device.record.attributes)
                 .err();
-            let last = device
+            let last_error = device
                 .record
                 .last_error
                 .as_ref()
-                .map(|last| last.message.clone());
-            let reason = misfit.map(|misfit| misfit.to_string()).or(last);
-            following.stuck.push(StuckDevice {
+                .map(|last_error| last_error.message.clone());
+            let reason = config_error
+                .map(|config_error| config_error.to_string())
+                .or(last_error);
+            response.stuck.push(StuckDevice {
                 id: id.to_string(),
                 reason,
             });
         }
     }
-    Ok(Json(following))
+    Ok(Json(response))
 }
 
 /// Returns `true` if the caller is the device or may write its shadows.
-fn may_report(asker: &AuthContext) -> bool {
-    let rights = &asker.principal.rights;
-    asker.is_device() || rights.scope(Area::Shadows, Verb::Write) != AccessScope::Nothing
+fn may_report(auth: &AuthContext) -> bool {
+    let permissions = &auth.principal.rights;
+    auth.is_device() || permissions.scope(Area::Shadows, Verb::Write) != AccessScope::Nothing
 }
 
 /// Records the version that the device reports. A failure is ignored, because the device polls
@@ -212,16 +228,18 @@ fn may_report(asker: &AuthContext) -> bool {
 async fn record_reported_version(
     services: &Services,
     id: &DeviceId,
-    held: &ConfigShadow,
-    has: &str,
+    current: &ConfigShadow,
+    device_version: &str,
 ) {
-    let before = held.reported.get(VERSION).and_then(Value::as_str);
-    if before == Some(has) || has.len() > VERSION_BYTES_MAX {
+    let reported_version = current.reported.get(VERSION).and_then(Value::as_str);
+    if reported_version == Some(device_version) || device_version.len() > VERSION_BYTES_MAX {
         return;
     }
-    let version = JsonObject::from_iter([(VERSION.into(), Value::Text(has.into()))]);
+
+    let version = JsonObject::from_iter([(VERSION.into(), Value::Text(device_version.into()))]);
     let reported = JsonObject::from_iter([("reported".into(), Value::Object(version))]);
     let payload = Bytes::from(format!(r#"{{"state":{}}}"#, body::text(reported)));
+
     let plan = services.devices.configurations();
     if let Some(request) = request(&plan, shadow::Verb::Update, payload)
         && let Err(error) = services.devices.shadow(id, request).await
@@ -239,47 +257,53 @@ async fn reconcile_shadow(
 ) -> Result<(ConfigShadow, Option<EffectiveConfig>), Problem> {
     let plan = services.devices.configurations();
     for _ in 0..ATTEMPTS {
-        let held = read_configuration_shadow(services, &plan, id).await?;
-        if device.record.evidence == Evidence::Site && !held.desired.is_empty() {
+        let current = read_configuration_shadow(services, &plan, id).await?;
+        if device.record.evidence == Evidence::Site && !current.desired.is_empty() {
             // The device's edge site manages the shadow.
-            return Ok((held, None));
+            return Ok((current, None));
         }
-        let wanted = match plan.resolve(&device.record.attributes) {
-            Ok(wanted) => wanted,
+
+        let effective = match plan.resolve(&device.record.attributes) {
+            Ok(effective) => effective,
             // The device keeps its current configuration.
-            Err(_) if !held.desired.is_empty() => return Ok((held, None)),
-            Err(misfit) => {
-                return Err(Problem::new(Kind::Conflict).with_detail(misfit.to_string()));
+            Err(_) if !current.desired.is_empty() => return Ok((current, None)),
+            Err(error) => {
+                return Err(Problem::new(Kind::Conflict).with_detail(error.to_string()));
             },
         };
-        let Some(wanted) = wanted else {
-            if held.desired.is_empty() {
+        let Some(effective) = effective else {
+            if current.desired.is_empty() {
                 let detail = format!("{NO_CONFIGURATION} the device `{id}`");
                 return Err(Problem::new(Kind::NotFound).with_detail(detail));
             }
-            return Ok((held, None));
+            return Ok((current, None));
         };
-        let payload = match plan_shadow_update(&held, &wanted) {
-            ConfigAction::UpToDate => return Ok((held, Some(wanted))),
-            ConfigAction::Unmanaged => return Ok((held, None)),
+
+        let payload = match plan_shadow_update(&current, &effective) {
+            ConfigAction::UpToDate => return Ok((current, Some(effective))),
+            ConfigAction::Unmanaged => return Ok((current, None)),
             ConfigAction::Update(_, payload) => payload,
         };
         let Some(request) = request(&plan, shadow::Verb::Update, payload) else {
             break;
         };
-        let author = Author::configuration(wanted.is_restored(&held));
+
+        let author = Author::configuration(effective.is_restored(&current));
         match with_author(author, services.devices.shadow(id, request)).await? {
             Reply::Accepted(_) => {},
-            Reply::Rejected(why) if why.error.code == 409 => {},
+            Reply::Rejected(rejection) if rejection.error.code == 409 => {},
             // The device keeps its current configuration.
-            Reply::Rejected(why) if why.error.code == 400 && !held.desired.is_empty() => {
-                return Ok((held, None));
+            Reply::Rejected(rejection)
+                if rejection.error.code == 400 && !current.desired.is_empty() =>
+            {
+                return Ok((current, None));
             },
-            Reply::Rejected(why) => {
-                return Err(Problem::new(Kind::Conflict).with_detail(why.error.message));
+            Reply::Rejected(rejection) => {
+                return Err(Problem::new(Kind::Conflict).with_detail(rejection.error.message));
             },
         }
     }
+
     let detail = "concurrent requests keep changing the configuration of this device: retry";
     Err(Problem::new(Kind::Conflict).with_detail(detail))
 }
@@ -307,9 +331,9 @@ async fn read_configuration_shadow(
 
 /// A missing shadow counts as empty.
 fn read(reply: &Reply) -> ConfigShadow {
-    let Reply::Accepted(answer) = reply else {
+    let Reply::Accepted(response) = reply else {
         return ConfigShadow::default();
     };
-    let text = str::from_utf8(answer).unwrap_or_default();
+    let text = str::from_utf8(response).unwrap_or_default();
     ConfigShadow::from_response(text).unwrap_or_default()
 }

@@ -71,8 +71,8 @@ pub(super) struct ClientPath {
 
 impl ClientPath {
     /// Parses the client ID. An invalid ID yields 404.
-    pub(super) fn client(&self, what: &str) -> Result<ClientId, Problem> {
-        ClientId::parse(&self.id).map_err(|_no_id| Problem::not_found(what, &self.id))
+    pub(super) fn client(&self, resource: &str) -> Result<ClientId, Problem> {
+        ClientId::parse(&self.id).map_err(|_no_id| Problem::not_found(resource, &self.id))
     }
 }
 
@@ -208,7 +208,7 @@ impl Parameters {
                     .pairs
                     .iter()
                     .take(index)
-                    .any(|(before, _)| before == name)
+                    .any(|(earlier, _)| earlier == name)
                 {
                     return Err(Problem::invalid(
                         pointer,

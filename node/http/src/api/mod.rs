@@ -139,10 +139,11 @@ pub fn router(
         limits: Arc::new(limits.clone()),
         stop,
     };
+
     let mut policies = PolicyTable::default();
     let router = routes::router(table(), &mut policies);
     let role = guard.role();
-    let with_tls = match role {
+    let tls_routes = match role {
         ListenerRole::SecureApi => guard
             .authenticate_routes(
                 routes::router(provisioning::est::routes(), &mut policies),
@@ -159,35 +160,41 @@ pub fn router(
         | ListenerRole::F2Certificates
         | ListenerRole::Monitoring => Router::new(),
     };
-    let requesters = middleware::map_request_with_state(guard.clone(), identify_requester);
+
+    let requester_layer = middleware::map_request_with_state(guard.clone(), identify_requester);
     let store = Arc::clone(&services.cluster.0.artifacts);
     let router = guard
         .protect(router, audit, services)
         .route("/api/openapi.json", get(openapi::get))
         .route("/api/problems/{slug}", get(openapi::problems::explain))
-        .merge(with_tls)
+        .merge(tls_routes)
         .merge(crate::console::routes(role))
         .with_state(context);
     let router = layers::with_middleware(router, policies, role, limits);
     let router = downloads::with_verification(router, store, limits);
+
     let prefix: Arc<str> = limits.faces_prefix.as_str().into();
     // These layers run before routing.
     Router::new()
         .fallback_service(router)
-        .layer(requesters)
+        .layer(requester_layer)
         .layer(middleware::map_request_with_state(prefix, rewrite))
 }
 
 /// Rewrites path aliases, and disambiguates device IDs that equal a route name.
 async fn rewrite(State(prefix): State<Arc<str>>, mut request: Request) -> Request {
-    let device = escape_ambiguous_device_id(&request).map(|name| format!("{DEVICES}{name}"));
+    let device_path = escape_ambiguous_device_id(&request).map(|name| format!("{DEVICES}{name}"));
     let (alias, dialect) =
         faces::paths::route(request.method(), request.uri().path(), &prefix).unzip();
-    let of_cameras = cameras::is_route(request.uri().path()).then_some(Dialect::Camera);
-    if let Some(dialect) = dialect.or(of_cameras) {
+    let camera_dialect = cameras::is_route(request.uri().path()).then_some(Dialect::Camera);
+    if let Some(dialect) = dialect.or(camera_dialect) {
         request.extensions_mut().insert(dialect);
     }
-    if let Some(path) = device.or(alias).filter(|path| path != request.uri().path()) {
+
+    if let Some(path) = device_path
+        .or(alias)
+        .filter(|path| path != request.uri().path())
+    {
         let query = request.uri().query();
         let query = query.map_or_else(String::new, |query| format!("?{query}"));
         let mut parts = request.uri().clone().into_parts();
@@ -204,17 +211,18 @@ async fn rewrite(State(prefix): State<Arc<str>>, mut request: Request) -> Reques
 fn escape_ambiguous_device_id(request: &Request) -> Option<&'static str> {
     let is_read = [Method::GET, Method::HEAD].contains(request.method());
     let query = request.uri().query().unwrap_or_default();
-    let asks = |wanted: &str| {
+    let has_parameter = |key: &str| {
         let mut parameters = form_urlencoded::parse(query.as_bytes());
-        is_read && parameters.any(|(name, _)| name == wanted)
+        is_read && parameters.any(|(name, _)| name == key)
     };
-    let (is_route, device) = match request.uri().path().strip_prefix(DEVICES)? {
+
+    let (is_route, escaped_id) = match request.uri().path().strip_prefix(DEVICES)? {
         "register" => (request.method() == Method::POST, "%72egister"),
-        "count" => (asks("q"), "%63ount"),
-        "counts" => (asks("by"), "%63ounts"),
+        "count" => (has_parameter("q"), "%63ount"),
+        "counts" => (has_parameter("by"), "%63ounts"),
         _ => return None,
     };
-    (!is_route).then_some(device)
+    (!is_route).then_some(escaped_id)
 }
 
 /// Lists the routes of all features.

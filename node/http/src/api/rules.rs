@@ -130,8 +130,8 @@ async fn statuses(
     State(context): State<Context>,
     scope: Scope,
 ) -> Result<Json<RuleStatuses>, Problem> {
-    let all = rules::statuses(&context.services.cluster, &scope).await?;
-    let items = all.found.into_iter().map(|(name, status)| {
+    let statuses = rules::statuses(&context.services.cluster, &scope).await?;
+    let items = statuses.found.into_iter().map(|(name, status)| {
         let (at, last_failure) = status.last_failure.unzip();
         RuleStatus {
             name: name.into(),
@@ -142,9 +142,10 @@ async fn statuses(
             last_failure_at: at.map(Into::into),
         }
     });
+
     Ok(Json(RuleStatuses {
         items: items.collect(),
-        missing_nodes: all.missing.iter().map(|node| node.0).collect(),
+        missing_nodes: statuses.missing.iter().map(|node| node.0).collect(),
     }))
 }
 
@@ -225,7 +226,7 @@ async fn test(
         let document = engine
             .read_shadow(&key)
             .await
-            .map_err(|why| Problem::new(problem::Kind::NoQuorum).with_detail(why))?;
+            .map_err(|reason| Problem::new(problem::Kind::NoQuorum).with_detail(reason))?;
         shadows.insert(key, document);
     }
 }
@@ -236,8 +237,8 @@ fn describe_action(context: &Context, action: &Action, target: &Target) -> Strin
         None => format!("republish to {topic}"),
         Some(sink) => format!("send to the sink {sink} with the topic {topic}"),
     };
-    let custom = context.services.cluster.0.rules.downlink_topics();
-    match target.payload_devices(&custom).first() {
+    let downlink_topics = context.services.cluster.0.rules.downlink_topics();
+    match target.payload_devices(&downlink_topics).first() {
         Some(device) => {
             format!("{effect}, if the publisher is {device} or may publish to this topic")
         },
@@ -251,15 +252,16 @@ fn evaluate(
     test: RuleTest,
     shadows: &Shadows,
 ) -> Result<ControlFlow<RuleTestResult, ShadowKey>, Problem> {
-    let invalid = |pointer: &str, why: &dyn ToString| {
-        Problem::invalid(format!("#{pointer}"), "invalid", why.to_string())
+    let invalid = |pointer: &str, error: &dyn ToString| {
+        Problem::invalid(format!("#{pointer}"), "invalid", error.to_string())
     };
-    let spec = members(&test.spec.to_string()).map_err(|why| invalid("/spec", &why))?;
+    let spec = members(&test.spec.to_string()).map_err(|error| invalid("/spec", &error))?;
     let rule = Rule::from_spec(&spec).map_err(|error| invalid(&error.pointer, &error.detail))?;
+
     let payload = match test.payload_base64 {
         Some(encoded) => STANDARD
             .decode(encoded)
-            .map_err(|why| invalid("/payload_base64", &why))?,
+            .map_err(|error| invalid("/payload_base64", &error))?,
         None => test.payload.unwrap_or_default().into(),
     };
     let message = Message {
@@ -268,7 +270,7 @@ fn evaluate(
             .as_deref()
             .map(ClientId::parse)
             .transpose()
-            .map_err(|why| invalid("/client_id", &why))?,
+            .map_err(|error| invalid("/client_id", &error))?,
         ..Message::from_cluster(
             test.topic,
             payload.into(),
@@ -276,6 +278,7 @@ fn evaluate(
             context.services.clock.shared(),
         )
     };
+
     let input =
         Input::new(&message, context.services.cluster.0.rules.as_ref()).with_shadows(shadows);
     let result = match &rule.filter {
@@ -286,23 +289,25 @@ fn evaluate(
             .evaluate(&input)
             .and_then(|result| result.ok_or_else(|| "the WHERE clause is not true".to_owned())),
     };
+
     let actions = rule
         .actions
         .iter()
         .map(|action| match rule.target(action, &input) {
             Ok(target) => describe_action(context, action, &target),
-            Err(why) => format!("the action fails: {why}"),
+            Err(error) => format!("the action fails: {error}"),
         });
     let (result, mut details) = match result {
         Ok(payload) => (
             Some(String::from_utf8_lossy(&payload).into_owned()),
             actions.collect(),
         ),
-        Err(why) => (None, vec![why]),
+        Err(error) => (None, vec![error]),
     };
     if let Some(key) = input.take_missing_shadow() {
         return Ok(ControlFlow::Continue(key));
     }
+
     details.extend(json_warning(&message.payload));
     let filter = rule
         .filter

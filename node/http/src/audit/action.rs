@@ -39,11 +39,13 @@ impl AuditAction {
         segments: &[(&str, &str)],
         query: &str,
     ) -> Option<Self> {
-        let (kind, verb, door) = match rule {
+        let (kind, verb, enrolment_method) = match rule {
             _ if method == Method::HEAD => return None,
             AuditRule::Action { kind, verb } => (kind, verb, None),
             AuditRule::ByMethod { kind } => (kind, verb_of(method)?, None),
-            AuditRule::Provisioning(door) => ("device", door.verb(), Some(door)),
+            AuditRule::Provisioning(enrolment_method) => {
+                ("device", enrolment_method.verb(), Some(enrolment_method))
+            },
         };
         let is_set = |flag: &str| {
             form_urlencoded::parse(query.as_bytes())
@@ -57,38 +59,44 @@ impl AuditAction {
 
         let text = |(_, value): &(&str, &str)| (*value).to_owned();
         // For login sessions and certificates, `id` is not a device ID.
-        let is_of_device = !["session", "certificate", "attachment"].contains(&kind);
+        let id_is_device = !["session", "certificate", "attachment"].contains(&kind);
         let id = segments
             .iter()
-            .find(|(name, _)| *name == "id" && is_of_device);
+            .find(|(name, _)| *name == "id" && id_is_device);
         let device = id.filter(|(_, id)| DeviceId::parse(id).is_ok()).map(text);
         // A version is part of its policy or template.
-        let named = segments.iter().find(|(name, _)| *name == "name");
+        let name_segment = segments.iter().find(|(name, _)| *name == "name");
         let name = match segments {
-            _ if door.is_some() => device.clone(),
+            _ if enrolment_method.is_some() => device.clone(),
             [("table", table), ("row", row)] => Some(format!("{table}/{row}")),
-            _ => named.or_else(|| segments.last()).map(text),
+            _ => name_segment.or_else(|| segments.last()).map(text),
         };
+
         Some(Self {
             verb,
             kind,
-            door,
+            door: enrolment_method,
             name,
             device,
-            is_trial: door.is_none() && is_set("dry_run"),
+            is_trial: enrolment_method.is_none() && is_set("dry_run"),
         })
     }
 
     /// Returns the affected catalog resource, if any. `made` is the name of a newly created one.
-    pub(super) fn resource<'a>(&'a self, made: Option<&'a str>) -> Option<(Kind, &'a str)> {
-        let name = self.name.as_deref().or(made)?;
+    pub(super) fn resource<'a>(&'a self, created_name: Option<&'a str>) -> Option<(Kind, &'a str)> {
+        let name = self.name.as_deref().or(created_name)?;
         let kind = Kind::parse(self.kind)?;
         (!self.is_trial).then_some((kind, name))
     }
 
     /// Completes the audit entry from the response.
-    pub(super) fn entry(&self, asked: Entry, status: StatusCode, answer: &Response) -> Entry {
-        let difference = match answer.extensions().get::<Change>() {
+    pub(super) fn entry(
+        &self,
+        base_entry: Entry,
+        status: StatusCode,
+        response: &Response,
+    ) -> Entry {
+        let difference = match response.extensions().get::<Change>() {
             Some(Change::Made(difference)) => difference.clone(),
             Some(Change::Nothing) | None => umbel_core::audit::Difference::default(),
         };
@@ -96,26 +104,27 @@ impl AuditAction {
             StatusCode::CREATED if self.verb == "change" => "create",
             _ => self.verb,
         };
-        let about = answer.extensions().get::<AuditedDevice>();
-        let about = about.map(|AuditedDevice(device)| device.as_str().to_owned());
+        let audited_device = response.extensions().get::<AuditedDevice>();
+        let audited_device = audited_device.map(|AuditedDevice(device)| device.as_str().to_owned());
+
         let entry = Entry {
             verb: verb.to_owned(),
             kind: self.kind.to_owned(),
-            name: self.name.clone().or_else(|| created_name(answer)),
-            device: about.or_else(|| self.device.clone()),
+            name: self.name.clone().or_else(|| created_name(response)),
+            device: audited_device.or_else(|| self.device.clone()),
             status: status.as_u16(),
             before: difference.before,
             after: difference.after,
-            ..asked
+            ..base_entry
         };
         entry.bounded()
     }
 }
 
 /// Returns the name of a created resource from the `Location` header.
-pub(super) fn created_name(answer: &Response) -> Option<String> {
-    let place = answer.headers().get(header::LOCATION)?.to_str().ok()?;
-    let (_, name) = place.rsplit_once('/')?;
+pub(super) fn created_name(response: &Response) -> Option<String> {
+    let location = response.headers().get(header::LOCATION)?.to_str().ok()?;
+    let (_, name) = location.rsplit_once('/')?;
     Some(name.to_owned())
 }
 
@@ -131,8 +140,8 @@ fn verb_of(method: &Method) -> Option<&'static str> {
 /// Returns the singular form that entries use.
 pub(crate) fn singular(word: &str) -> String {
     let kind = Kind::parse(word).map(Kind::singular);
-    let one = kind.or_else(|| word.strip_suffix('s'));
-    one.unwrap_or(word).to_owned()
+    let singular = kind.or_else(|| word.strip_suffix('s'));
+    singular.unwrap_or(word).to_owned()
 }
 
 #[cfg(test)]
@@ -165,7 +174,7 @@ mod tests {
     #[test]
     fn action_is_derived_from_the_route() {
         let id = ("id", "lamp");
-        for (method, path, segments, said) in [
+        for (method, path, segments, expected) in [
             (
                 "PATCH",
                 "/api/v1/devices/{id}",
@@ -216,15 +225,16 @@ mod tests {
                 "backup cluster - -",
             ),
         ] {
-            assert_eq!(act(method, path, &segments, "").as_deref(), Some(said));
+            assert_eq!(act(method, path, &segments, "").as_deref(), Some(expected));
         }
+
         assert_eq!(act("GET", "/api/v1/devices/{id}", &[id], ""), None);
-        let trial = act(
+        let dry_run = act(
             "DELETE",
             "/api/v1/sites/{name}",
             &[("name", "hq")],
             "a=b&dry_run=true",
         );
-        assert_eq!(trial.as_deref(), Some("delete site hq - (trial)"));
+        assert_eq!(dry_run.as_deref(), Some("delete site hq - (trial)"));
     }
 }

@@ -31,7 +31,7 @@ impl Change {
     /// Describes a replacement, or a creation if `before` is `None`.
     pub(crate) fn replaced(before: Option<&JsonObject>, after: &JsonObject) -> Self {
         match before.map(|before| difference(before, after)) {
-            Some(nothing) if nothing == Difference::default() => Self::Nothing,
+            Some(empty) if empty == Difference::default() => Self::Nothing,
             Some(difference) => Self::Made(difference),
             None => Self::created(after),
         }
@@ -39,8 +39,8 @@ impl Change {
 
     /// Describes the effect of a merge patch.
     pub(crate) fn patched(before: Option<&JsonObject>, patch: &JsonObject) -> Self {
-        let nothing = JsonObject::default();
-        let after = apply_merge_patch(before.unwrap_or(&nothing), patch);
+        let empty = JsonObject::default();
+        let after = apply_merge_patch(before.unwrap_or(&empty), patch);
         Self::replaced(before, &after)
     }
 

@@ -135,6 +135,7 @@ impl Audit {
             AuditOutcome::Refused => self.journal.record_denial(entry),
             AuditOutcome::Changed | AuditOutcome::Nothing => {},
         }
+
         if let Some((shard, id)) = provisional {
             self.journal.withdraw(shard, id).await;
         }
@@ -168,68 +169,75 @@ async fn run_audited(
     next: Next,
 ) -> Result<Response, Problem> {
     // The handler rejects an invalid path.
-    let act = segments
+    let action = segments
         .ok()
         .and_then(|segments| AuditAction::from_request(&request, &segments));
-    let Some(act) = act else {
+    let Some(action) = action else {
         return Ok(next.run(request).await);
     };
+
     let payer = audit.admit(&request)?;
-    DeviceAudit::attach(&audit, &mut request, &act, payer.as_ref());
+    DeviceAudit::attach(&audit, &mut request, &action, payer.as_ref());
     let share = request.extensions().get::<Share>().cloned();
     let permit = Arc::clone(&audit.changes).try_acquire_owned();
     let permit = permit
         .map_err(|_full| Problem::new(Kind::Overloaded).with_detail("too many changes at once"))?;
-    let asked = caller_entry(&request);
-    let provisional = Provisional::attach(&audit.journal, &mut request, &act, &asked);
-    let before = act
+
+    let base_entry = caller_entry(&request);
+    let provisional = Provisional::attach(&audit.journal, &mut request, &action, &base_entry);
+    let before = action
         .resource(None)
         .and_then(|(kind, name)| resource::snapshot(audit.journal.services(), kind, name));
+
     let change = async move {
-        let _held = (permit, share);
-        let mut answer = AssertUnwindSafe(next.run(request)).catch_unwind().await;
-        if let Ok(response) = &mut answer
+        let _guards = (permit, share);
+        let mut result = AssertUnwindSafe(next.run(request)).catch_unwind().await;
+        if let Ok(response) = &mut result
             && response.status().is_success()
-            && let made = action::created_name(response)
-            && let Some((kind, name)) = act.resource(made.as_deref())
+            && let created_name = action::created_name(response)
+            && let Some((kind, name)) = action.resource(created_name.as_deref())
         {
             let after = resource::snapshot(audit.journal.services(), kind, name);
             resource::annotate_response(response, before.as_ref(), after.as_ref());
         }
-        if let (Ok(response), Some(door)) = (&mut answer, act.door) {
-            provisioning::annotate_response(response, door);
+        if let (Ok(response), Some(method)) = (&mut result, action.door) {
+            provisioning::annotate_response(response, method);
         }
-        let nothing = Response::default();
-        let (status, told) = match &answer {
+
+        let empty_response = Response::default();
+        let (status, response) = match &result {
             Ok(response) => (response.status(), response),
-            Err(_panic) => (StatusCode::INTERNAL_SERVER_ERROR, &nothing),
+            Err(_panic) => (StatusCode::INTERNAL_SERVER_ERROR, &empty_response),
         };
-        let asked = match told.extensions().get::<Principal>() {
+        let base_entry = match response.extensions().get::<Principal>() {
             // A login establishes the principal only in its response.
-            Some(who) => Entry {
-                by: who.name.as_ref().to_owned(),
-                proof: proof(&who.by),
-                ..asked
+            Some(principal) => Entry {
+                by: principal.name.as_ref().to_owned(),
+                proof: proof(&principal.by),
+                ..base_entry
             },
-            None => asked,
+            None => base_entry,
         };
         let entry = Entry {
             stamp: audit.journal.stamp(),
-            ..act.entry(asked, status, told)
+            ..action.entry(base_entry, status, response)
         };
-        if let Some(streamed) = told.extensions().get::<StreamOutcome>().cloned() {
-            let journal = Arc::clone(&audit.journal);
+
+        if let Some(streamed) = response.extensions().get::<StreamOutcome>().cloned() {
+            let writer = Arc::clone(&audit.journal);
             drop(tokio::spawn(async move {
                 let status = streamed.end().await;
-                journal.write(Entry { status, ..entry }).await;
+                writer.write(Entry { status, ..entry }).await;
             }));
-            return answer;
+            return result;
         }
-        let outcome = classify_outcome(&act, status, told);
-        let provisional = provisional.and_then(|one| one.stored());
+
+        let outcome = classify_outcome(&action, status, response);
+        let provisional = provisional.and_then(|provisional| provisional.stored());
         Box::pin(audit.finish(outcome, entry, provisional, payer.as_deref())).await;
-        answer
+        result
     };
+
     // Spawn a task, so that a client disconnect cannot leave a change unaudited.
     match tokio::spawn(RequestContext::current().scope(change).in_current_span()).await {
         Ok(Ok(response)) => Ok(response),
@@ -255,12 +263,12 @@ enum AuditOutcome {
     Nothing,
 }
 
-fn classify_outcome(act: &AuditAction, status: StatusCode, answer: &Response) -> AuditOutcome {
-    let change = answer.extensions().get::<Change>();
+fn classify_outcome(action: &AuditAction, status: StatusCode, response: &Response) -> AuditOutcome {
+    let change = response.extensions().get::<Change>();
     match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => AuditOutcome::Refused,
-        _ if act.door.is_some() && !status.is_success() => AuditOutcome::Refused,
-        _ if act.is_trial || matches!(change, Some(Change::Nothing)) => AuditOutcome::Nothing,
+        _ if action.door.is_some() && !status.is_success() => AuditOutcome::Refused,
+        _ if action.is_trial || matches!(change, Some(Change::Nothing)) => AuditOutcome::Nothing,
         // Audit a change that the handler reported, even if a later step failed.
         _ if change.is_some() || status.is_success() => AuditOutcome::Changed,
         StatusCode::INTERNAL_SERVER_ERROR | StatusCode::GATEWAY_TIMEOUT => AuditOutcome::Changed,
@@ -271,14 +279,15 @@ fn classify_outcome(act: &AuditAction, status: StatusCode, answer: &Response) ->
 /// Starts an entry with the caller and its address.
 fn caller_entry(request: &Request) -> Entry {
     let extensions = request.extensions();
-    let (by, proof) = match extensions.get::<Principal>() {
+    let (actor, proof) = match extensions.get::<Principal>() {
         Some(principal) => (principal.name.as_ref(), proof(&principal.by)),
         None => ("local", AuditCredential::Local),
     };
     let id = extensions.get::<RequestId>();
+
     Entry {
         stamp: AuditId::default(),
-        by: by.to_owned(),
+        by: actor.to_owned(),
         proof,
         address: extensions
             .get::<ClientAddress>()
@@ -295,8 +304,8 @@ fn caller_entry(request: &Request) -> Entry {
     }
 }
 
-fn proof(by: &access::AuthMethod) -> AuditCredential {
-    match by {
+fn proof(method: &access::AuthMethod) -> AuditCredential {
+    match method {
         access::AuthMethod::Session(id) => AuditCredential::Session(id.as_str().to_owned()),
         access::AuthMethod::Token(name) => AuditCredential::Token(name.as_str().to_owned()),
         access::AuthMethod::Certificate(device) => {

@@ -13,21 +13,23 @@ pub(crate) fn policy_change((before, after): &PolicyUpdate) -> Change {
     if before.grants_same_access(after) {
         return Change::Nothing;
     }
-    let names = |one: &Certificate| {
-        let names = one.policies.iter();
+
+    let names = |record: &Certificate| {
+        let names = record.policies.iter();
         let names = names.map(|name| Json::Text(name.as_str().into()));
         ("policies".into(), Json::Array(names.collect()))
     };
     let certificate = Json::Text(after.id.to_string().into());
-    let mut known = JsonObject::from_iter([names(before)]);
-    let mut now = JsonObject::from_iter([names(after), ("certificate".into(), certificate)]);
+    let mut old_fields = JsonObject::from_iter([names(before)]);
+    let mut new_fields = JsonObject::from_iter([names(after), ("certificate".into(), certificate)]);
+
     if before.inline_policies != after.inline_policies {
-        for (fields, record) in [(&mut known, before), (&mut now, after)] {
+        for (fields, record) in [(&mut old_fields, before), (&mut new_fields, after)] {
             let documents = record.inline_policies.iter();
             let documents =
                 documents.map(|(name, text)| (name.as_str().into(), Json::Text((&**text).into())));
             fields.insert("inline_policies", Json::Object(documents.collect()));
         }
     }
-    Change::replaced(Some(&known), &now)
+    Change::replaced(Some(&old_fields), &new_fields)
 }

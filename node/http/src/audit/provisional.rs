@@ -32,29 +32,31 @@ pub(super) struct Provisional {
 impl Provisional {
     /// Attaches an entry to a request that may change something.
     pub(super) fn attach(
-        journal: &Arc<AuditWriter>,
+        writer: &Arc<AuditWriter>,
         request: &mut Request,
-        act: &AuditAction,
-        asked: &Entry,
+        action: &AuditAction,
+        base_entry: &Entry,
     ) -> Option<Arc<Self>> {
         let permission = request.extensions().get::<RoutePolicy>()?.permission;
-        let entry = act.entry(
-            asked.clone(),
+        let entry = action.entry(
+            base_entry.clone(),
             StatusCode::GATEWAY_TIMEOUT,
             &Response::default(),
         );
+
         // These handlers check credentials themselves, so anyone could cause commits.
-        let is_unauthorized = permission == Permission::Public || act.door.is_some();
-        let is_read = act.is_trial || request.method() == Method::GET;
+        let is_unauthorized = permission == Permission::Public || action.door.is_some();
+        let is_read = action.is_trial || request.method() == Method::GET;
         if is_unauthorized || is_read || is_never_a_change(&entry, permission) {
             return None;
         }
+
         let provisional = Arc::new(Self {
             entry: Entry {
-                stamp: journal.stamp(),
+                stamp: writer.stamp(),
                 ..entry
             },
-            journal: Arc::clone(journal),
+            journal: Arc::clone(writer),
             shard: OnceLock::new(),
         });
         request.extensions_mut().insert(Arc::clone(&provisional));
@@ -72,7 +74,8 @@ pub(crate) async fn write_provisional(request: &mut Request) -> Result<(), Refus
     let Some(provisional) = request.extensions_mut().remove::<Arc<Provisional>>() else {
         return Ok(());
     };
-    let (fleet, entry) = (&provisional.journal.services().fleet, &provisional.entry);
+    let fleet = &provisional.journal.services().fleet;
+    let entry = &provisional.entry;
     match Box::pin(fleet.begin_audit(entry.clone())).await {
         Ok(Some(shard)) => {
             provisional.shard.get_or_init(|| shard);
@@ -81,7 +84,7 @@ pub(crate) async fn write_provisional(request: &mut Request) -> Result<(), Refus
         Ok(None) => Ok(()),
         // Operators need these requests to repair a cluster whose shards cannot write.
         Err(_) if ["node", "shard"].contains(&entry.kind.as_str()) => Ok(()),
-        Err(why) => Err(why),
+        Err(error) => Err(error),
     }
 }
 

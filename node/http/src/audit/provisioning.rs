@@ -11,25 +11,26 @@ use super::Change;
 use crate::{json::to_fields, problem::Problem};
 
 /// Adds the provisioning method and any rejection reason to the response's audit data.
-pub(super) fn annotate_response(answer: &mut Response, door: EnrolmentMethod) {
-    let declined = answer
+pub(super) fn annotate_response(response: &mut Response, method: EnrolmentMethod) {
+    let error = response
         .extensions()
         .get::<Problem>()
         .cloned()
         .map(EnrolmentError::from);
-    let (outcome, said) = match declined {
-        Some(declined) => (
-            declined.code(),
-            json!({ "door": door.as_str(), "code": declined.code(), "why": declined.why }),
+    let (outcome, details) = match error {
+        Some(error) => (
+            error.code(),
+            json!({ "door": method.as_str(), "code": error.code(), "why": error.why }),
         ),
-        None if answer.status().is_success() => ("accepted", json!({ "door": door.as_str() })),
+        None if response.status().is_success() => ("accepted", json!({ "door": method.as_str() })),
         None => (
             "InvalidPayload",
-            json!({ "door": door.as_str(), "code": "InvalidPayload" }),
+            json!({ "door": method.as_str(), "code": "InvalidPayload" }),
         ),
     };
+
     metrics::counter!(PROVISIONING_REQUESTS, "outcome" => outcome).increment(1);
-    answer
+    response
         .extensions_mut()
-        .insert(Change::created(&to_fields(&said)));
+        .insert(Change::created(&to_fields(&details)));
 }

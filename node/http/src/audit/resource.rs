@@ -17,19 +17,19 @@ pub(super) struct ResourceSnapshot {
 /// Returns the current state of a resource, if it exists.
 pub(super) fn snapshot(services: &Services, kind: Kind, name: &str) -> Option<ResourceSnapshot> {
     let name = Name::parse(name).ok()?;
-    let found = services
+    let resource = services
         .catalog
         .read(|catalog| catalog.get(kind, &name).cloned());
-    let found = found?;
+    let resource = resource?;
     Some(ResourceSnapshot {
-        revision: found.revision,
-        spec: to_fields(&AnyResource::new(kind, &name, &found).spec),
+        revision: resource.revision,
+        spec: to_fields(&AnyResource::new(kind, &name, &resource).spec),
     })
 }
 
 /// Adds the difference to the response's audit data.
 pub(super) fn annotate_response(
-    answer: &mut Response,
+    response: &mut Response,
     before: Option<&ResourceSnapshot>,
     after: Option<&ResourceSnapshot>,
 ) {
@@ -44,5 +44,5 @@ pub(super) fn annotate_response(
         },
         (None, Some(after)) => Change::created(&after.spec),
     };
-    answer.extensions_mut().insert(change);
+    response.extensions_mut().insert(change);
 }

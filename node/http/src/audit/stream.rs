@@ -15,19 +15,19 @@ pub(crate) struct StreamOutcome(watch::Receiver<u16>);
 impl StreamOutcome {
     /// Watches how a stream ends.
     pub(crate) fn watch<E: Send + 'static>(
-        parts: impl Stream<Item = Result<Bytes, E>> + Send + Unpin + 'static,
+        chunks: impl Stream<Item = Result<Bytes, E>> + Send + Unpin + 'static,
     ) -> (Self, impl Stream<Item = Result<Bytes, E>> + Send + 'static) {
-        let (status, end) = watch::channel(CLIENT_CLOSED_REQUEST);
-        let watched = stream::unfold((parts, status), async |(mut parts, status)| {
-            let part = parts.next().await;
-            match &part {
+        let (status, receiver) = watch::channel(CLIENT_CLOSED_REQUEST);
+        let watched = stream::unfold((chunks, status), async |(mut chunks, status)| {
+            let chunk = chunks.next().await;
+            match &chunk {
                 Some(Ok(_)) => {},
                 Some(Err(_)) => drop(status.send_replace(StatusCode::SERVICE_UNAVAILABLE.as_u16())),
                 None => drop(status.send_replace(StatusCode::OK.as_u16())),
             }
-            part.map(|part| (part, (parts, status)))
+            chunk.map(|chunk| (chunk, (chunks, status)))
         });
-        (Self(end), watched)
+        (Self(receiver), watched)
     }
 
     /// Waits for the end of the stream and returns its effective status.

@@ -75,9 +75,9 @@ impl AuthContext {
         self.device.as_ref()
     }
 
-    fn anonymous(why_not: Option<AuthenticationError>) -> Self {
+    fn anonymous(error: Option<AuthenticationError>) -> Self {
         Self {
-            why_not,
+            why_not: error,
             ..Self::new(Principal::anonymous())
         }
     }
@@ -86,27 +86,28 @@ impl AuthContext {
 /// Identifies the caller again from a current catalog, if its secret is unknown or may have been withdrawn.
 async fn reauthenticate(
     guard: &Guard,
-    asker: AuthContext,
+    auth: AuthContext,
     parts: &Parts,
     (is_throttled, is_diagnostic): (bool, bool),
 ) -> AuthContext {
     // Catching up with the cluster is expensive, so the request rate limit also applies to it.
-    let is_unknown = asker.why_not.is_some() && !asker.is_far && has_secret(&parts.headers);
-    let current = if is_unknown && !is_throttled {
+    let is_unknown = auth.why_not.is_some() && !auth.is_far && has_secret(&parts.headers);
+    let sync_result = if is_unknown && !is_throttled {
         guard.gatekeeper.catch_up().await
     } else if !is_diagnostic
         && matches!(
-            asker.principal.by,
+            auth.principal.by,
             AuthMethod::Token(_) | AuthMethod::Session(_)
         )
     {
         guard.gatekeeper.confirm().await
     } else {
-        return asker;
+        return auth;
     };
-    match current {
+
+    match sync_result {
         Ok(()) => guard.identify_caller(parts).await,
-        Err(why) => AuthContext::anonymous(Some(why)),
+        Err(error) => AuthContext::anonymous(Some(error)),
     }
 }
 
@@ -126,25 +127,28 @@ pub(super) async fn authenticate(
 
     let policy = parts.extensions.get::<RoutePolicy>();
     let is_diagnostic = parts.method == "GET" && policy.is_some_and(|policy| policy.diagnostic);
-    let asker = guard.identify_caller(&parts).await;
-    let left = guard.check_rate_limit(&asker, &parts);
-    let asker = reauthenticate(
+    let auth = guard.identify_caller(&parts).await;
+    let quota = guard.check_rate_limit(&auth, &parts);
+    let auth = reauthenticate(
         &guard,
-        asker,
+        auth,
         &parts,
-        (matches!(left, Some(Err(_))), is_diagnostic),
+        (matches!(quota, Some(Err(_))), is_diagnostic),
     );
-    let mut asker = asker.await;
-    let credential = Credential::from_request(&guard, &asker, &parts).filter(|_| !is_diagnostic);
-    let _share = match share_of_device(&asker, &parts) {
+    let mut auth = auth.await;
+
+    let credential = Credential::from_request(&guard, &auth, &parts).filter(|_| !is_diagnostic);
+    let _share = match share_of_device(&auth, &parts) {
         Ok(share) => share,
         Err(problem) => return problem.into_response(),
     };
-    let due = asker.due.take();
-    parts.extensions.insert(asker.principal.clone());
-    parts.extensions.insert(asker);
+
+    let secret_to_rotate = auth.due.take();
+    parts.extensions.insert(auth.principal.clone());
+    parts.extensions.insert(auth);
     let request = Request::from_parts(parts, body);
-    let mut response = match &left {
+
+    let mut response = match &quota {
         Some(Err((_, wait))) => Problem::new(Kind::TooManyRequests)
             .with_detail("too many requests in a minute")
             .retry_after(*wait)
@@ -154,16 +158,17 @@ pub(super) async fn authenticate(
             None => next.run(request).await,
         },
     };
-    if let Some(Ok(left) | Err((left, _))) = left {
-        super::rate_limit_headers::insert(left, response.headers_mut());
+    if let Some(Ok(quota) | Err((quota, _))) = quota {
+        super::rate_limit_headers::insert(quota, response.headers_mut());
     }
+
     // Skip the rotation if a login or logout has already set the cookie.
-    if let Some(secret) = due
+    if let Some(secret) = secret_to_rotate
         && !response.headers().contains_key(header::SET_COOKIE)
     {
         match guard.gatekeeper.rotate(secret.reveal()).await {
-            Ok(fresh) => {
-                let cookie = Cookie::set(&fresh, services.clock.wall());
+            Ok(new_session) => {
+                let cookie = Cookie::set(&new_session, services.clock.wall());
                 let cookie = cookie.map(|cookie| (header::SET_COOKIE, cookie));
                 response.headers_mut().extend(cookie);
             },
@@ -179,9 +184,9 @@ pub(crate) async fn identify_requester(
     State(guard): State<Guard>,
     mut request: Request,
 ) -> Request {
-    let asker = guard.authenticate_secret(request.headers());
-    if let Some(asker) = asker.filter(|asker| asker.why_not.is_none()) {
-        let requester = Requester::for_principal(&asker.principal);
+    let auth = guard.authenticate_secret(request.headers());
+    if let Some(auth) = auth.filter(|auth| auth.why_not.is_none()) {
+        let requester = Requester::for_principal(&auth.principal);
         request.extensions_mut().insert(requester);
     }
     request
@@ -189,11 +194,11 @@ pub(crate) async fn identify_requester(
 
 /// The outer middleware counts requests by certificate. This counts them again by device, which may
 /// have many certificates.
-fn share_of_device(asker: &AuthContext, request: &Parts) -> Result<Share, Problem> {
+fn share_of_device(auth: &AuthContext, request: &Parts) -> Result<Share, Problem> {
     match request.extensions.get::<Arc<Pool>>() {
-        Some(slots) if asker.is_device() => Ok(slots
+        Some(slots) if auth.is_device() => Ok(slots
             .shares
-            .take(&Requester::for_principal(&asker.principal), 1)?),
+            .take(&Requester::for_principal(&auth.principal), 1)?),
         Some(_) | None => Ok(Share::default()),
     }
 }
@@ -202,15 +207,15 @@ impl Guard {
     /// Applies the rate limit, if the listener has one.
     fn check_rate_limit(
         &self,
-        asker: &AuthContext,
+        auth: &AuthContext,
         request: &Parts,
     ) -> Option<Result<RemainingQuota, (RemainingQuota, Duration)>> {
         let AuthMode::Secure { rates, .. } = &self.entry else {
             return None;
         };
         let now = Instant::now();
-        if asker.principal.by != AuthMethod::Anonymous {
-            return Some(rates.try_acquire(&asker.principal.name, now));
+        if auth.principal.by != AuthMethod::Anonymous {
+            return Some(rates.try_acquire(&auth.principal.name, now));
         }
         let ClientAddress(address) = request.extensions.get::<ClientAddress>()?;
         Some(rates.try_acquire(&access::address_key(*address), now))
@@ -220,8 +225,8 @@ impl Guard {
         match &self.entry {
             AuthMode::Plain => self.identify_plaintext_caller(request),
             AuthMode::Secure { devices, .. } => {
-                if let Some(asker) = self.authenticate_secret(&request.headers) {
-                    return asker;
+                if let Some(auth) = self.authenticate_secret(&request.headers) {
+                    return auth;
                 }
                 let peer = request.extensions.get::<Peer>();
                 match peer.filter(|peer| !peer.certificates.is_empty()) {
@@ -235,31 +240,33 @@ impl Guard {
     /// Without TLS, credentials are accepted only over loopback, and local callers need none.
     fn identify_plaintext_caller(&self, request: &Parts) -> AuthContext {
         let headers = &request.headers;
-        let origin = request.extensions.get::<ClientAddress>();
-        let is_here = origin.is_some_and(|ClientAddress(ip)| ip.to_canonical().is_loopback());
-        if is_here && let Some(asker) = self.authenticate_secret(headers) {
-            return asker;
+        let address = request.extensions.get::<ClientAddress>();
+        let is_loopback = address.is_some_and(|ClientAddress(ip)| ip.to_canonical().is_loopback());
+        if is_loopback && let Some(auth) = self.authenticate_secret(headers) {
+            return auth;
         }
+
         if token(headers).is_some() {
-            let why = "tokens are accepted over HTTPS only (see [api]); this token was sent unencrypted: replace it";
+            let reason = "tokens are accepted over HTTPS only (see [api]); this token was sent unencrypted: replace it";
             return AuthContext {
                 is_far: true,
                 ..AuthContext::anonymous(Some(AuthenticationError::Unauthenticated(Cow::Borrowed(
-                    why,
+                    reason,
                 ))))
             };
         }
+
         // Loopback is not enough: a local proxy forwards remote requests, and DNS rebinding lets a
         // web page use a local browser.
-        let is_brought = PROXY_HEADERS.iter().any(|name| headers.contains_key(*name));
-        let is_far = !is_here || is_brought || !is_local_host(&request.uri, headers);
+        let is_proxied = PROXY_HEADERS.iter().any(|name| headers.contains_key(*name));
+        let is_remote = !is_loopback || is_proxied || !is_local_host(&request.uri, headers);
         let mut principal = self.gatekeeper.local();
-        if is_far {
+        if is_remote {
             principal.name = Principal::anonymous().name;
             principal.by = AuthMethod::Anonymous;
         }
         AuthContext {
-            is_far,
+            is_far: is_remote,
             ..AuthContext::new(principal)
         }
     }
@@ -269,9 +276,10 @@ impl Guard {
         if let Some(token) = token(headers) {
             return Some(match self.gatekeeper.token(token) {
                 Ok(principal) => AuthContext::new(principal),
-                Err(why) => AuthContext::anonymous(Some(why)),
+                Err(error) => AuthContext::anonymous(Some(error)),
             });
         }
+
         let secret = Cookie::read(headers)?;
         match self.gatekeeper.session(secret) {
             Ok(session) => Some(AuthContext {
@@ -282,15 +290,15 @@ impl Guard {
             }),
             // Ignore a stale cookie on the local listener, where none is needed.
             Err(_) if matches!(self.entry, AuthMode::Plain) => None,
-            Err(why) => Some(AuthContext::anonymous(Some(why))),
+            Err(error) => Some(AuthContext::anonymous(Some(error))),
         }
     }
 }
 
 /// Returns the bearer token if it is an Umbel token.
 pub(super) fn token(headers: &HeaderMap) -> Option<&str> {
-    let given = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
-    let (scheme, token) = given.split_once(' ')?;
+    let authorization = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, token) = authorization.split_once(' ')?;
     let token = token.trim();
     (scheme.eq_ignore_ascii_case("bearer") && token.starts_with(SECRET_PREFIX)).then_some(token)
 }
@@ -306,16 +314,17 @@ pub(super) async fn by_certificate(devices: &AccessControl, peer: &Peer) -> Auth
     };
     let caller = match devices.identify(source).await {
         Ok(caller) => caller,
-        Err(refused) => {
+        Err(error) => {
             // Not 401, which makes a device discard its certificate or register again.
-            tracing::debug!(%refused, "a client certificate cannot be checked now");
+            tracing::debug!(refused = %error, "a client certificate cannot be checked now");
             return AuthContext::anonymous(Some(Refused::NoQuorum.into()));
         },
     };
     let Some(caller) = caller else {
-        let why = "the client certificate is no longer valid, or its device is not admitted";
-        return AuthContext::anonymous(Some(AuthenticationError::Unauthenticated(why.into())));
+        let reason = "the client certificate is no longer valid, or its device is not admitted";
+        return AuthContext::anonymous(Some(AuthenticationError::Unauthenticated(reason.into())));
     };
+
     let principal = Principal {
         name: format!("device:{}", caller.device).into(),
         by: AuthMethod::Certificate(caller.device.clone()),

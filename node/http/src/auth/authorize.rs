@@ -34,16 +34,17 @@ const CSRF: &str = "x-csrf-token";
 /// Authorizes a request and passes the caller's device scope to the handler.
 pub(super) async fn permit(
     State(services): State<Arc<Services>>,
-    Extension(asker): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
     segments: Result<RawPathParams, RawPathParamsRejection>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
     let segment = |name| {
         // The handler rejects invalid UTF-8.
-        let mut all = segments.iter().flat_map(RawPathParams::iter);
-        all.find(|(key, _)| *key == name).map(|(_, value)| value)
+        let mut params = segments.iter().flat_map(RawPathParams::iter);
+        params.find(|(key, _)| *key == name).map(|(_, value)| value)
     };
+
     let Some(&policy) = request.extensions().get::<RoutePolicy>() else {
         tracing::error!(
             method = %request.method(),
@@ -53,59 +54,61 @@ pub(super) async fn permit(
         return Err(Problem::new(Kind::Forbidden)
             .with_detail("this route has no permission rule, so access is denied"));
     };
-    let reach = match policy.permission {
-        Permission::Public if !asker.is_far || policy.open_to_network => AccessScope::Nothing,
+
+    let scope = match policy.permission {
+        Permission::Public if !auth.is_far || policy.open_to_network => AccessScope::Nothing,
         Permission::Authenticated | Permission::InHandler | Permission::Public => {
-            asker.require_authenticated(policy, &request)?;
+            auth.require_authenticated(policy, &request)?;
             AccessScope::Nothing
         },
         Permission::Provisioning => {
-            let is_person = asker.principal.by != AuthMethod::Anonymous && asker.device.is_none();
-            if asker.is_far || is_person || token(request.headers()).is_some() {
-                asker.require_authenticated(policy, &request)?;
-                asker.reach(Area::Devices, Verb::Write)?
+            let is_user = auth.principal.by != AuthMethod::Anonymous && auth.device.is_none();
+            if auth.is_far || is_user || token(request.headers()).is_some() {
+                auth.require_authenticated(policy, &request)?;
+                auth.reach(Area::Devices, Verb::Write)?
             } else {
                 AccessScope::Nothing
             }
         },
         Permission::Secrets => {
-            asker.require_authenticated(policy, &request)?;
-            asker.require_credentials()?;
-            asker.reach(Area::Cluster, Verb::Write)?
+            auth.require_authenticated(policy, &request)?;
+            auth.require_credentials()?;
+            auth.reach(Area::Cluster, Verb::Write)?
         },
         Permission::Scoped(area, verb) => {
-            asker.require_authenticated(policy, &request)?;
-            let reach = asker.reach(area, verb)?;
+            auth.require_authenticated(policy, &request)?;
+            let scope = auth.reach(area, verb)?;
             if area == Area::Catalog(Resource::Site) {
-                authorize_site(&reach, verb, segment("name"))?;
+                authorize_site(&scope, verb, segment("name"))?;
             }
-            reach
+            scope
         },
         Permission::Device(area, verb)
         | Permission::DeviceOrNew(area, verb)
         | Permission::DeviceOrSelf(area, verb) => {
-            asker.require_authenticated(policy, &request)?;
+            auth.require_authenticated(policy, &request)?;
             let id = segment("id").unwrap_or_default();
-            if let Some(device) = &asker.device {
+            if let Some(device) = &auth.device {
                 require_same_device(device, id)?;
                 if !matches!(policy.permission, Permission::DeviceOrSelf(..)) {
                     authorize_device(device, segment("name"), area, verb)?;
                 }
                 AccessScope::Everything
             } else {
-                let reach = asker.reach(area, verb)?;
-                if let AccessScope::Devices(devices) = &reach {
+                let scope = auth.reach(area, verb)?;
+                if let AccessScope::Devices(devices) = &scope {
                     let may_be_new = matches!(policy.permission, Permission::DeviceOrNew(..));
                     require_in_scope(services.as_ref(), devices, id, may_be_new).await?;
                 }
-                reach
+                scope
             }
         },
     };
-    request.extensions_mut().insert(Scope(reach));
+
+    request.extensions_mut().insert(Scope(scope));
     audit::write_provisional(&mut request).await?;
-    let rights = &asker.principal.rights;
-    Ok(cursor::with_cursor_encryption(services.as_ref(), rights, next.run(request)).await)
+    let permissions = &auth.principal.rights;
+    Ok(cursor::with_cursor_encryption(services.as_ref(), permissions, next.run(request)).await)
 }
 
 impl AuthContext {
@@ -113,8 +116,9 @@ impl AuthContext {
     fn require_authenticated(&self, policy: RoutePolicy, request: &Request) -> Result<(), Problem> {
         let headers = request.headers();
         let is_write = ![Method::GET, Method::HEAD].contains(request.method());
-        if let Some(why) = &self.why_not {
-            return Err(why.clone().into());
+
+        if let Some(error) = &self.why_not {
+            return Err(error.clone().into());
         }
         if self.is_far {
             if policy.open_to_network {
@@ -128,15 +132,17 @@ impl AuthContext {
                 "log in (POST /api/v1/login), or send a token: `Authorization: Bearer umbel_pat_…`";
             return Err(Problem::new(Kind::Unauthorized).with_detail(detail));
         }
+
         if self.principal.by == AuthMethod::Local && is_write && is_cross_origin(headers) {
             let detail = "cross-origin requests cannot make changes, even from a browser on the node's own machine";
             return Err(Problem::new(Kind::Forbidden).with_detail(detail));
         }
+
         let Some(csrf) = self.csrf.as_deref().filter(|_| is_write) else {
             return Ok(());
         };
-        let shown = headers.get(CSRF).map(HeaderValue::as_bytes);
-        if shown.is_some_and(|shown| constant_time_eq(shown, csrf.as_bytes())) {
+        let presented = headers.get(CSRF).map(HeaderValue::as_bytes);
+        if presented.is_some_and(|presented| constant_time_eq(presented, csrf.as_bytes())) {
             return Ok(());
         }
         let detail = "with a session, a change needs the header `X-CSRF-Token`: its value is `csrf` of GET /api/v1/me";
@@ -146,11 +152,11 @@ impl AuthContext {
     /// Rejects a caller whose only proof is being on the node's machine.
     fn require_credentials(&self) -> Result<(), Problem> {
         // The local admin token has the same proof, but can read users.
-        let users = self
+        let user_scope = self
             .principal
             .rights
             .scope(Area::Catalog(Resource::User), Verb::Read);
-        if self.principal.by == AuthMethod::Local && users == AccessScope::Nothing {
+        if self.principal.by == AuthMethod::Local && user_scope == AccessScope::Nothing {
             let detail = "this request exposes secrets and needs credentials: log in, send an API token, or run `umbel` as root or as the user that runs the node";
             return Err(Problem::new(Kind::Unauthorized).with_detail(detail));
         }
@@ -161,11 +167,13 @@ impl AuthContext {
     pub(crate) fn reach(&self, area: Area, verb: Verb) -> Result<AccessScope, Problem> {
         match self.principal.rights.scope(area, verb) {
             AccessScope::Nothing => {
-                let (name, verb, area) = (&self.principal.name, verb.as_str(), area.as_str());
+                let name = &self.principal.name;
+                let verb = verb.as_str();
+                let area = area.as_str();
                 let detail = format!("{name} has no permission to {verb} {area}");
                 Err(Problem::new(Kind::Forbidden).with_detail(detail))
             },
-            reach @ (AccessScope::Devices(_) | AccessScope::Everything) => Ok(reach),
+            scope @ (AccessScope::Devices(_) | AccessScope::Everything) => Ok(scope),
         }
     }
 }
@@ -179,12 +187,17 @@ fn is_cross_origin(headers: &HeaderMap) -> bool {
     headers.get(header::ORIGIN).is_some_and(|origin| {
         let origin = origin.to_str().ok().and_then(|text| text.split_once("://"));
         let host = headers.get(header::HOST);
-        origin.zip(host).is_none_or(|((_, own), host)| host != own)
+        origin
+            .zip(host)
+            .is_none_or(|((_, origin_host), host)| host != origin_host)
     })
 }
 
 /// Compares two secrets in constant time.
-fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
-    let differing = one.iter().zip(other).fold(0, |all, (a, b)| all | (a ^ b));
-    one.len() == other.len() && std::hint::black_box(differing) == 0
+fn constant_time_eq(left: &[u8], right: &[u8]) -> bool {
+    let differing = left
+        .iter()
+        .zip(right)
+        .fold(0, |bits, (a, b)| bits | (a ^ b));
+    left.len() == right.len() && std::hint::black_box(differing) == 0
 }

@@ -32,13 +32,13 @@ impl Cookie {
 
     /// Builds a cookie that expires with the session.
     pub(crate) fn set(session: &NewSession, now: Timestamp) -> Option<HeaderValue> {
-        let left = session
+        let max_age = session
             .session
             .ends_at
             .millis()
             .saturating_sub(now.millis());
-        let left = Duration::from_millis(left);
-        line(SESSION, session.secret.reveal(), left, "Strict")
+        let max_age = Duration::from_millis(max_age);
+        line(SESSION, session.secret.reveal(), max_age, "Strict")
     }
 
     /// Builds a header that deletes the cookie.
@@ -107,20 +107,21 @@ pub(crate) fn is_local_path(path: &str) -> bool {
         && path.bytes().all(is_plain)
 }
 
-fn find<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
+fn find<'a>(headers: &'a HeaderMap, cookie_name: &str) -> Option<&'a str> {
     let lines = headers.get_all(header::COOKIE).into_iter();
     let pairs = lines
         .filter_map(|line| line.to_str().ok())
         .flat_map(|line| line.split(';'));
     let mut pairs = pairs.filter_map(|pair| pair.trim().split_once('='));
-    let (_, value) = pairs.find(|(name, _)| *name == wanted)?;
+    let (_, value) = pairs.find(|(name, _)| *name == cookie_name)?;
     Some(value).filter(|value| !value.is_empty())
 }
 
-fn line(name: &str, value: &str, left: Duration, same_site: &str) -> Option<HeaderValue> {
-    let left = left.as_secs();
-    let line =
-        format!("{name}={value}; Path=/; Max-Age={left}; Secure; HttpOnly; SameSite={same_site}");
+fn line(name: &str, value: &str, max_age: Duration, same_site: &str) -> Option<HeaderValue> {
+    let max_age = max_age.as_secs();
+    let line = format!(
+        "{name}={value}; Path=/; Max-Age={max_age}; Secure; HttpOnly; SameSite={same_site}"
+    );
     let mut line = HeaderValue::try_from(line).ok()?;
     line.set_sensitive(true);
     Some(line)

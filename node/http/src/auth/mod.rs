@@ -54,8 +54,11 @@ enum AuthMode {
 impl Guard {
     /// Creates the guard for a listener without TLS.
     pub fn plain(gatekeeper: Arc<dyn Gatekeeper>) -> Self {
-        let entry = AuthMode::Plain;
-        Self { gatekeeper, entry }
+        let mode = AuthMode::Plain;
+        Self {
+            gatekeeper,
+            entry: mode,
+        }
     }
 
     /// Creates the guard of a TLS listener. `devices` authenticates client certificates. The rate
@@ -65,9 +68,15 @@ impl Guard {
         devices: Arc<AccessControl>,
         requests_per_minute: u32,
     ) -> Self {
-        let rates = Arc::new(RateLimiter::new(requests_per_minute));
-        let entry = AuthMode::Secure { devices, rates };
-        Self { gatekeeper, entry }
+        let rate_limiter = Arc::new(RateLimiter::new(requests_per_minute));
+        let mode = AuthMode::Secure {
+            devices,
+            rates: rate_limiter,
+        };
+        Self {
+            gatekeeper,
+            entry: mode,
+        }
     }
 
     pub(crate) const fn role(&self) -> ListenerRole {
@@ -105,13 +114,14 @@ impl Guard {
         audit: Arc<Audit>,
         services: Arc<Services>,
     ) -> Router<S> {
-        let clock = Arc::clone(&services);
-        let recognise = middleware::from_fn_with_state((self, clock), authenticate::authenticate);
-        let permit = middleware::from_fn_with_state(services, authorize::permit);
-        let record = middleware::from_fn_with_state(audit, audit::record);
+        let auth_services = Arc::clone(&services);
+        let authentication =
+            middleware::from_fn_with_state((self, auth_services), authenticate::authenticate);
+        let authorization = middleware::from_fn_with_state(services, authorize::permit);
+        let auditing = middleware::from_fn_with_state(audit, audit::record);
         router
-            .route_layer(permit)
-            .route_layer(record)
-            .route_layer(recognise)
+            .route_layer(authorization)
+            .route_layer(auditing)
+            .route_layer(authentication)
     }
 }

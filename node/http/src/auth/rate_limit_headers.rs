@@ -8,12 +8,12 @@ const POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
 const LEFT: HeaderName = HeaderName::from_static("ratelimit");
 
 /// Adds the rate limit headers to a response.
-pub(super) fn insert(left: RemainingQuota, headers: &mut HeaderMap) {
+pub(super) fn insert(remaining: RemainingQuota, headers: &mut HeaderMap) {
     let window = WINDOW.as_secs();
-    let full_in = left.full_in.as_millis().div_ceil(1000);
-    let policy = format!("\"default\";q={};w={window}", left.quota);
-    let left = format!("\"default\";r={};t={full_in}", left.requests);
-    for (name, text) in [(POLICY, policy), (LEFT, left)] {
+    let reset_seconds = remaining.full_in.as_millis().div_ceil(1000);
+    let policy = format!("\"default\";q={};w={window}", remaining.quota);
+    let remaining = format!("\"default\";r={};t={reset_seconds}", remaining.requests);
+    for (name, text) in [(POLICY, policy), (LEFT, remaining)] {
         headers.extend(HeaderValue::try_from(text).ok().map(|text| (name, text)));
     }
 }

@@ -48,16 +48,12 @@ enum PresentedCredential {
 
 impl Credential {
     /// `None` if the request has no credential that can be withdrawn.
-    pub(super) fn from_request(
-        guard: &Guard,
-        asker: &AuthContext,
-        request: &Parts,
-    ) -> Option<Self> {
-        let shown = match (&asker.principal.by, &guard.entry) {
+    pub(super) fn from_request(guard: &Guard, auth: &AuthContext, request: &Parts) -> Option<Self> {
+        let presented = match (&auth.principal.by, &guard.entry) {
             (AuthMethod::Token(_), _) => {
                 PresentedCredential::Token(Secret::new(token(&request.headers)?))
             },
-            (AuthMethod::Session(_), _) => PresentedCredential::Session(asker.principal.clone()),
+            (AuthMethod::Session(_), _) => PresentedCredential::Session(auth.principal.clone()),
             (AuthMethod::Certificate(_), AuthMode::Secure { devices, .. }) => {
                 let peer = request.extensions.get::<Peer>()?;
                 PresentedCredential::Certificate(Arc::clone(devices), peer.clone())
@@ -66,55 +62,72 @@ impl Credential {
                 return None;
             },
         };
+
         let gatekeeper = Arc::clone(&guard.gatekeeper);
-        Some(Self { gatekeeper, shown })
+        Some(Self {
+            gatekeeper,
+            shown: presented,
+        })
     }
 
     /// Runs a request, and checks the credential for as long as the request or its response lasts.
     pub(super) async fn run(self, request: Request, next: Next) -> Response {
-        let (is_read, began) = (request.method() == Method::GET, Instant::now());
-        let denied = Arc::new(OnceLock::new());
-        let mut request = request.map(|body| self.watch(body, Arc::clone(&denied), true));
+        let is_read = request.method() == Method::GET;
+        let started_at = Instant::now();
+        let auth_error = Arc::new(OnceLock::new());
+        let mut request = request.map(|body| self.watch(body, Arc::clone(&auth_error), true));
         if request.method() == Method::POST {
             // For work that continues after the response.
             request.extensions_mut().insert(self.clone());
         }
         let response = next.run(request).await;
-        let mut denied = denied.get().cloned();
-        if is_read && response.status().is_success() && began.elapsed() >= CHECK_INTERVAL {
-            denied = self.check().await.err();
+
+        let mut auth_error = auth_error.get().cloned();
+        if is_read && response.status().is_success() && started_at.elapsed() >= CHECK_INTERVAL {
+            auth_error = self.check().await.err();
         }
-        if let Some(denied) = denied {
-            return Problem::from(denied).into_response();
+        if let Some(auth_error) = auth_error {
+            return Problem::from(auth_error).into_response();
         }
+
         // An event stream may end cleanly. Any other body must abort, so that the client detects
         // the truncation.
         let content_type = response.headers().get(header::CONTENT_TYPE);
-        let breaks = content_type.is_none_or(|value| value != "text/event-stream");
-        response.map(|body| self.watch(body, Arc::default(), breaks))
+        let abort_on_error = content_type.is_none_or(|value| value != "text/event-stream");
+        response.map(|body| self.watch(body, Arc::default(), abort_on_error))
     }
 
     /// Cuts a streamed body when the credential is withdrawn, and stores the reason. The check at the end of the body keeps an
     /// upload from completing between two periodic checks.
-    fn watch(&self, body: Body, denied: Arc<OnceLock<AuthenticationError>>, breaks: bool) -> Body {
+    fn watch(
+        &self,
+        body: Body,
+        auth_error: Arc<OnceLock<AuthenticationError>>,
+        abort_on_error: bool,
+    ) -> Body {
         if body.size_hint().exact().is_some() {
             return body;
         }
-        let (periodic, last, reason) = (self.clone(), self.clone(), Arc::clone(&denied));
-        let withdrawn = async move {
-            let why = periodic.withdrawn().await;
-            reason.get_or_init(|| why);
+
+        let periodic = self.clone();
+        let last = self.clone();
+        let error_slot = Arc::clone(&auth_error);
+        let revocation = async move {
+            let error = periodic.withdrawn().await;
+            error_slot.get_or_init(|| error);
         };
+
         let end = async move {
-            if denied.get().is_none()
-                && let Err(why) = last.check().await
+            if auth_error.get().is_none()
+                && let Err(error) = last.check().await
             {
-                denied.get_or_init(|| why);
+                auth_error.get_or_init(|| error);
             }
-            let why = denied.get().filter(|_| breaks)?;
-            Some(Err(axum::Error::new(io::Error::other(why.to_string()))))
+            let error = auth_error.get().filter(|_| abort_on_error)?;
+            Some(Err(axum::Error::new(io::Error::other(error.to_string()))))
         };
-        let chunks = body.into_data_stream().take_until(Box::pin(withdrawn));
+
+        let chunks = body.into_data_stream().take_until(Box::pin(revocation));
         let end = stream::once(Box::pin(end)).filter_map(std::future::ready);
         Body::from_stream(chunks.chain(end))
     }
@@ -125,8 +138,8 @@ impl Credential {
             if let Ok(Err(_closed)) = timeout(CHECK_INTERVAL, changes.changed()).await {
                 sleep(CHECK_INTERVAL).await;
             }
-            if let Err(why) = self.check().await {
-                return why;
+            if let Err(error) = self.check().await {
+                return error;
             }
         }
     }
@@ -138,8 +151,8 @@ impl Credential {
             PresentedCredential::Token(secret) => self.gatekeeper.token(secret.reveal()),
             PresentedCredential::Session(principal) => self.gatekeeper.revalidate(principal),
             PresentedCredential::Certificate(devices, peer) => {
-                let asker = by_certificate(devices.as_ref(), peer).await;
-                asker.why_not.map_or(Ok(asker.principal), Err)
+                let auth = by_certificate(devices.as_ref(), peer).await;
+                auth.why_not.map_or(Ok(auth.principal), Err)
             },
         }
     }

@@ -74,11 +74,13 @@ impl Call {
     pub(super) fn authorize(&self, verb: Verb, area: Area) -> Result<Scope, AwsError> {
         match self.principal.rights.scope(area, verb) {
             AccessScope::Nothing => {
-                let (name, verb, area) = (&self.principal.name, verb.as_str(), area.as_str());
-                let why = format!("{name} has no permission to {verb} {area}");
-                Err(AwsError::new(Exception::Forbidden, why))
+                let name = &self.principal.name;
+                let verb = verb.as_str();
+                let area = area.as_str();
+                let message = format!("{name} has no permission to {verb} {area}");
+                Err(AwsError::new(Exception::Forbidden, message))
             },
-            reach @ (AccessScope::Devices(_) | AccessScope::Everything) => Ok(Scope(reach)),
+            scope @ (AccessScope::Devices(_) | AccessScope::Everything) => Ok(Scope(scope)),
         }
     }
 }
@@ -91,7 +93,7 @@ impl From<EscalationError> for AwsError {
 
 /// Middleware that authenticates the caller and maps errors to control plane exceptions.
 pub(super) async fn authenticate(
-    State(door): State<Arc<SigV4Authenticator>>,
+    State(authenticator): State<Arc<SigV4Authenticator>>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -100,31 +102,36 @@ pub(super) async fn authenticate(
     let Ok(body) = to_bytes(body, usize::MAX).await else {
         return AwsError::invalid("the body cannot be read").into_response();
     };
-    let call = door.authenticate_request(&parts, &body).await;
+
+    let call = authenticator.authenticate_request(&parts, &body).await;
     let principal = call.as_ref().map(|call| call.principal.clone());
     let principal = principal.unwrap_or_else(|_unknown| Principal::anonymous());
-    let rights = Arc::clone(&principal.rights);
+    let permissions = Arc::clone(&principal.rights);
     parts.extensions.insert(principal);
     parts.extensions.insert(call);
+
     let is_for_data_plane =
         matches!(Signature::read(&parts.headers), Ok(Some(signed)) if signed.is_for_data_plane());
-    let is_of_commands = parts.uri.path().starts_with("/command");
+    let is_for_commands = parts.uri.path().starts_with("/command");
     let request = Request::from_parts(parts, Body::from(body));
     let mut response =
-        cursor::with_cursor_encryption(&door.services, &rights, next.run(request)).await;
+        cursor::with_cursor_encryption(&authenticator.services, &permissions, next.run(request))
+            .await;
+
     let problem = response.extensions_mut().remove::<Problem>();
-    let failure = response.extensions_mut().remove::<AwsError>();
-    let Some(mut failure) = failure.or_else(|| problem.map(AwsError::from)) else {
+    let error = response.extensions_mut().remove::<AwsError>();
+    let Some(mut error) = error.or_else(|| problem.map(AwsError::from)) else {
         return response;
     };
     if !is_for_data_plane {
-        failure = failure.for_control_plane();
+        error = error.for_control_plane();
     }
-    if is_of_commands {
-        failure = failure.for_commands();
+    if is_for_commands {
+        error = error.for_commands();
     }
-    *response.status_mut() = failure.status();
-    response.extensions_mut().insert(failure);
+
+    *response.status_mut() = error.status();
+    response.extensions_mut().insert(error);
     response
 }
 
@@ -141,10 +148,11 @@ pub(super) async fn authorize(
             request.extensions_mut().insert(call.authorize(verb, area)?);
         },
         Some(_) | None => {
-            let why = "this route has no permission rule, so access is denied";
-            return Err(AwsError::new(Exception::Forbidden, why));
+            let message = "this route has no permission rule, so access is denied";
+            return Err(AwsError::new(Exception::Forbidden, message));
         },
     }
+
     crate::audit::write_provisional(&mut request).await?;
     Ok(next.run(request).await)
 }
@@ -156,8 +164,10 @@ impl SigV4Authenticator {
         signature
             .check(request, self.services.clock.wall())
             .map_err(invalid_signature)?;
-        let confirmed = self.gatekeeper.confirm().await;
-        let proven = match confirmed.and_then(|()| self.verify_signature(&signature, request, body))
+
+        let confirmation = self.gatekeeper.confirm().await;
+        let verification = match confirmation
+            .and_then(|()| self.verify_signature(&signature, request, body))
         {
             // The token or its secret may be new. Catching up with the cluster is expensive, so it
             // is rate-limited by address.
@@ -168,27 +178,29 @@ impl SigV4Authenticator {
                 let caught_up = self.gatekeeper.catch_up().await;
                 caught_up.and_then(|()| self.verify_signature(&signature, request, body))
             },
-            proven => proven,
+            verification => verification,
         };
-        let principal = match proven {
+
+        let principal = match verification {
             Ok(Some(principal)) => principal,
             Ok(None) => {
-                let why = "The request signature we calculated does not match the signature you provided. The access key id is the name of a token, and the secret is the token itself";
-                return Err(AwsError::new(Exception::InvalidSignature, why));
+                let message = "The request signature we calculated does not match the signature you provided. The access key id is the name of a token, and the secret is the token itself";
+                return Err(AwsError::new(Exception::InvalidSignature, message));
             },
-            Err(AuthenticationError::Catalog(refused)) => {
+            Err(AuthenticationError::Catalog(cause)) => {
                 return Err(AwsError::new(
                     Exception::ServiceUnavailable,
-                    refused.to_string(),
+                    cause.to_string(),
                 ));
             },
-            Err(denied) => {
+            Err(error) => {
                 return Err(AwsError::new(
                     Exception::UnrecognizedClient,
-                    denied.to_string(),
+                    error.to_string(),
                 ));
             },
         };
+
         self.check_rate_limit(&principal.name)?;
         Ok(Call {
             services: Arc::clone(&self.services),
@@ -213,17 +225,18 @@ impl SigV4Authenticator {
     }
 
     fn check_rate_limit(&self, caller: &str) -> Result<(), AwsError> {
-        let left = self.rates.try_acquire(caller, Instant::now());
-        left.map(drop)
-            .map_err(|_left| AwsError::new(Exception::Throttling, "too many requests in a minute"))
+        let quota = self.rates.try_acquire(caller, Instant::now());
+        quota
+            .map(drop)
+            .map_err(|_quota| AwsError::new(Exception::Throttling, "too many requests in a minute"))
     }
 }
 
 fn missing_signature() -> AwsError {
-    let why = "the control plane requires signed requests: sign them with a token from `umbel token create NAME --aws`";
-    AwsError::new(Exception::MissingAuthenticationToken, why)
+    let message = "the control plane requires signed requests: sign them with a token from `umbel token create NAME --aws`";
+    AwsError::new(Exception::MissingAuthenticationToken, message)
 }
 
-fn invalid_signature(fault: SignatureError) -> AwsError {
-    AwsError::new(Exception::InvalidSignature, fault.0)
+fn invalid_signature(error: SignatureError) -> AwsError {
+    AwsError::new(Exception::InvalidSignature, error.0)
 }

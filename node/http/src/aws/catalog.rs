@@ -114,9 +114,9 @@ impl AwsResourceType {
     /// Returns the named resource, or a not-found error.
     pub(super) fn require(self, call: &Call, text: &str) -> Result<Named, AwsError> {
         let name = parse_name(text)?;
-        let found = self.find(call, &name);
-        found
-            .map(|found| (name, found))
+        let resource = self.find(call, &name);
+        resource
+            .map(|resource| (name, resource))
             .ok_or_else(|| self.unknown(text))
     }
 
@@ -130,18 +130,20 @@ impl AwsResourceType {
         self,
         call: &Call,
         name: &Name,
-        wanted: &Value,
+        value: &Value,
     ) -> Result<(), AwsError> {
-        let spec = spec(wanted);
-        let made = self.try_change(call, name, Verb::Create(spec.clone()), None);
-        let is_same = |there: Arc<Resource>| untagged(&there.spec) == untagged(&spec);
-        match made.await {
+        let spec = spec(value);
+        let result = self.try_change(call, name, Verb::Create(spec.clone()), None);
+        let is_same = |existing: Arc<Resource>| untagged(&existing.spec) == untagged(&spec);
+        match result.await {
             Err(Refused::Rejected(ChangeError::Exists(..)))
                 if self.find(call, name).is_some_and(is_same) =>
             {
                 Ok(())
             },
-            made => made.map(drop).map_err(|why| self.map_error(call, why)),
+            result => result
+                .map(drop)
+                .map_err(|error| self.map_error(call, error)),
         }
     }
 
@@ -150,19 +152,20 @@ impl AwsResourceType {
         self,
         call: &Call,
         parameters: &Parameters,
-        is_wanted: impl Fn(&Name, &Resource) -> bool,
+        predicate: impl Fn(&Name, &Resource) -> bool,
     ) -> Result<(Vec<Named>, Option<String>), AwsError> {
         self.authorize(call, access::Verb::Read)?;
-        let (limit, after) = (limit(parameters, "maxResults")?, after(parameters)?);
-        let found = read(call, |catalog| {
+        let limit = limit(parameters, "maxResults")?;
+        let after = after(parameters)?;
+        let resources = read(call, |catalog| {
             let all = catalog.list(self.kind, after.as_ref());
-            let wanted = all.filter(|(name, one)| is_wanted(name, one));
-            wanted
+            let matching = all.filter(|(name, resource)| predicate(name, resource));
+            matching
                 .take(limit + 1)
-                .map(|(name, one)| (name.clone(), Arc::clone(one)))
+                .map(|(name, resource)| (name.clone(), Arc::clone(resource)))
                 .collect()
         });
-        Ok(page(found, limit, |(name, _)| {
+        Ok(page(resources, limit, |(name, _)| {
             cursor::encode(name.as_str())
         }))
     }
@@ -170,7 +173,7 @@ impl AwsResourceType {
     pub(super) fn all(self, call: &Call) -> Vec<Named> {
         read(call, |catalog| {
             let all = catalog.list(self.kind, None);
-            all.map(|(name, one)| (name.clone(), Arc::clone(one)))
+            all.map(|(name, resource)| (name.clone(), Arc::clone(resource)))
                 .collect()
         })
     }
@@ -183,8 +186,8 @@ impl AwsResourceType {
         verb: Verb,
         expected: Option<u64>,
     ) -> Result<u64, AwsError> {
-        let changed = self.try_change(call, name, verb, expected).await;
-        changed.map_err(|why| self.map_error(call, why))
+        let result = self.try_change(call, name, verb, expected).await;
+        result.map_err(|error| self.map_error(call, error))
     }
 
     /// Changes a resource and returns the catalog error unmapped.
@@ -212,10 +215,10 @@ impl AwsResourceType {
     }
 
     /// Returns the time of the oldest retained revision.
-    pub(super) fn created_at(self, call: &Call, name: &Name, now: &Resource) -> Timestamp {
+    pub(super) fn created_at(self, call: &Call, name: &Name, current: &Resource) -> Timestamp {
         let older = call.services.catalog.older(self.kind, name);
         let older = older.ok().flatten().unwrap_or_default();
-        older.last().unwrap_or(now).changed_at
+        older.last().unwrap_or(current).changed_at
     }
 
     /// Converts a validation error, using the AWS field names.
@@ -224,66 +227,67 @@ impl AwsResourceType {
             return AwsError::new(Exception::SqlParse, detail);
         }
         if self.kind == Kind::Policy {
-            let place = pointer.replacen("/spec", "policyDocument", 1);
-            return AwsError::new(Exception::MalformedPolicy, format!("{place}: {detail}"));
+            let field = pointer.replacen("/spec", "policyDocument", 1);
+            return AwsError::new(Exception::MalformedPolicy, format!("{field}: {detail}"));
         }
-        let place = match pointer.split_once("/document") {
+
+        let field = match pointer.split_once("/document") {
             Some((_, rest)) if self.kind == Kind::Template => format!("templateBody{rest}"),
             Some(_) | None => pointer.trim_start_matches("/spec/").to_owned(),
         };
-        AwsError::invalid(format!("{place}: {detail}"))
+        AwsError::invalid(format!("{field}: {detail}"))
     }
 
     fn exists(self, call: &Call, name: &Name) -> AwsError {
-        let why = format!("{} {name} already exists", self.title);
-        AwsError::exists(&why, self.id(name), self.arn(call, name))
+        let message = format!("{} {name} already exists", self.title);
+        AwsError::exists(&message, self.id(name), self.arn(call, name))
     }
 
     /// Maps a catalog error to an AWS error.
-    pub(super) fn map_error(self, call: &Call, refused: Refused) -> AwsError {
-        let why = refused.to_string();
-        match refused {
-            Refused::Rejected(rejected) => match rejected {
+    pub(super) fn map_error(self, call: &Call, error: Refused) -> AwsError {
+        let message = error.to_string();
+        match error {
+            Refused::Rejected(rejection) => match rejection {
                 ChangeError::NotFound(_, name) => self.unknown(name.as_str()),
                 ChangeError::Exists(_, name) => self.exists(call, &name),
                 ChangeError::Condition { .. } => {
-                    let why = "The expected version does not match";
-                    AwsError::new(Exception::VersionConflict, why)
+                    let message = "The expected version does not match";
+                    AwsError::new(Exception::VersionConflict, message)
                 },
-                ChangeError::Invalid(fault) => self.invalid(&fault),
+                ChangeError::Invalid(invalid) => self.invalid(&invalid),
                 // AWS models a conflict only for these kinds, and SDKs cannot catch an unmodeled exception by its type.
                 ChangeError::InUse { .. }
                     if matches!(self.kind, Kind::Policy | Kind::Template | Kind::Command) =>
                 {
-                    AwsError::new(Exception::DeleteConflict, why)
+                    AwsError::new(Exception::DeleteConflict, message)
                 },
                 ChangeError::InUse { .. }
                 | ChangeError::TooLarge { .. }
-                | ChangeError::State(_) => AwsError::invalid(why),
-                ChangeError::Full { .. } => AwsError::new(Exception::LimitExceeded, why),
-                ChangeError::TooOld { .. } => AwsError::new(Exception::ServiceUnavailable, why),
+                | ChangeError::State(_) => AwsError::invalid(message),
+                ChangeError::Full { .. } => AwsError::new(Exception::LimitExceeded, message),
+                ChangeError::TooOld { .. } => AwsError::new(Exception::ServiceUnavailable, message),
             },
             Refused::Forbidden(escalation) => escalation.into(),
             Refused::NoQuorum | Refused::StorageFull | Refused::Busy(_) => {
-                AwsError::new(Exception::ServiceUnavailable, why)
+                AwsError::new(Exception::ServiceUnavailable, message)
             },
             Refused::Unknown | Refused::Internal(_) => {
-                AwsError::new(Exception::InternalFailure, why)
+                AwsError::new(Exception::InternalFailure, message)
             },
         }
     }
 }
 
-async fn commit_change(call: &Call, wish: Change) -> Result<u64, Refused> {
-    call.grantor().check(Grant::Change(&wish))?;
-    let prepared = call.services.catalog.prepare(wish).await?;
-    let changed = change_catalog(&call.services, prepared.change).await?;
-    Ok(changed.revision())
+async fn commit_change(call: &Call, change: Change) -> Result<u64, Refused> {
+    call.grantor().check(Grant::Change(&change))?;
+    let prepared = call.services.catalog.prepare(change).await?;
+    let outcome = change_catalog(&call.services, prepared.change).await?;
+    Ok(outcome.revision())
 }
 
 /// Looks something up in the catalog.
-pub(super) fn read<T>(call: &Call, look: impl Fn(&Catalog) -> T) -> T {
-    call.services.catalog.read(look)
+pub(super) fn read<T>(call: &Call, f: impl Fn(&Catalog) -> T) -> T {
+    call.services.catalog.read(f)
 }
 
 pub(super) fn parse_name(text: &str) -> Result<Name, AwsError> {
@@ -292,9 +296,9 @@ pub(super) fn parse_name(text: &str) -> Result<Name, AwsError> {
 
 /// A spec without its tags and policies, which AWS does not count as part of a resource.
 pub(super) fn untagged(spec: &str) -> JsonObject {
-    let mut said = members(spec).unwrap_or_default();
-    drop((said.remove("tags"), said.remove("policies")));
-    said
+    let mut fields = members(spec).unwrap_or_default();
+    drop((fields.remove("tags"), fields.remove("policies")));
+    fields
 }
 
 /// Returns a resource's spec as a JSON value.
@@ -303,12 +307,12 @@ pub(super) fn value(resource: &Resource) -> Value {
 }
 
 /// Serializes a spec in the catalog's form, without null fields.
-pub(super) fn spec(said: &Value) -> String {
-    let said = members(&said.to_string()).unwrap_or_default();
+pub(super) fn spec(fields: &Value) -> String {
+    let fields = members(&fields.to_string()).unwrap_or_default();
     let mut text = String::new();
     write_value(
         &mut text,
-        &Json::Object(apply_merge_patch(&JsonObject::default(), &said)),
+        &Json::Object(apply_merge_patch(&JsonObject::default(), &fields)),
     );
     text
 }

@@ -71,7 +71,8 @@ impl Connection {
         } = client;
         let target = target.filter(|_| with_socket);
         let target = target.and_then(|target| target.parse::<SocketAddr>().ok());
-        let millis_of_end = client.disconnected_at.map(|at| at.0.millis());
+        let disconnected_millis = client.disconnected_at.map(|at| at.0.millis());
+
         Self {
             connected,
             thing_name: (kind == "device").then(|| id.clone()),
@@ -88,7 +89,7 @@ impl Connection {
                 .connected_at
                 .filter(|_| connected)
                 .map(|at| at.0.millis()),
-            disconnected_since: millis_of_end.filter(|_| !connected),
+            disconnected_since: disconnected_millis.filter(|_| !connected),
             disconnect_reason: client.disconnect_reason.filter(|_| !connected),
             session_expiry: session.expiry_seconds,
         }
@@ -105,13 +106,13 @@ pub(super) async fn get(
         .authorize(Action::GetConnection, client.as_str())
         .await?;
     let with_socket = parameters.flag("includeSocketInformation")?;
-    let found = caller
+    let details = caller
         .services
         .clients
         .get(&client)
         .await?
         .ok_or_else(unknown)?;
-    Ok(Json(Connection::new(found, with_socket)).into_response())
+    Ok(Json(Connection::new(details, with_socket)).into_response())
 }
 
 pub(super) async fn delete(
@@ -123,11 +124,12 @@ pub(super) async fn delete(
     caller
         .authorize(Action::DeleteConnection, client.as_str())
         .await?;
-    let how = Kick {
+
+    let options = Kick {
         clean_session: parameters.flag("cleanSession")?,
         prevent_will: parameters.flag("preventWillMessage")?,
     };
-    if !caller.services.clients.kick(&client, how).await {
+    if !caller.services.clients.kick(&client, options).await {
         return Err(unknown());
     }
     Ok(Json(json!({})).into_response())
@@ -145,28 +147,32 @@ pub(super) async fn subscriptions(
     let limit = parameters.number("maxResults", SUBSCRIPTIONS_PAGE_DEFAULT, SUBSCRIPTIONS_PAGE)?;
     let limit = usize::try_from(limit).unwrap_or_default();
     let after = parameters.next_token()?;
-    let all = caller
+
+    let subscriptions = caller
         .services
         .clients
         .subscriptions(&client)
         .await
         .ok_or_else(unknown)?;
-    let mut rest = all
-        .into_iter()
-        .filter(|one| after.as_ref().is_none_or(|after| one.filter > *after));
+    let mut rest = subscriptions.into_iter().filter(|subscription| {
+        after
+            .as_ref()
+            .is_none_or(|after| subscription.filter > *after)
+    });
     let page: Vec<_> = rest.by_ref().take(limit).collect();
-    let is_more = rest.next().is_some();
+    let has_more = rest.next().is_some();
     let next = page
         .last()
-        .filter(|_| is_more)
+        .filter(|_| has_more)
         .map(|last| cursor::encode(&last.filter));
-    let shown: Vec<_> = page
+
+    let items: Vec<_> = page
         .iter()
-        .map(|one| json!({ "topicFilter": one.filter, "qos": one.qos as u8 }))
+        .map(|subscription| json!({ "topicFilter": subscription.filter, "qos": subscription.qos as u8 }))
         .collect();
     let body = match next {
-        Some(token) => json!({ "subscriptions": shown, "nextToken": token }),
-        None => json!({ "subscriptions": shown }),
+        Some(token) => json!({ "subscriptions": items, "nextToken": token }),
+        None => json!({ "subscriptions": items }),
     };
     Ok(Json(body).into_response())
 }
@@ -174,7 +180,7 @@ pub(super) async fn subscriptions(
 /// `SendDirectMessage`: to one client, subscribed or not.
 pub(super) async fn send(
     caller: DataCaller,
-    Extension(request): Extension<RequestId>,
+    Extension(request_id): Extension<RequestId>,
     Segment(client): Segment,
     parameters: Parameters,
     headers: HeaderMap,
@@ -184,6 +190,7 @@ pub(super) async fn send(
     caller
         .authorize(Action::SendDirectMessage, client.as_str())
         .await?;
+
     let topic = parameters
         .get("topic")
         .ok_or_else(|| AwsError::invalid("topic is missing"))?;
@@ -191,18 +198,20 @@ pub(super) async fn send(
     if !client_may_publish(topic) {
         return Err(AwsError::new(Exception::Forbidden, "Forbidden"));
     }
+
     parameters.number("timeout", CONFIRMATION_DEFAULT, CONFIRMATION)?;
-    let is_confirmed = parameters.flag("confirmation")?;
+    let wants_confirmation = parameters.flag("confirmation")?;
     let now = caller.services.clock.shared();
     let message = publish::message(now, topic.to_owned(), &headers, &parameters, payload)?;
-    if is_confirmed {
+    if wants_confirmation {
         // Reject the request rather than confirm an unverified delivery.
         return Err(AwsError::invalid(
             "confirmation is not supported by this server",
         ));
     }
+
     if caller.services.clients.send_direct(&client, message).await {
-        Ok(publish::accepted(&request))
+        Ok(publish::accepted(&request_id))
     } else {
         Err(unknown())
     }

@@ -41,7 +41,7 @@ impl Control {
         policies: &mut PolicyTable,
     ) -> Router {
         let audit = Audit::start(Arc::clone(&services), limits, self.stop);
-        let door = Arc::new(SigV4Authenticator {
+        let authenticator = Arc::new(SigV4Authenticator {
             gatekeeper: self.gatekeeper,
             rates: RateLimiter::new(self.requests_per_minute),
             services,
@@ -49,7 +49,10 @@ impl Control {
         routes::router(table(), policies)
             .route_layer(middleware::from_fn(call::authorize))
             .route_layer(middleware::from_fn_with_state(audit, audit::record))
-            .route_layer(middleware::from_fn_with_state(door, call::authenticate))
+            .route_layer(middleware::from_fn_with_state(
+                authenticator,
+                call::authenticate,
+            ))
     }
 }
 

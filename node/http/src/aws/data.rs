@@ -89,6 +89,7 @@ pub(super) async fn divert(
     if !has_policy || !table.iter().any(|route| route.path == path.as_str()) {
         return Ok(next.run(request).await);
     }
+
     let (mut parts, body) = request.into_parts();
     let address = parts.extensions.get().map_or_else(
         || Ipv4Addr::UNSPECIFIED.into(),
@@ -105,12 +106,14 @@ pub(super) async fn divert(
         )
         .await?;
     let caller = caller.ok_or_else(forbidden)?;
+
     let author = caller.author();
     let authority = Authority::Policy(caller);
     parts.extensions.insert(DataCaller {
         services,
         authority,
     });
+
     let route = table
         .iter()
         .find(|route| route.path == path.as_str() && route.accepts(&parts.method));
@@ -158,6 +161,7 @@ impl DataCaller {
                 authorize_topics(&self.services, &call.principal, resource, Verb::Read).await?,
             );
         }
+
         let (area, verb) = equivalent_permission(action).ok_or_else(forbidden)?;
         if let AccessScope::Devices(scope) = call.authorize(verb, area)?.0 {
             require(action != Action::ListRetainedMessages)?;

@@ -40,6 +40,7 @@ async fn describe(
             "endpointType must be one of {kinds}"
         )));
     }
+
     let host = headers.get(header::HOST);
     let host = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
     let host = host.or_else(|| uri.authority().cloned());

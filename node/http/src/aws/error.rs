@@ -287,11 +287,11 @@ impl IntoResponse for AwsError {
 }
 
 impl From<Refused> for AwsError {
-    fn from(refused: Refused) -> Self {
-        if refused == Refused::Unreadable {
+    fn from(error: Refused) -> Self {
+        if error == Refused::Unreadable {
             return Self::new(Exception::InternalFailure, "Internal service failure");
         }
-        Problem::from(refused).into()
+        Problem::from(error).into()
     }
 }
 
@@ -314,21 +314,21 @@ impl From<Rejection> for AwsError {
 }
 
 impl From<PublishError> for AwsError {
-    fn from(refused: PublishError) -> Self {
-        let exception = match refused {
+    fn from(error: PublishError) -> Self {
+        let exception = match error {
             PublishError::Topic(_) | PublishError::Retain => Exception::InvalidRequest,
             PublishError::QuotaExceeded => Exception::Throttling,
             PublishError::TooLarge => Exception::RequestEntityTooLarge,
             // Some subscribers may have received it, and 503 would promise that nothing was done.
             PublishError::Unavailable => return Refused::Unknown.into(),
         };
-        Self::new(exception, refused.to_string())
+        Self::new(exception, error.to_string())
     }
 }
 
 impl From<RetainedUnavailable> for AwsError {
-    fn from(unavailable: RetainedUnavailable) -> Self {
-        Self::new(Exception::ServiceUnavailable, unavailable.to_string())
+    fn from(error: RetainedUnavailable) -> Self {
+        Self::new(Exception::ServiceUnavailable, error.to_string())
     }
 }
 
@@ -359,6 +359,7 @@ impl From<Problem> for AwsError {
             | Kind::HistoryUnavailable
             | Kind::IdentityProvider => Exception::ServiceUnavailable,
         };
+
         let title = problem.kind.title();
         Self::new(
             exception,

@@ -46,21 +46,23 @@ struct Switch {
 
 /// `DescribeEventConfigurations`.
 async fn describe(call: Call) -> Result<Response, AwsError> {
-    let is_on = |events| read(&call, |catalog| catalog.publishes(events));
-    let ours = EventType::ALL.map(|events| (events.as_str().to_uppercase(), is_on(events)));
-    let all = ours
+    let is_enabled = |events| read(&call, |catalog| catalog.publishes(events));
+    let supported =
+        EventType::ALL.map(|events| (events.as_str().to_uppercase(), is_enabled(events)));
+    let configurations = supported
         .into_iter()
-        .chain(WITHOUT_EVENTS.map(|word| (word.to_owned(), false)));
-    let all: Map<_, _> = all
-        .map(|(word, is_on)| (word, json!({ "Enabled": is_on })))
+        .chain(WITHOUT_EVENTS.map(|event_type| (event_type.to_owned(), false)));
+    let configurations: Map<_, _> = configurations
+        .map(|(event_type, is_enabled)| (event_type, json!({ "Enabled": is_enabled })))
         .collect();
+
     let setting = SETTINGS.require(&call, EVENTS_SETTING).ok();
-    let made_at = setting
+    let created_at = setting
         .as_ref()
-        .map(|(name, one)| SETTINGS.created_at(&call, name, one).seconds());
+        .map(|(name, resource)| SETTINGS.created_at(&call, name, resource).seconds());
     Ok(json_response(json!({
-        "eventConfigurations": all,
-        "creationDate": made_at,
+        "eventConfigurations": configurations,
+        "creationDate": created_at,
         "lastModifiedDate": setting.map(|(_, one)| one.changed_at.seconds()),
     })))
 }
@@ -70,18 +72,19 @@ async fn update(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let switches = parse_body::<UpdateEventConfigurationsRequest>(&body)?
         .event_configurations
         .into_iter();
-    let switches = switches.filter(|(word, _)| !WITHOUT_EVENTS.contains(&word.as_str()));
-    let patch = switches.map(|(word, switch)| (word.to_lowercase(), switch.enabled));
-    let (name, patch) = (
-        parse_name(EVENTS_SETTING)?,
-        patch.collect::<Value>().to_string(),
-    );
+    let switches =
+        switches.filter(|(event_type, _)| !WITHOUT_EVENTS.contains(&event_type.as_str()));
+    let patch = switches.map(|(event_type, switch)| (event_type.to_lowercase(), switch.enabled));
+    let name = parse_name(EVENTS_SETTING)?;
+    let patch = patch.collect::<Value>().to_string();
+
     let change = |verb| SETTINGS.try_change(&call, &name, verb, None);
-    let mut changed = change(Verb::Create(patch.clone())).await;
-    if matches!(changed, Err(Refused::Rejected(ChangeError::Exists(..)))) {
-        changed = change(Verb::Merge(patch)).await;
+    let mut result = change(Verb::Create(patch.clone())).await;
+    if matches!(result, Err(Refused::Rejected(ChangeError::Exists(..)))) {
+        result = change(Verb::Merge(patch)).await;
     }
-    changed.map_err(|why| SETTINGS.map_error(&call, why))?;
+    result.map_err(|error| SETTINGS.map_error(&call, error))?;
+
     // The audit log takes the name from this header.
     let location = [(header::LOCATION, format!("/api/v1/settings/{name}"))];
     Ok((location, json_response(json!({}))).into_response())

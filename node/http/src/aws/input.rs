@@ -87,7 +87,8 @@ impl Parameters {
             .ok()
             .filter(|number| allowed.contains(number))
             .ok_or_else(|| {
-                let (start, end) = (allowed.start(), allowed.end());
+                let start = allowed.start();
+                let end = allowed.end();
                 AwsError::invalid(format!("{name} must be a number from {start} to {end}"))
             })
     }
@@ -151,15 +152,16 @@ pub(super) fn properties(
     let correlation_data = header(headers, CORRELATION_DATA)?
         .map(|value| decode(CORRELATION_DATA, value).map(Into::into))
         .transpose()?;
-    let user = header(headers, USER_PROPERTIES)?
+    let user_pairs = header(headers, USER_PROPERTIES)?
         .map(user_properties)
         .transpose()?;
+
     let properties = Properties {
         payload_is_utf8: format_indicator(headers, payload)?,
         content_type: text(parameters, "contentType")?,
         response_topic,
         correlation_data,
-        user: user.unwrap_or_default(),
+        user: user_pairs.unwrap_or_default(),
     };
     Ok((properties != Properties::default()).then(|| Box::new(properties)))
 }
@@ -208,7 +210,8 @@ fn user_properties(value: &str) -> Result<Vec<(String, String)>, AwsError> {
         ))
     };
     let parse =
-        |bytes: &[u8]| json::parse(bytes, &JsonLimits::default()).map_err(|_refused| malformed());
+        |bytes: &[u8]| json::parse(bytes, &JsonLimits::default()).map_err(|_error| malformed());
+
     let mut value = parse(&decode(USER_PROPERTIES, value)?)?;
     if let Value::String(inner) = &value {
         value = parse(inner.as_bytes())?;
@@ -216,12 +219,13 @@ fn user_properties(value: &str) -> Result<Vec<(String, String)>, AwsError> {
     let Value::Array(entries) = value else {
         return Err(malformed());
     };
+
     let mut properties = Vec::with_capacity(entries.len());
     for entry in entries {
-        let Value::Object(members) = entry else {
+        let Value::Object(fields) = entry else {
             return Err(malformed());
         };
-        for (name, value) in members {
+        for (name, value) in fields {
             let Value::String(value) = value else {
                 return Err(malformed());
             };

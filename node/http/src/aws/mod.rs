@@ -73,9 +73,10 @@ pub fn aws_router(services: Arc<Services>, control: Option<Control>, limits: &Li
 /// make a script assume that its resource does not exist.
 pub(crate) fn unknown_operation(request: &Request) -> Option<AwsError> {
     Signature::read(request.headers()).ok()??;
-    let (method, path) = (request.method(), request.uri().path());
-    let why = format!("Umbel does not implement this call of AWS IoT: {method} {path}");
-    Some(AwsError::new(Exception::UnknownOperation, why))
+    let method = request.method();
+    let path = request.uri().path();
+    let message = format!("Umbel does not implement this call of AWS IoT: {method} {path}");
+    Some(AwsError::new(Exception::UnknownOperation, message))
 }
 
 /// Lets pages of any origin send signed requests (CORS). With the origin `*`, browsers send no cookie and no certificate.
@@ -88,6 +89,7 @@ async fn allow_browsers(request: Request, next: Next) -> Response {
     } else {
         next.run(request).await
     };
+
     for (name, value) in [
         (header::ACCESS_CONTROL_ALLOW_ORIGIN, "*"),
         (header::ACCESS_CONTROL_ALLOW_METHODS, "*"),

@@ -8,11 +8,12 @@ pub(super) fn name_of(
     name: Option<&str>,
     arn: Option<&str>,
 ) -> Result<String, AwsError> {
-    let named = match (name, arn) {
+    let resolved = match (name, arn) {
         (Some(name), _) => Some(name),
         (None, Some(arn)) => arn.split_once(&format!(":{kind}/")).map(|(_, name)| name),
         (None, None) => None,
     };
-    let named = named.map(str::to_owned);
-    named.ok_or_else(|| AwsError::invalid(format!("the name or the ARN of a {kind} is required")))
+    let resolved = resolved.map(str::to_owned);
+    resolved
+        .ok_or_else(|| AwsError::invalid(format!("the name or the ARN of a {kind} is required")))
 }

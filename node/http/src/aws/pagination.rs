@@ -24,19 +24,19 @@ pub(super) fn after<K: FromStr>(parameters: &Parameters) -> Result<Option<K>, Aw
     let after = parameters.next_token()?.map(|after| after.parse());
     after
         .transpose()
-        .map_err(|_foreign| AwsError::invalid("Invalid nextToken"))
+        .map_err(|_error| AwsError::invalid("Invalid nextToken"))
 }
 
 /// Returns one page, and the token of the next page if there are more results.
 pub(super) fn page<T>(
-    mut found: Vec<T>,
+    mut items: Vec<T>,
     limit: usize,
     token: impl Fn(&T) -> String,
 ) -> (Vec<T>, Option<String>) {
-    let is_more = found.len() > limit;
-    found.truncate(limit);
-    let next = found.last().filter(|_| is_more).map(token);
-    (found, next)
+    let has_more = items.len() > limit;
+    items.truncate(limit);
+    let next = items.last().filter(|_| has_more).map(token);
+    (items, next)
 }
 
 /// Marker-based pagination parameters.
@@ -75,21 +75,24 @@ impl<K: FromStr + ToString + Ord> MarkerPaging<K> {
 
     fn from_parameters(
         parameters: &Parameters,
-        [token, size]: [&str; 2],
+        [token_key, size_key]: [&str; 2],
         is_ascending: Option<bool>,
     ) -> Result<Self, AwsError> {
-        let place = |marker: &str| {
+        let parse_marker = |marker: &str| {
             let text =
                 String::from_utf8(crate::cursor::decrypt(STANDARD.decode(marker).ok()?)?).ok()?;
             let (at, key) = text.split_once(' ')?;
             Some((Timestamp::from_millis(at.parse().ok()?), key.parse().ok()?))
         };
-        let marker = parameters.get(token).filter(|marker| !marker.is_empty());
+
+        let marker = parameters
+            .get(token_key)
+            .filter(|marker| !marker.is_empty());
         let after = marker.map(|marker| {
-            place(marker).ok_or_else(|| AwsError::invalid(format!("Invalid {token}")))
+            parse_marker(marker).ok_or_else(|| AwsError::invalid(format!("Invalid {token_key}")))
         });
         Ok(Self {
-            limit: limit(parameters, size)?,
+            limit: limit(parameters, size_key)?,
             is_ascending,
             after: after.transpose()?,
         })
@@ -98,32 +101,39 @@ impl<K: FromStr + ToString + Ord> MarkerPaging<K> {
     /// Returns the requested page of an in-memory list, and the `nextMarker`.
     pub(super) fn page<T>(
         &self,
-        all: Vec<T>,
+        items: Vec<T>,
         key: impl Fn(&T) -> K,
-        made_at: impl Fn(&T) -> Timestamp,
+        created_at: impl Fn(&T) -> Timestamp,
     ) -> (Vec<T>, Option<String>) {
-        let place = |one: &T| {
+        let sort_key = |item: &T| {
             (
-                self.is_ascending.map(|_| made_at(one)).unwrap_or_default(),
-                key(one),
+                self.is_ascending
+                    .map(|_| created_at(item))
+                    .unwrap_or_default(),
+                key(item),
             )
         };
-        let order = |one: &(Timestamp, K), other: &(Timestamp, K)| match self.is_ascending {
-            Some(false) => other.cmp(one),
-            Some(true) | None => one.cmp(other),
+        let compare = |item: &(Timestamp, K), other: &(Timestamp, K)| match self.is_ascending {
+            Some(false) => other.cmp(item),
+            Some(true) | None => item.cmp(other),
         };
-        let mut all: Vec<_> = all.into_iter().map(|one| (place(&one), one)).collect();
+
+        let mut items: Vec<_> = items
+            .into_iter()
+            .map(|item| (sort_key(&item), item))
+            .collect();
         if let Some(after) = &self.after {
-            all.retain(|(place, _)| order(after, place).is_lt());
+            items.retain(|(sort_key, _)| compare(after, sort_key).is_lt());
         }
-        all.sort_by(|(one, _), (other, _)| order(one, other));
-        let (found, next) = page(all, self.limit, |((at, key), _)| marker(*at, key));
-        (found.into_iter().map(|(_, one)| one).collect(), next)
+        items.sort_by(|(item, _), (other, _)| compare(item, other));
+
+        let (page_items, next) = page(items, self.limit, |((at, key), _)| marker(*at, key));
+        (page_items.into_iter().map(|(_, item)| item).collect(), next)
     }
 }
 
 /// Encodes the next page's marker. AWS tools accept only the standard base64 alphabet.
-pub(super) fn marker(made_at: Timestamp, key: &impl ToString) -> String {
-    let place = format!("{} {}", made_at.millis(), key.to_string());
-    STANDARD.encode(crate::cursor::encrypt(place.into_bytes()))
+pub(super) fn marker(created_at: Timestamp, key: &impl ToString) -> String {
+    let position = format!("{} {}", created_at.millis(), key.to_string());
+    STANDARD.encode(crate::cursor::encrypt(position.into_bytes()))
 }

@@ -23,7 +23,7 @@ use crate::{limits::PUBLISH_BYTES_MAX, server::layers::RequestId};
 
 pub(super) async fn publish(
     caller: DataCaller,
-    Extension(request): Extension<RequestId>,
+    Extension(request_id): Extension<RequestId>,
     Segment(topic): Segment,
     parameters: Parameters,
     headers: HeaderMap,
@@ -32,6 +32,7 @@ pub(super) async fn publish(
     input::check_topic(&topic)?;
     let retain = parameters.flag("retain")?;
     caller.authorize_publish(&topic, retain).await?;
+
     let qos = match parameters.number("qos", 0, 0..=1)? {
         0 => Qos::AtMostOnce,
         _ => Qos::AtLeastOnce,
@@ -48,8 +49,9 @@ pub(super) async fn publish(
         retain,
         ..draft
     };
+
     caller.publish(message).await?;
-    Ok(accepted(&request))
+    Ok(accepted(&request_id))
 }
 
 /// Builds the message, without setting the QoS and the retain flag.
@@ -66,6 +68,7 @@ pub(super) fn message(
             format!("the payload exceeds {PUBLISH_BYTES_MAX} bytes"),
         ));
     }
+
     // The default of 0 is outside the valid range and means no expiry.
     let expiry = parameters.number("messageExpiry", 0, 1..=u64::from(u32::MAX))?;
     let properties = input::properties(headers, parameters, &payload)?;
@@ -77,6 +80,6 @@ pub(super) fn message(
 }
 
 /// Builds AWS's response to an accepted message.
-pub(super) fn accepted(request: &RequestId) -> Response {
-    Json(json!({ "message": "OK", "traceId": request.0.as_ref() })).into_response()
+pub(super) fn accepted(request_id: &RequestId) -> Response {
+    Json(json!({ "message": "OK", "traceId": request_id.0.as_ref() })).into_response()
 }

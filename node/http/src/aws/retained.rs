@@ -56,10 +56,12 @@ struct Summary {
 pub(super) async fn get(caller: DataCaller, Segment(topic): Segment) -> Result<Response, AwsError> {
     input::check_topic(&topic)?;
     caller.authorize(Action::GetRetainedMessage, &topic).await?;
-    let found = caller.services.broker.retained_get(&topic).await?;
-    let message = found.ok_or_else(|| {
+
+    let stored = caller.services.broker.retained_get(&topic).await?;
+    let message = stored.ok_or_else(|| {
         AwsError::not_found(format!("No retained message exists for topic: '{topic}'"))
     })?;
+
     let retained = Retained {
         topic: &message.topic,
         payload: STANDARD.encode(&message.payload),
@@ -79,6 +81,7 @@ pub(super) async fn list(caller: DataCaller, parameters: Parameters) -> Result<R
         .broker
         .retained_list(parameters.next_token()?.as_deref(), limit)
         .await?;
+
     let retained_topics = page
         .messages
         .into_iter()
@@ -99,11 +102,11 @@ pub(super) async fn list(caller: DataCaller, parameters: Parameters) -> Result<R
 
 /// Order and repeated names are kept: one object per property.
 fn user_properties(message: &Message) -> Option<String> {
-    let user = &message.properties.as_ref()?.user;
-    if user.is_empty() {
+    let pairs = &message.properties.as_ref()?.user;
+    if pairs.is_empty() {
         return None;
     }
-    let entries = user
+    let entries = pairs
         .iter()
         .map(|(name, value)| {
             Value::Object(Map::from_iter([(

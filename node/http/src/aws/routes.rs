@@ -47,9 +47,9 @@ pub(super) struct Route {
 
 impl Route {
     pub(super) fn accepts(&self, method: &Method) -> bool {
-        self.method
-            .as_ref()
-            .is_none_or(|own| own == method || own == Method::GET && method == Method::HEAD)
+        self.method.as_ref().is_none_or(|route_method| {
+            route_method == method || route_method == Method::GET && method == Method::HEAD
+        })
     }
 
     pub(super) fn new<T>(

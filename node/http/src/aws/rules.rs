@@ -65,6 +65,7 @@ async fn create(
             .map(|(key, value)| Tag { key, value })
             .collect::<Vec<_>>(),
     )?;
+
     let name = parse_name(&name)?;
     RULES
         .create(&call, &name, &read_payload(&call, &body, &Value::Null)?)
@@ -137,18 +138,20 @@ async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> 
             )
         })
     };
+
     let disabled = parameters
         .get("ruleDisabled")
         .map(|_| parameters.flag("ruleDisabled"))
         .transpose()?;
-    let (found, next) = RULES.list(&call, &parameters, |_, rule| {
+    let (page, next) = RULES.list(&call, &parameters, |_, rule| {
         let (filter, is_disabled) = summary(rule);
-        disabled.is_none_or(|wanted| wanted == is_disabled)
+        disabled.is_none_or(|expected| expected == is_disabled)
             && parameters
                 .get("topic")
                 .is_none_or(|topic| filter.as_deref() == Some(topic))
     })?;
-    let rules = found.iter().map(|(name, rule)| {
+
+    let rules = page.iter().map(|(name, rule)| {
         let (filter, is_disabled) = summary(rule);
         merge_objects(identity(&call, name, rule), json!({"ruleArn": RULES.arn(&call, name), "topicPattern": filter, "ruleDisabled": is_disabled}))
     });

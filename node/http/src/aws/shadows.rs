@@ -85,13 +85,15 @@ pub(super) async fn list_named(
     caller
         .authorize(Action::ListNamedShadowsForThing, thing.as_str())
         .await?;
+
     let limit = parameters.number("pageSize", PAGE_DEFAULT, PAGE)?;
     let after = parameters
         .next_token()?
         .map(|name| ShadowName::parse(&name))
         .transpose()
-        .map_err(|_foreign| AwsError::invalid("Invalid nextToken"))?;
+        .map_err(|_error| AwsError::invalid("Invalid nextToken"))?;
     let limit = usize::try_from(limit).unwrap_or_default();
+
     let page = caller
         .services
         .devices
@@ -118,6 +120,7 @@ async fn call_shadow(
         payload,
         origin: Origin::Http,
     };
+
     match caller.services.devices.shadow(thing, request).await? {
         Reply::Accepted(document) => {
             let json = HeaderValue::from_static("application/json");

@@ -61,9 +61,10 @@ struct Properties {
 impl Properties {
     fn patch(&self) -> Result<Value, AwsError> {
         if self.mqtt5_configuration.is_some() {
-            let why = "mqtt5Configuration: adding attributes to messages is not supported";
-            return Err(AwsError::invalid(why));
+            let message = "mqtt5Configuration: adding attributes to messages is not supported";
+            return Err(AwsError::invalid(message));
         }
+
         let mut patch = serde_json::Map::new();
         if let Some(text) = &self.thing_type_description {
             let text = Some(text).filter(|text| !text.is_empty());
@@ -79,12 +80,12 @@ impl Properties {
 
 /// `CreateThingType`.
 async fn create(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let wanted: ThingTypeRequest = parse_body(&body)?;
+    let request: ThingTypeRequest = parse_body(&body)?;
     let name = parse_name(&name)?;
-    let tags: BTreeMap<_, _> = entries(&wanted.tags).collect();
+    let tags: BTreeMap<_, _> = entries(&request.tags).collect();
     let tags = json!({ "tags": Some(tags).filter(|tags| !tags.is_empty()) });
-    let says = merge_objects(wanted.thing_type_properties.patch()?, tags);
-    TYPES.create(&call, &name, &says).await?;
+    let spec = merge_objects(request.thing_type_properties.patch()?, tags);
+    TYPES.create(&call, &name, &spec).await?;
     Ok(json_response(json!({
         "thingTypeName": name.as_str(),
         "thingTypeArn": TYPES.arn(&call, &name),
@@ -94,25 +95,25 @@ async fn create(call: Call, Segment(name): Segment, body: Bytes) -> Result<Respo
 
 /// `DescribeThingType`.
 async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
-    let (name, one) = TYPES.require(&call, &name)?;
+    let (name, resource) = TYPES.require(&call, &name)?;
     let id = json!({ "thingTypeId": TYPES.id(&name) });
     Ok(json_response(merge_objects(
-        type_summary(&call, &name, &one),
+        type_summary(&call, &name, &resource),
         id,
     )))
 }
 
 /// `UpdateThingType`.
 async fn update(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let wanted: ThingTypeRequest = parse_body(&body)?;
-    let patch = wanted.thing_type_properties.patch()?;
+    let request: ThingTypeRequest = parse_body(&body)?;
+    let patch = request.thing_type_properties.patch()?;
     merge(&call, &name, &patch).await
 }
 
 /// `DeprecateThingType`, which can be undone.
 async fn deprecate(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let wanted: ThingTypeRequest = parse_body(&body)?;
-    let flag = Some(true).filter(|_| !wanted.undo_deprecate);
+    let request: ThingTypeRequest = parse_body(&body)?;
+    let flag = Some(true).filter(|_| !request.undo_deprecate);
     merge(&call, &name, &json!({ "deprecated": flag })).await
 }
 
@@ -126,17 +127,18 @@ async fn merge(call: &Call, name: &str, patch: &Value) -> Result<Response, AwsEr
 
 /// `DeleteThingType`. The type must be deprecated and unused.
 async fn delete(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
-    let (name, one) = TYPES.require(&call, &name)?;
-    if !DeviceType::from_resource(&one).is_deprecated {
-        let why = format!("Cannot delete {name}: deprecate it first");
-        return Err(AwsError::invalid(why));
+    let (name, resource) = TYPES.require(&call, &name)?;
+    if !DeviceType::from_resource(&resource).is_deprecated {
+        let message = format!("Cannot delete {name}: deprecate it first");
+        return Err(AwsError::invalid(message));
     }
     if is_used(&call, &name).await? {
-        let why = format!("Cannot delete {name}: there are things of this type");
-        return Err(AwsError::invalid(why));
+        let message = format!("Cannot delete {name}: there are things of this type");
+        return Err(AwsError::invalid(message));
     }
-    let gone = TYPES.change(&call, &name, Verb::Delete, None);
-    gone.await?;
+
+    let deletion = TYPES.change(&call, &name, Verb::Delete, None);
+    deletion.await?;
     Ok(json_response(json!({})))
 }
 
@@ -163,34 +165,34 @@ async fn is_used(call: &Call, name: &Name) -> Result<bool, AwsError> {
 
 /// `ListThingTypes`.
 async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
-    let wanted = parameters.get("thingTypeName");
+    let name_filter = parameters.get("thingTypeName");
     let (types, next) = TYPES.list(&call, &parameters, |name, _| {
-        wanted.is_none_or(|wanted| wanted == name.as_str())
+        name_filter.is_none_or(|name_filter| name_filter == name.as_str())
     })?;
     let types = types
         .iter()
-        .map(|(name, one)| type_summary(&call, name, one));
+        .map(|(name, resource)| type_summary(&call, name, resource));
     let types: Vec<_> = types.collect();
     Ok(json_response(
         json!({ "thingTypes": types, "nextToken": next }),
     ))
 }
 
-fn type_summary(call: &Call, name: &Name, one: &Resource) -> Value {
-    let says = spec_fields(one);
-    let is_deprecated = DeviceType::from_resource(one).is_deprecated;
+fn type_summary(call: &Call, name: &Name, resource: &Resource) -> Value {
+    let spec = spec_fields(resource);
+    let is_deprecated = DeviceType::from_resource(resource).is_deprecated;
     json!({
         "thingTypeName": name.as_str(),
         "thingTypeArn": TYPES.arn(call, name),
         "thingTypeProperties": {
-            "thingTypeDescription": spec_field(&says, "description"),
-            "searchableAttributes": spec_field(&says, "searchable"),
+            "thingTypeDescription": spec_field(&spec, "description"),
+            "searchableAttributes": spec_field(&spec, "searchable"),
         },
         "thingTypeMetadata": {
             "deprecated": is_deprecated,
             // Approximated by the time of the last change.
-            "deprecationDate": is_deprecated.then(|| one.changed_at.seconds()),
-            "creationDate": TYPES.created_at(call, name, one).seconds(),
+            "deprecationDate": is_deprecated.then(|| resource.changed_at.seconds()),
+            "creationDate": TYPES.created_at(call, name, resource).seconds(),
         },
     })
 }

@@ -69,31 +69,32 @@ pub(super) struct AttributePayload {
 
 impl AttributePayload {
     /// Builds the attribute patch. `now` lists the current attribute names.
-    pub(super) fn patch<'a>(&self, now: impl Iterator<Item = &'a str>) -> Value {
-        let gone = now.filter(|_| !self.merge);
+    pub(super) fn patch<'a>(&self, current_keys: impl Iterator<Item = &'a str>) -> Value {
+        let removed = current_keys.filter(|_| !self.merge);
         let mut attributes: serde_json::Map<_, _> =
-            gone.map(|name| (name.to_owned(), Value::Null)).collect();
+            removed.map(|name| (name.to_owned(), Value::Null)).collect();
         // An empty value removes the attribute.
-        let wanted = self.attributes.iter().map(|(name, value)| {
+        let updates = self.attributes.iter().map(|(name, value)| {
             let value = Some(value).filter(|value| !value.is_empty());
             (name.clone(), json!(value))
         });
-        attributes.extend(wanted);
+        attributes.extend(updates);
         Value::Object(attributes)
     }
 }
 
 impl ThingRequest {
     /// Converts the request to a patch of the device.
-    fn patch(&self, now: &Attributes) -> Bytes {
+    fn patch(&self, current: &Attributes) -> Bytes {
         let mut patch = serde_json::Map::new();
         if self.remove_thing_type {
             patch.insert("type".to_owned(), Value::Null);
         } else if let Some(kind) = &self.thing_type_name {
             patch.insert("type".to_owned(), json!(kind));
         }
-        if let Some(said) = &self.attribute_payload {
-            let attributes = said.patch(now.thing_attributes().map(|(name, _)| name.as_str()));
+        if let Some(payload) = &self.attribute_payload {
+            let attributes =
+                payload.patch(current.thing_attributes().map(|(name, _)| name.as_str()));
             patch.insert("attributes".to_owned(), attributes);
         }
         Value::Object(patch).to_string().into()
@@ -104,8 +105,8 @@ impl ThingRequest {
             return Err(AwsError::invalid("billing groups are not supported"));
         }
         if self.remove_thing_type && self.thing_type_name.is_some() {
-            let why = "removeThingType and thingTypeName are mutually exclusive";
-            return Err(AwsError::invalid(why));
+            let message = "removeThingType and thingTypeName are mutually exclusive";
+            return Err(AwsError::invalid(message));
         }
         Ok(())
     }
@@ -119,51 +120,59 @@ async fn create(
     body: Bytes,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
-    let said: ThingRequest = parse_body(&body)?;
-    said.check()?;
-    let nothing = Attributes::default();
-    let patch = said.patch(&nothing);
-    let wanted = patched(&nothing, &patch)?;
-    let known = call.services.devices.get(&thing).await?;
-    if known.as_ref().is_some_and(|device| !scope.contains(device)) {
+    let thing_fields: ThingRequest = parse_body(&body)?;
+    thing_fields.check()?;
+    let empty = Attributes::default();
+    let patch = thing_fields.patch(&empty);
+    let attributes = patched(&empty, &patch)?;
+
+    let existing = call.services.devices.get(&thing).await?;
+    if existing
+        .as_ref()
+        .is_some_and(|device| !scope.contains(device))
+    {
         return Err(unknown(&thing));
     }
     // The call does not change the groups of an existing thing.
     let next = Attributes {
-        groups: known
+        groups: existing
             .iter()
-            .flat_map(|one| one.record.attributes.groups.clone())
+            .flat_map(|view| view.record.attributes.groups.clone())
             .collect(),
-        ..wanted.clone()
+        ..attributes.clone()
     };
     call.grantor()
-        .check_record(&thing, known.as_ref(), &next)
+        .check_record(&thing, existing.as_ref(), &next)
         .await?;
+
     // A registered thing is not created again, so skip its validation.
-    let known = known.filter(|known| known.record.listed);
-    if known.is_none() {
-        validate_attributes(&call, &nothing, &wanted)?;
+    let existing = existing.filter(|existing| existing.record.listed);
+    if existing.is_none() {
+        validate_attributes(&call, &empty, &attributes)?;
     }
+
     let (device, change) = match call.services.devices.create(&thing, patch).await {
-        Ok(device) => (device, Change::created(&audit_fields(&wanted))),
+        Ok(device) => (device, Change::created(&audit_fields(&attributes))),
         Err(EditError::Exists) => {
             let device = find_thing(&call, &scope, &thing).await?;
-            let said = &device.record.attributes;
-            if !said.is_same_thing(&wanted) {
-                let why = format!("Thing {thing} already exists with different attributes or type");
+            let thing_fields = &device.record.attributes;
+            if !thing_fields.is_same_thing(&attributes) {
+                let message =
+                    format!("Thing {thing} already exists with different attributes or type");
                 let arn = call.arn("thing", thing.as_str());
-                return Err(AwsError::exists(&why, thing_id(&device), arn));
+                return Err(AwsError::exists(&message, thing_id(&device), arn));
             }
             (device, Change::Nothing)
         },
         Err(error) => return Err(refused(error, &thing)),
     };
-    let made = json_response(json!({
+
+    let response = json_response(json!({
         "thingName": thing.as_str(),
         "thingArn": call.arn("thing", thing.as_str()),
         "thingId": thing_id(&device),
     }));
-    Ok((Extension(change), made).into_response())
+    Ok((Extension(change), response).into_response())
 }
 
 /// `DescribeThing`.
@@ -174,10 +183,10 @@ async fn describe(
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
     let device = find_thing(&call, &scope, &thing).await?;
-    let more = json!({ "defaultClientId": thing.as_str(), "thingId": thing_id(&device) });
+    let details = json!({ "defaultClientId": thing.as_str(), "thingId": thing_id(&device) });
     Ok(json_response(merge_objects(
         thing_summary(&device, &call.region),
-        more,
+        details,
     )))
 }
 
@@ -189,11 +198,11 @@ async fn update(
     body: Bytes,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
-    let said: ThingRequest = parse_body(&body)?;
-    said.check()?;
+    let request: ThingRequest = parse_body(&body)?;
+    request.check()?;
     edit(&call, &scope, &thing, |device| {
-        check_version(said.expected_version, device.record.thing_version())?;
-        Ok(Some(said.patch(&device.record.attributes)))
+        check_version(request.expected_version, device.record.thing_version())?;
+        Ok(Some(request.patch(&device.record.attributes)))
     })
     .await
 }
@@ -206,40 +215,49 @@ pub(super) async fn edit(
     thing: &DeviceId,
     patch: impl Fn(&DeviceView) -> Result<Option<Bytes>, AwsError>,
 ) -> Result<Response, AwsError> {
-    let done = |change| {
-        let about = Extension(AuditedDevice(thing.clone()));
-        (Extension(change), about, json_response(json!({}))).into_response()
+    let respond = |change| {
+        let audited_device = Extension(AuditedDevice(thing.clone()));
+        (Extension(change), audited_device, json_response(json!({}))).into_response()
     };
+
     for _ in 0..ATTEMPTS {
         let device = find_thing(call, scope, thing).await?;
-        let (now, revision) = (&device.record.attributes, device.record.revision);
+        let current = &device.record.attributes;
+        let revision = device.record.revision;
         let Some(patch) = patch(&device)? else {
-            return Ok(done(Change::Nothing));
+            return Ok(respond(Change::Nothing));
         };
-        let next = patched(now, &patch)?;
-        validate_attributes(call, now, &next)?;
+
+        let next = patched(current, &patch)?;
+        validate_attributes(call, current, &next)?;
         call.grantor()
             .check_record(thing, Some(&device), &next)
             .await?;
+
         // Write only the revision that was authorized.
-        let changed = call.services.devices.patch(thing, patch, Some(revision));
-        match changed.await {
+        let update = call.services.devices.patch(thing, patch, Some(revision));
+        match update.await {
             Ok(_) => {
-                let change = Change::replaced(Some(&audit_fields(now)), &audit_fields(&next));
-                return Ok(done(change));
+                let change = Change::replaced(Some(&audit_fields(current)), &audit_fields(&next));
+                return Ok(respond(change));
             },
             Err(EditError::PreconditionFailed { .. }) => {},
             Err(error) => return Err(refused(error, thing)),
         }
     }
-    let why = "concurrent requests keep changing this thing: retry";
-    Err(AwsError::new(Exception::VersionConflict, why))
+
+    let message = "concurrent requests keep changing this thing: retry";
+    Err(AwsError::new(Exception::VersionConflict, message))
 }
 
 /// Rejects attributes that the catalog does not allow.
-fn validate_attributes(call: &Call, now: &Attributes, next: &Attributes) -> Result<(), AwsError> {
-    let admitted = call.services.catalog.validate_attributes(now, next);
-    admitted.map_err(|fault| AwsError::invalid(fault.detail))
+fn validate_attributes(
+    call: &Call,
+    current: &Attributes,
+    next: &Attributes,
+) -> Result<(), AwsError> {
+    let result = call.services.catalog.validate_attributes(current, next);
+    result.map_err(|error| AwsError::invalid(error.detail))
 }
 
 /// `DeleteThing`. Idempotent.
@@ -251,21 +269,23 @@ async fn delete(
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
     let expected = expected_version(&parameters)?;
-    let gone = |change| Ok((Extension(change), json_response(json!({}))).into_response());
+    let respond = |change| Ok((Extension(change), json_response(json!({}))).into_response());
     let device = call.services.devices.find(&scope, &thing).await?;
     let Some(device) = device else {
-        return gone(Change::Nothing);
+        return respond(Change::Nothing);
     };
     check_version(expected, device.record.thing_version())?;
     let revision = expected.map(|_| device.record.revision);
+
     if principals::has_attached(&call, &thing).await? {
-        let why =
+        let message =
             format!("Cannot delete {thing}: a certificate is attached to it. Detach it first");
-        return Err(AwsError::invalid(why));
+        return Err(AwsError::invalid(message));
     }
+
     match call.services.devices.delete(&thing, revision).await {
-        Ok(()) => gone(Change::deleted(&audit_fields(&device.record.attributes))),
-        Err(EditError::NotFound) => gone(Change::Nothing),
+        Ok(()) => respond(Change::deleted(&audit_fields(&device.record.attributes))),
+        Err(EditError::NotFound) => respond(Change::Nothing),
         Err(error) => Err(refused(error, &thing)),
     }
 }
@@ -277,11 +297,11 @@ async fn list(
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let limit = limit(&parameters, "maxResults")?;
-    let wanted = AttributeFilter::read(&parameters)?;
+    let attribute_filter = AttributeFilter::read(&parameters)?;
     let after = after(&parameters)?;
     let filter = Filter {
         device_type: parameters.get("thingTypeName").map(str::to_owned),
-        query: wanted.as_ref().and_then(AttributeFilter::query),
+        query: attribute_filter.as_ref().and_then(AttributeFilter::query),
         ..Filter::default()
     };
     let page = call
@@ -289,10 +309,11 @@ async fn list(
         .devices
         .list(&scope, filter, after, limit)
         .await?;
-    let things = page
-        .devices
-        .iter()
-        .filter(|device| wanted.as_ref().is_none_or(|wanted| wanted.matches(device)));
+    let things = page.devices.iter().filter(|device| {
+        attribute_filter
+            .as_ref()
+            .is_none_or(|attribute_filter| attribute_filter.matches(device))
+    });
     let things: Vec<_> = things
         .map(|device| thing_summary(device, &call.region))
         .collect();
@@ -344,23 +365,24 @@ impl<'a> AttributeFilter<'a> {
 }
 
 fn thing_summary(device: &DeviceView, region: &str) -> Value {
-    let (name, said) = (device.id.as_str(), &device.record.attributes);
+    let name = device.id.as_str();
+    let attributes = &device.record.attributes;
     json!({
         "thingName": name,
         "thingArn": arn(region, "thing", name),
-        "thingTypeName": said.device_type,
-        "attributes": said.thing_attributes().collect::<BTreeMap<_, _>>(),
+        "thingTypeName": attributes.device_type,
+        "attributes": attributes.thing_attributes().collect::<BTreeMap<_, _>>(),
         "version": device.record.thing_version(),
     })
 }
 
 /// Returns a device's attributes for the audit log.
-fn audit_fields(said: &Attributes) -> JsonObject {
-    to_fields(&as_patch(said))
+fn audit_fields(attributes: &Attributes) -> JsonObject {
+    to_fields(&as_patch(attributes))
 }
 
-fn patched(now: &Attributes, patch: &Bytes) -> Result<Attributes, AwsError> {
-    let next = now.patched(patch);
+fn patched(current: &Attributes, patch: &Bytes) -> Result<Attributes, AwsError> {
+    let next = current.patched(patch);
     next.map_err(|error| AwsError::invalid(error.to_string()))
 }
 
@@ -381,24 +403,24 @@ fn unknown(thing: &DeviceId) -> AwsError {
 pub(super) fn expected_version(parameters: &Parameters) -> Result<Option<u64>, AwsError> {
     let expected = parameters.get("expectedVersion").map(str::parse::<u64>);
     let expected = expected.transpose();
-    expected.map_err(|_odd| AwsError::invalid("expectedVersion must be a number"))
+    expected.map_err(|_error| AwsError::invalid("expectedVersion must be a number"))
 }
 
 fn check_version(expected: Option<u64>, version: u64) -> Result<(), AwsError> {
     if expected.is_none_or(|expected| expected == version) {
         return Ok(());
     }
-    let why = format!("The expected version does not match: the thing has version {version}");
-    Err(AwsError::new(Exception::VersionConflict, why))
+    let message = format!("The expected version does not match: the thing has version {version}");
+    Err(AwsError::new(Exception::VersionConflict, message))
 }
 
 fn refused(error: EditError, thing: &DeviceId) -> AwsError {
     match error {
-        EditError::Refused(refused) => refused.into(),
+        EditError::Refused(cause) => cause.into(),
         EditError::NotFound => unknown(thing),
         EditError::Exists | EditError::PreconditionFailed { .. } => {
             AwsError::new(Exception::VersionConflict, error.to_string())
         },
-        EditError::Invalid(why) => AwsError::invalid(why),
+        EditError::Invalid(reason) => AwsError::invalid(reason),
     }
 }

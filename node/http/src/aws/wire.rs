@@ -27,25 +27,25 @@ pub(super) fn parse_body<T: DeserializeOwned + Default>(body: &Bytes) -> Result<
 
 /// Checks that an optional field has one of the allowed values.
 pub(super) fn one_of<'a>(
-    member: &str,
-    word: Option<&'a str>,
-    words: &[&str],
+    field: &str,
+    value: Option<&'a str>,
+    allowed: &[&str],
 ) -> Result<Option<&'a str>, AwsError> {
-    if word.is_some_and(|word| !words.contains(&word)) {
+    if value.is_some_and(|value| !allowed.contains(&value)) {
         return Err(AwsError::invalid(format!(
-            "{member} must be one of {}",
-            words.join(", ")
+            "{field} must be one of {}",
+            allowed.join(", ")
         )));
     }
-    Ok(word)
+    Ok(value)
 }
 
 /// Parses a time of the jobs and commands APIs. `2027-01-31T12:00` is in UTC.
 pub(super) fn parse_time(text: &str) -> Result<Timestamp, AwsError> {
-    let read = ["", "Z", ":00Z"]
+    let parsed = ["", "Z", ":00Z"]
         .iter()
-        .find_map(|rest| Timestamp::parse(&format!("{text}{rest}")));
-    read.ok_or_else(|| AwsError::invalid(format!("{text} is not a time like 2027-01-31T12:00")))
+        .find_map(|suffix| Timestamp::parse(&format!("{text}{suffix}")));
+    parsed.ok_or_else(|| AwsError::invalid(format!("{text} is not a time like 2027-01-31T12:00")))
 }
 
 /// Builds a JSON response without null fields.
@@ -57,9 +57,9 @@ pub(super) fn json_response(mut body: Value) -> Response {
 /// Removes null fields recursively.
 pub(super) fn strip_nulls(value: &mut Value) {
     match value {
-        Value::Object(members) => {
-            members.retain(|_, value| !value.is_null());
-            members.values_mut().for_each(strip_nulls);
+        Value::Object(fields) => {
+            fields.retain(|_, value| !value.is_null());
+            fields.values_mut().for_each(strip_nulls);
         },
         Value::Array(items) => items.iter_mut().for_each(strip_nulls),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {},

@@ -43,9 +43,7 @@ pub(super) fn chunks(body: &mut Body) -> impl Stream<Item = Result<Bytes, Proble
     stream::try_unfold(BodyDataStream::new(body), async |mut chunks| {
         let chunk = timeout(IDLE_TIMEOUT, chunks.next()).await;
         let chunk = chunk.map_err(|_elapsed| Problem::new(Kind::RequestTimeout))?;
-        let chunk = chunk
-            .transpose()
-            .map_err(|_broken| MediaError::Incomplete)?;
+        let chunk = chunk.transpose().map_err(|_error| MediaError::Incomplete)?;
         Ok(chunk.map(|chunk| (chunk, chunks)))
     })
 }
@@ -98,10 +96,11 @@ impl CameraListener {
     ) -> Result<Upload, Problem> {
         let file = self.cameras.begin_upload().await?;
         let mut cause = None;
-        let received = file
+        let result = file
             .receive(bytes.map_err(|problem| cause = Some(problem)))
             .await;
-        let file = received.map_err(|error| cause.unwrap_or_else(|| error.into()))?;
+        let file = result.map_err(|error| cause.unwrap_or_else(|| error.into()))?;
+
         if file.bytes() == 0 {
             return Err(Problem::new(Kind::InvalidRequest).with_detail("the file is empty"));
         }

@@ -18,14 +18,16 @@ const WAKEUP_SECONDS: u32 = 604_800;
 const STATUS_SECONDS: u32 = 600;
 
 pub(super) async fn configuration(
-    State(port): State<Arc<CameraListener>>,
+    State(listener): State<Arc<CameraListener>>,
     PathParams(id): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Json<Value>, Problem> {
-    let id = port.cameras.admit(&id).await?;
-    let (address, settings) = (port.address(&headers)?, &port.cameras.settings);
+    let id = listener.cameras.admit(&id).await?;
+    let address = listener.address(&headers)?;
+    let settings = &listener.cameras.settings;
     let host = without_port(address).trim_matches(['[', ']']);
     let topic = |kind: &str| format!("prod/device/{kind}/hive-cam/{id}");
+
     Ok(Json(json!({
         "mqtt": {
             "broker": settings.broker.as_deref().unwrap_or(host),
@@ -50,19 +52,30 @@ pub(super) async fn configuration(
 /// Returns each value under two names: one from the firmware, and one from the platform's
 /// documentation.
 pub(super) async fn certificate(
-    State(port): State<Arc<CameraListener>>,
+    State(listener): State<Arc<CameraListener>>,
     PathParams(id): PathParams<String>,
 ) -> Result<Json<Value>, Problem> {
-    let camera = port.cameras.admit(&id).await?;
-    let given = port.cameras.secrets.credentials().await.map_err(|why| {
-        tracing::warn!(%camera, ?why, "cannot give the camera a certificate");
-        match why {
-            CameraSecretError::Missing(why) => Problem::new(Kind::NotFound).with_detail(why),
-            CameraSecretError::Unavailable(why) => Problem::new(Kind::NoQuorum).with_detail(why),
-        }
-    })?;
+    let camera = listener.cameras.admit(&id).await?;
+    let credentials = listener
+        .cameras
+        .secrets
+        .credentials()
+        .await
+        .map_err(|error| {
+            tracing::warn!(%camera, why = ?error, "cannot give the camera a certificate");
+            match error {
+                CameraSecretError::Missing(error) => {
+                    Problem::new(Kind::NotFound).with_detail(error)
+                },
+                CameraSecretError::Unavailable(error) => {
+                    Problem::new(Kind::NoQuorum).with_detail(error)
+                },
+            }
+        })?;
+
     tracing::info!(%camera, "sent the shared camera certificate to a camera");
-    let [certificate, key, ca] = [&given.certificate, &given.key, &given.ca].map(|pem| pem.trim());
+    let [certificate, key, ca] =
+        [&credentials.certificate, &credentials.key, &credentials.ca].map(|pem| pem.trim());
     Ok(Json(json!({
         "certificatePem": certificate,
         "privateKey": key,

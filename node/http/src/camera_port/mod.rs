@@ -44,13 +44,14 @@ struct CameraListener {
 /// The routes of the port.
 pub fn router(cameras: CameraService, shedder: LoadShedder) -> Router {
     let settings = &cameras.settings;
-    let port = Arc::new(CameraListener {
+    let listener = Arc::new(CameraListener {
         uploads: Semaphore::new(settings.uploads_max.min(Semaphore::MAX_PERMITS)),
         shares: Shares::new(Quota::Requests, settings.requests_per_address),
         shedder,
         in_use: Mutex::default(),
         cameras,
     });
+
     let health = async || Json(json!({ "status": "healthy", "service": "config_server" }));
     Router::new()
         .route("/health", get(health))
@@ -62,15 +63,15 @@ pub fn router(cameras: CameraService, shedder: LoadShedder) -> Router {
         .fallback(async || Problem::new(Kind::NotFound).with_detail("there is no such path"))
         .method_not_allowed_fallback(async || Problem::new(Kind::MethodNotAllowed))
         .layer(middleware::from_fn_with_state(
-            Arc::clone(&port),
+            Arc::clone(&listener),
             handle_request,
         ))
-        .with_state(port)
+        .with_state(listener)
 }
 
 /// Middleware that applies the quota and the timeout, renders errors and counts the request.
 async fn handle_request(
-    State(port): State<Arc<CameraListener>>,
+    State(listener): State<Arc<CameraListener>>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -78,27 +79,31 @@ async fn handle_request(
     let (parts, body) = request.into_parts();
     let caller = requester::of_connection(&parts, true);
     let run = async {
-        match port.shares.wait(&caller).await {
-            Ok(_share) if !method.is_safe() && port.shedder.rejects(Load::Uploads) => {
+        match listener.shares.wait(&caller).await {
+            Ok(_share) if !method.is_safe() && listener.shedder.rejects(Load::Uploads) => {
                 overload::reject(&parts, body).await.into_response()
             },
             Ok(_share) => next.run(Request::from_parts(parts, body)).await,
             Err(error) => Problem::from(error).into_response(),
         }
     };
-    let answer = timeout(port.cameras.settings.upload_timeout, run).await;
-    let mut response = answer.unwrap_or_else(|_elapsed| {
+
+    let result = timeout(listener.cameras.settings.upload_timeout, run).await;
+    let mut response = result.unwrap_or_else(|_elapsed| {
         let detail = "the upload took longer than `cameras.upload_timeout`";
-        let late = Problem::new(Kind::RequestTimeout).with_detail(detail);
-        late.into_response()
+        let problem = Problem::new(Kind::RequestTimeout).with_detail(detail);
+        problem.into_response()
     });
+
     if let Some(problem) = response.extensions_mut().remove::<Problem>() {
         let error = problem
             .detail
             .unwrap_or_else(|| problem.kind.title().to_owned());
-        let (status, body) = (response.status(), Json(json!({ "error": error })));
+        let status = response.status();
+        let body = Json(json!({ "error": error }));
         response = layers::replace_body(response, status, body.into_response());
     }
+
     let headers = response.headers_mut();
     headers.insert(
         header::CONTENT_TYPE,
@@ -112,11 +117,12 @@ async fn handle_request(
 impl CameraListener {
     /// Returns the `host:port` at which the requesting camera reaches this listener.
     fn address<'a>(&'a self, headers: &'a HeaderMap) -> Result<&'a str, Problem> {
-        let asked = headers
+        let host_header = headers
             .get(header::HOST)
             .and_then(|host| host.to_str().ok());
-        let asked = asked.filter(|host| !host.contains('@') && host.parse::<Authority>().is_ok());
-        let address = self.cameras.settings.address.as_deref().or(asked);
+        let host_header =
+            host_header.filter(|host| !host.contains('@') && host.parse::<Authority>().is_ok());
+        let address = self.cameras.settings.address.as_deref().or(host_header);
         address.ok_or_else(|| Problem::header("Host"))
     }
 }

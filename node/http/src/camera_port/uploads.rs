@@ -49,88 +49,92 @@ fn invalid(detail: impl Into<String>) -> Problem {
     Problem::new(Kind::InvalidRequest).with_detail(detail)
 }
 
-fn file_name(said: &str) -> Result<&str, Problem> {
+fn file_name(text: &str) -> Result<&str, Problem> {
     let detail = "a file name must have 1 to 255 bytes, no `..` and no control characters";
-    cameras::file_name(said).ok_or_else(|| invalid(detail))
+    cameras::file_name(text).ok_or_else(|| invalid(detail))
 }
 
-fn category(said: Option<&str>) -> Result<Category, Problem> {
-    let read = said.map_or(Some(Category::Activity), Category::parse);
-    read.ok_or_else(|| invalid("`category` is `activity` or `thumbnail`"))
+fn category(text: Option<&str>) -> Result<Category, Problem> {
+    let parsed = text.map_or(Some(Category::Activity), Category::parse);
+    parsed.ok_or_else(|| invalid("`category` is `activity` or `thumbnail`"))
 }
 
 pub(super) async fn presign(
-    State(port): State<Arc<CameraListener>>,
+    State(listener): State<Arc<CameraListener>>,
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    match presigned_url(&port, &headers, body).await {
+    match presigned_url(&listener, &headers, body).await {
         Ok(url) => Json(json!({ "url": url })).into_response(),
         Err(problem) if problem.kind.status().is_server_error() => {
             tracing::warn!(why = problem.detail, "cannot give the camera an upload URL");
-            let fault = json!({ "code": "FS2001", "message": "Unexpected Error" });
-            (StatusCode::INTERNAL_SERVER_ERROR, Json(fault)).into_response()
+            let error_body = json!({ "code": "FS2001", "message": "Unexpected Error" });
+            (StatusCode::INTERNAL_SERVER_ERROR, Json(error_body)).into_response()
         },
         Err(problem) => problem.into_response(),
     }
 }
 
 async fn presigned_url(
-    port: &CameraListener,
+    listener: &CameraListener,
     headers: &HeaderMap,
     body: Body,
 ) -> Result<String, Problem> {
     let body = timeout(IDLE_TIMEOUT, axum::body::to_bytes(body, TEXT_BYTES_MAX)).await;
     let body = body.map_err(|_elapsed| Problem::new(Kind::RequestTimeout))?;
     let body = body.map_err(|error| invalid(format!("the body cannot be read: {error}")))?;
-    let wish = serde_json::from_slice::<PresignRequest>(
+    let request = serde_json::from_slice::<PresignRequest>(
         body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&body),
     );
-    let wish = wish.map_err(|error| {
+    let request = request.map_err(|error| {
         invalid(format!(
             "the body is not a JSON object with `fileName`: {error}"
         ))
     })?;
-    let (name, category) = (
-        file_name(&wish.file_name)?,
-        category(wish.category.as_deref())?.as_str(),
-    );
-    let said = |wanted: &str| {
-        let mut metadata = wish.metadata.iter().flatten();
+
+    let name = file_name(&request.file_name)?;
+    let category = category(request.category.as_deref())?.as_str();
+    let metadata_value = |field: &str| {
+        let mut metadata = request.metadata.iter().flatten();
         metadata
-            .find(|(name, _)| name.eq_ignore_ascii_case(wanted))?
+            .find(|(name, _)| name.eq_ignore_ascii_case(field))?
             .1
             .as_str()
     };
+
     // Add the query only if the file name lacks the event ID, because cameras have only seen URLs
     // without one.
-    let event = said(EVENT)
+    let event = metadata_value(EVENT)
         .filter(|event| !event.is_empty() && Some(*event) != cameras::event_of_file(name));
     let query = event.map_or_else(String::new, |event| {
         format!("?event={}", layers::encode_path_segment(event))
     });
-    let camera = match said(SOURCE) {
-        Some(id) => port.cameras.admit(id).await?.as_str().to_owned(),
+    let camera = match metadata_value(SOURCE) {
+        Some(id) => listener.cameras.admit(id).await?.as_str().to_owned(),
         None => UNKNOWN.to_owned(),
     };
-    let chance = rand::generate::<[u8; 4]>(&SystemRandom::new());
-    let chance = chance.map_err(|_unspecified| Problem::new(Kind::Internal))?;
-    let (key, now) = (port.cameras.upload_key().await?, port.cameras.now());
+
+    let nonce = rand::generate::<[u8; 4]>(&SystemRandom::new());
+    let nonce = nonce.map_err(|_unspecified| Problem::new(Kind::Internal))?;
+    let key = listener.cameras.upload_key().await?;
+    let now = listener.cameras.now();
     let ticket = Ticket::issue(
         &key,
         [&camera, category, name],
         now,
-        u32::from_be_bytes(chance.expose()),
-        said(ACTIVITY),
+        u32::from_be_bytes(nonce.expose()),
+        metadata_value(ACTIVITY),
     );
-    let (address, name) = (port.address(headers)?, layers::encode_path_segment(name));
+
+    let address = listener.address(headers)?;
+    let name = layers::encode_path_segment(name);
     Ok(format!(
         "https://{address}/fileservice/upload/{camera}/{category}/{ticket}/{name}{query}"
     ))
 }
 
 pub(super) async fn put(
-    State(port): State<Arc<CameraListener>>,
+    State(listener): State<Arc<CameraListener>>,
     PathParams(path): PathParams<String>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
@@ -141,107 +145,117 @@ pub(super) async fn put(
         .find(|(name, _)| name == "event")
         .map(|(_, event)| event.into_owned());
     let event = text(&headers, EVENT).or(event);
-    let stored = Box::pin(put_once(&port, &path, event, &headers, &mut body)).await;
+
+    let result = Box::pin(put_once(&listener, &path, event, &headers, &mut body)).await;
     let path: Vec<_> = path.split('/').collect();
     let camera = text(&headers, SOURCE).or_else(|| path.first().map(|id| (*id).to_owned()));
-    finish_upload(stored, camera.as_deref(), &headers, body).await?;
+    finish_upload(result, camera.as_deref(), &headers, body).await?;
     Ok(StatusCode::OK)
 }
 
 /// Handles a PUT. Only a stored file consumes the URL, not an aborted or rejected upload.
 async fn put_once(
-    port: &CameraListener,
+    listener: &CameraListener,
     path: &str,
     event: Option<String>,
     headers: &HeaderMap,
     body: &mut Body,
 ) -> Result<(), Problem> {
-    let (ticket, source, name) = redeem(port, path).await?;
+    let (ticket, source, name) = redeem(listener, path).await?;
     let forbidden = |detail| Problem::new(Kind::Forbidden).with_detail(detail);
-    let (key, used) = (format!("upload/{ticket}"), port.cameras.secrets.used()?);
-    let claim = TicketGuard::try_acquire(port, &key);
+
+    let key = format!("upload/{ticket}");
+    let used_tickets = listener.cameras.secrets.used()?;
+    let guard = TicketGuard::try_acquire(listener, &key);
     // Not 409, which senders treat as permanent: the first attempt may hang and then fail.
-    let _claim = claim.ok_or_else(|| {
+    let _guard = guard.ok_or_else(|| {
         Problem::new(Kind::Overloaded).with_detail("an upload to this URL is already in progress")
     })?;
-    if used.get(&key).await?.is_some() {
+    if used_tickets.get(&key).await?.is_some() {
         return Err(forbidden(
             "this upload URL was already used: request a new one",
         ));
     }
+
     let camera = text(headers, SOURCE).unwrap_or_else(|| source.to_owned());
     if camera == UNKNOWN {
         return Err(invalid(
             "the header `x-amz-meta-sourceId` must name the camera",
         ));
     }
-    let camera = port.cameras.admit(&camera).await?;
+    let camera = listener.cameras.admit(&camera).await?;
     let activity = text(headers, ACTIVITY).or_else(|| ticket.activity().map(str::to_owned));
-    let about = UploadInfo::new(camera, event, activity, name, &ticket)?;
-    let _slot = port.acquire_slot(headers)?;
-    let file = port.receive(chunks(body)).await?;
-    port.cameras.store(&about, file).await?;
-    let noted = used
+    let info = UploadInfo::new(camera, event, activity, name, &ticket)?;
+
+    let _slot = listener.acquire_slot(headers)?;
+    let file = listener.receive(chunks(body)).await?;
+    listener.cameras.store(&info, file).await?;
+
+    let result = used_tickets
         .swap(&key, None, String::new(), ticket.expires_at())
         .await;
-    if let Err(why) = noted {
+    if let Err(error) = result {
         // The file is stored, and a repeat would only be a duplicate.
-        tracing::debug!(%why, "cannot mark the upload URL as used");
+        tracing::debug!(why = %error, "cannot mark the upload URL as used");
     }
     Ok(())
 }
 
 /// Verifies the signature and expiry of a path. Returns the ticket, the camera and the file name.
 async fn redeem<'a>(
-    port: &CameraListener,
+    listener: &CameraListener,
     path: &'a str,
 ) -> Result<(Ticket, &'a str, &'a str), Problem> {
-    let foreign = || invalid("the path is not {camera}/{category}/{uuid}/{file}");
+    let malformed = || invalid("the path is not {camera}/{category}/{uuid}/{file}");
     let parts: Vec<_> = path.split('/').collect();
-    let [camera, kind, ticket, name] = parts.try_into().map_err(|_other| foreign())?;
-    let ticket = Ticket::parse(ticket).ok_or_else(foreign)?;
+    let [camera, kind, ticket, name] = parts.try_into().map_err(|_other| malformed())?;
+    let ticket = Ticket::parse(ticket).ok_or_else(malformed)?;
     category(Some(kind))?;
     file_name(name)?;
-    let why = if !ticket.is_for(&port.cameras.upload_key().await?, [camera, kind, name]) {
+
+    let detail = if !ticket.is_for(&listener.cameras.upload_key().await?, [camera, kind, name]) {
         "this URL was not issued by POST /fileservice/presignedUploadUrl"
-    } else if ticket.expires_at() <= port.cameras.now() {
+    } else if ticket.expires_at() <= listener.cameras.now() {
         "this upload URL is older than 15 minutes: request a new one"
     } else {
         return Ok((ticket, camera, name));
     };
-    Err(Problem::new(Kind::Forbidden).with_detail(why))
+    Err(Problem::new(Kind::Forbidden).with_detail(detail))
 }
 
 pub(super) async fn form(
-    State(port): State<Arc<CameraListener>>,
+    State(listener): State<Arc<CameraListener>>,
     headers: HeaderMap,
     mut body: Body,
 ) -> Result<Json<Value>, Problem> {
     let mut fields = BTreeMap::new();
-    let stored = Box::pin(store_form(&port, &headers, &mut body, &mut fields)).await;
+    let result = Box::pin(store_form(&listener, &headers, &mut body, &mut fields)).await;
     let camera = fields.get("cameraId").map(String::as_str);
-    let about = finish_upload(stored, camera, &headers, body).await?;
-    Ok(Json(json!({ "eventId": about.event.as_str() })))
+    let info = finish_upload(result, camera, &headers, body).await?;
+    Ok(Json(json!({ "eventId": info.event.as_str() })))
 }
 
 /// The file may precede the fields that identify its camera.
 async fn store_form(
-    port: &CameraListener,
+    listener: &CameraListener,
     headers: &HeaderMap,
     body: &mut Body,
     fields: &mut BTreeMap<String, String>,
 ) -> Result<UploadInfo, Problem> {
     let boundary = text(headers, header::CONTENT_TYPE.as_str());
-    let boundary = boundary.and_then(|said| multer::parse_boundary(said).ok());
+    let boundary = boundary.and_then(|content_type| multer::parse_boundary(content_type).ok());
     let boundary = boundary.ok_or_else(|| invalid("the body is not multipart/form-data"))?;
-    let _slot = port.acquire_slot(headers)?;
-    let (mut file, mut name) = (None, None);
-    let rest = FormOverhead::default();
+    let _slot = listener.acquire_slot(headers)?;
+
+    let mut file = None;
+    let mut name = None;
+    let overhead = FormOverhead::default();
     let sizes = SizeLimit::new()
         .per_field(TEXT_BYTES_MAX as u64)
         .for_field("file", u64::MAX);
-    let bounds = Constraints::new().size_limit(sizes);
-    let mut form = Multipart::with_constraints(rest.bound(chunks(body)), boundary, bounds);
+    let constraints = Constraints::new().size_limit(sizes);
+    let mut form = Multipart::with_constraints(overhead.bound(chunks(body)), boundary, constraints);
+
     while let Some(field) = form.next_field().await.map_err(broken)? {
         match field.name().unwrap_or_default().to_owned().as_str() {
             "file" if file.is_some() => return Err(invalid("the form has two files")),
@@ -249,15 +263,16 @@ async fn store_form(
                 name = field.file_name().map(str::to_owned);
                 let bytes = field
                     .map_err(broken)
-                    .inspect_ok(|bytes| rest.credit(bytes.len()));
-                file = Some(port.receive(bytes).await?);
+                    .inspect_ok(|bytes| overhead.credit(bytes.len()));
+                file = Some(listener.receive(bytes).await?);
             },
-            known @ ("cameraId" | "eventId" | "category" | "activityType") => {
-                fields.insert(known.to_owned(), field.text().await.map_err(broken)?);
+            field_name @ ("cameraId" | "eventId" | "category" | "activityType") => {
+                fields.insert(field_name.to_owned(), field.text().await.map_err(broken)?);
             },
             _ => {},
         }
     }
+
     let field = |name: &str| {
         fields
             .get(name)
@@ -273,15 +288,15 @@ async fn store_form(
             .filter(|name| !name.is_empty())
             .unwrap_or("upload.zip"),
     )?;
+
     let event = text(headers, EVENT).or_else(|| field("eventId"));
     let activity = text(headers, ACTIVITY).or_else(|| field("activityType"));
-    let (camera, now) = (
-        port.cameras.admit(&camera).await?,
-        port.cameras.now().millis(),
-    );
-    let about = UploadInfo::new(camera, event, activity, name, &now)?;
-    port.cameras.store(&about, file).await?;
-    Ok(about)
+    let camera = listener.cameras.admit(&camera).await?;
+    let now = listener.cameras.now().millis();
+
+    let info = UploadInfo::new(camera, event, activity, name, &now)?;
+    listener.cameras.store(&info, file).await?;
+    Ok(info)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
@@ -303,11 +318,9 @@ async fn finish_upload<T>(
 ) -> Result<T, Problem> {
     metrics::count(outcome.as_ref().err());
     if let Err(problem) = &outcome {
-        let (camera, why) = (
-            camera.map(umbel_core::json::truncate_for_display),
-            problem.detail.as_deref(),
-        );
-        tracing::info!(camera, why, "camera upload not stored");
+        let camera = camera.map(umbel_core::json::truncate_for_display);
+        let reason = problem.detail.as_deref();
+        tracing::info!(camera, why = reason, "camera upload not stored");
         // Do not drain the body of a client that waits for `100 Continue` or has timed out.
         if !headers.contains_key(header::EXPECT) && problem.kind != Kind::RequestTimeout {
             drop(timeout(IDLE_TIMEOUT, drain_body(body)).await);
@@ -326,9 +339,9 @@ fn text(headers: &HeaderMap, name: &str) -> Option<String> {
 struct TicketGuard<'a>(&'a CameraListener, &'a str);
 
 impl<'a> TicketGuard<'a> {
-    fn try_acquire(port: &'a CameraListener, key: &'a str) -> Option<Self> {
-        let is_free = port.in_use.lock().insert(key.to_owned());
-        is_free.then(|| Self(port, key))
+    fn try_acquire(listener: &'a CameraListener, key: &'a str) -> Option<Self> {
+        let is_free = listener.in_use.lock().insert(key.to_owned());
+        is_free.then(|| Self(listener, key))
     }
 }
 

@@ -49,7 +49,8 @@ pub(super) fn find(name: &str) -> Option<File> {
 
 fn members() -> io::Result<BTreeMap<String, &'static [u8]>> {
     let mut archive = tar::Archive::new(ARCHIVE);
-    let mut members = BTreeMap::new();
+    let mut files = BTreeMap::new();
+
     for entry in archive.entries()? {
         let entry = entry?;
         let start = usize::try_from(entry.raw_file_position()).map_err(io::Error::other)?;
@@ -57,14 +58,15 @@ fn members() -> io::Result<BTreeMap<String, &'static [u8]>> {
         let content = ARCHIVE.get(start..start + size);
         if let Some(name) = entry.path()?.to_string_lossy().strip_suffix(".gz") {
             let content = content.ok_or(io::ErrorKind::UnexpectedEof)?;
-            members.insert(name.to_owned(), content);
+            files.insert(name.to_owned(), content);
         }
     }
-    Ok(members)
+    Ok(files)
 }
 
 fn read(path: &Path) -> io::Result<Bytes> {
-    let (plain, mut gzip) = (fs::read(path)?, Vec::new());
+    let plain = fs::read(path)?;
+    let mut gzip = Vec::new();
     GzEncoder::new(plain.as_slice(), Compression::none()).read_to_end(&mut gzip)?;
     Ok(gzip.into())
 }

@@ -58,16 +58,17 @@ pub(crate) fn routes<S: Clone + Send + Sync + 'static>(role: ListenerRole) -> Ro
     let file = get(async move |request: Request| {
         serve_file(role, &request, request.uri().path().trim_start_matches('/'))
     });
+
     let router = Router::new()
         .route("/", page.clone())
         .route("/assets/{name}", file.clone())
         .route("/favicon.svg", file.clone())
         .route("/licenses.txt", file);
-    PAGES.iter().fold(router, |router, first| {
+    PAGES.iter().fold(router, |router, segment| {
         router
-            .route(&format!("/{first}"), page.clone())
-            .route(&format!("/{first}/"), page.clone())
-            .route(&format!("/{first}/{{*rest}}"), page.clone())
+            .route(&format!("/{segment}"), page.clone())
+            .route(&format!("/{segment}/"), page.clone())
+            .route(&format!("/{segment}/{{*rest}}"), page.clone())
     })
 }
 
@@ -87,19 +88,22 @@ pub(crate) fn not_found_page(role: ListenerRole, request: &Request) -> Option<Re
 }
 
 fn serve_file(role: ListenerRole, request: &Request, name: &str) -> Result<Response, Problem> {
-    let absent = |detail| Problem::new(Kind::NotFound).with_detail(detail);
+    let not_found = |detail| Problem::new(Kind::NotFound).with_detail(detail);
     if role != ListenerRole::SecureApi && !is_local_request(request) {
-        return Err(absent(
+        return Err(not_found(
             "this listener has no TLS and serves the console only to the node's own machine; from other machines use HTTPS: see [api]",
         ));
     }
-    let file = files::find(name).ok_or_else(|| absent("there is no such path"))?;
-    let is_packed = accepts_gzip(request.headers());
-    let body = if is_packed {
+
+    let file = files::find(name).ok_or_else(|| not_found("there is no such path"))?;
+    let use_gzip = accepts_gzip(request.headers());
+    let body = if use_gzip {
         file.gzip
     } else {
-        file.plain().map_err(|_odd| Problem::new(Kind::Internal))?
+        file.plain()
+            .map_err(|_error| Problem::new(Kind::Internal))?
     };
+
     let is_asset = name.starts_with("assets/");
     let headers = [
         (header::CONTENT_TYPE, media_type(name)),
@@ -114,8 +118,9 @@ fn serve_file(role: ListenerRole, request: &Request, name: &str) -> Result<Respo
             },
         ),
     ];
+
     let mut response = (headers, body).into_response();
-    if is_packed {
+    if use_gzip {
         let gzip = HeaderValue::from_static("gzip");
         response
             .headers_mut()
@@ -127,8 +132,8 @@ fn serve_file(role: ListenerRole, request: &Request, name: &str) -> Result<Respo
 /// Without TLS, only local requests get the console, so that no password is typed into a page that
 /// crossed a network unencrypted.
 fn is_local_request(request: &Request) -> bool {
-    let origin = request.extensions().get::<ClientAddress>();
-    origin.is_some_and(|ClientAddress(ip)| ip.to_canonical().is_loopback())
+    let address = request.extensions().get::<ClientAddress>();
+    address.is_some_and(|ClientAddress(ip)| ip.to_canonical().is_loopback())
         && is_local_host(request.uri(), request.headers())
 }
 
@@ -138,8 +143,8 @@ fn accepts_gzip(headers: &HeaderMap) -> bool {
     let lines = lines.filter_map(|line| line.to_str().ok());
     lines.flat_map(|line| line.split(',')).any(|coding| {
         let (name, weight) = coding.split_once(';').unwrap_or((coding, "1"));
-        let is_wanted = weight.contains(|sign| ('1'..='9').contains(&sign));
-        name.trim().eq_ignore_ascii_case("gzip") && is_wanted
+        let is_accepted = weight.contains(|c| ('1'..='9').contains(&c));
+        name.trim().eq_ignore_ascii_case("gzip") && is_accepted
     })
 }
 

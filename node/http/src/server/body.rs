@@ -34,7 +34,7 @@ pub(super) async fn read_body<Slot>(
         let data = match timeout_at(deadline, body.frame()).await {
             Ok(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
             Ok(None) => return Ok(bytes.into()),
-            Ok(Some(Err(_broken))) => {
+            Ok(Some(Err(_error))) => {
                 return Err(Problem::invalid(
                     "#",
                     "incomplete",
@@ -43,6 +43,7 @@ pub(super) async fn read_body<Slot>(
             },
             Err(_elapsed) => return Err(Problem::new(Kind::RequestTimeout)),
         };
+
         let length = bytes.len() + data.len();
         if length > limits.body_bytes_max {
             return Err(reject_too_large(headers, body, limits).await);
@@ -66,11 +67,11 @@ async fn reject_too_large(headers: &HeaderMap, body: Body, limits: &Limits) -> P
 /// Drains the request body, up to a limit. Most clients read the response only after sending
 /// everything, and would otherwise see a broken connection.
 pub(crate) async fn drain_body(mut body: Body) {
-    let mut left = DISCARDED_BYTES_MAX;
+    let mut remaining = DISCARDED_BYTES_MAX;
     while let Some(Ok(frame)) = body.frame().await {
         let bytes = frame.data_ref().map_or(0, Bytes::len);
-        match left.checked_sub(bytes) {
-            Some(rest) => left = rest,
+        match remaining.checked_sub(bytes) {
+            Some(rest) => remaining = rest,
             None => return,
         }
     }

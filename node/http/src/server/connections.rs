@@ -66,6 +66,7 @@ impl ConnectionTable {
             signals: Arc::clone(&signals),
         };
         self.0.lock().insert(number, entry);
+
         ConnectionHandle(Arc::new(Registration {
             seats: self.clone(),
             read_allowance: ReadAllowance::default(),
@@ -83,8 +84,11 @@ impl ConnectionTable {
         if since.elapsed() < AGE_MIN {
             sleep_until(since + AGE_MIN).await;
         }
+
         // It may have closed meanwhile, or turned out to belong to another caller.
-        let victim = self.oldest_above(quota).filter(|(now, _)| *now == number);
+        let victim = self
+            .oldest_above(quota)
+            .filter(|(oldest, _)| *oldest == number);
         if let Some(entry) = victim.and_then(|_| self.0.lock().remove(&number)) {
             entry.signals.evicted.notify_one();
         }
@@ -120,22 +124,23 @@ impl ConnectionTable {
     }
 
     fn longest_idle(&self) -> Option<(Instant, u64)> {
-        let all = self.0.lock();
-        all.iter()
+        let entries = self.0.lock();
+        entries
+            .iter()
             .filter_map(|(number, entry)| Some((entry.idle_since?, *number)))
             .min()
     }
 
     fn oldest_above(&self, quota: usize) -> Option<(u64, Instant)> {
-        let all = self.0.lock();
+        let entries = self.0.lock();
         let mut counts = HashMap::<&str, usize>::new();
-        for entry in all.values() {
+        for entry in entries.values() {
             *counts.entry(&entry.caller).or_default() += 1;
         }
-        let is_over = |entry: &Entry| counts.get(&*entry.caller).is_some_and(|n| *n > quota);
-        let oldest = all
+        let is_over_quota = |entry: &Entry| counts.get(&*entry.caller).is_some_and(|n| *n > quota);
+        let oldest = entries
             .iter()
-            .find(|(_, entry)| !entry.is_trusted && is_over(entry));
+            .find(|(_, entry)| !entry.is_trusted && is_over_quota(entry));
         oldest.map(|(number, entry)| (*number, entry.since))
     }
 }

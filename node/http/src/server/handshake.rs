@@ -69,6 +69,7 @@ impl TlsHandshakes {
         };
         let result = timeout(self.limits.header_timeout, Box::pin(handshake)).await;
         let result = result.unwrap_or(Err(HandshakeError::Timeout));
+
         if let Err(error) = &result {
             tracing::debug!(%error, %address, "TLS failed");
             count_refused(self.role, names::REASON_TLS);

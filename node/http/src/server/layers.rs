@@ -85,7 +85,8 @@ pub(crate) fn with_middleware(
             exhausted,
         )
     };
-    let edge = Arc::new(MiddlewareState {
+
+    let state = Arc::new(MiddlewareState {
         role,
         policies,
         limits: limits.clone(),
@@ -94,6 +95,7 @@ pub(crate) fn with_middleware(
         seed: RandomState::new(),
         count: AtomicU64::new(0),
     });
+
     router
         .fallback(async move |request: Request| {
             if let Some(page) = crate::console::not_found_page(role, &request) {
@@ -109,48 +111,49 @@ pub(crate) fn with_middleware(
         .method_not_allowed_fallback(async || Problem::new(Kind::MethodNotAllowed))
         // The body is bounded before any extractor sees it.
         .layer(DefaultBodyLimit::disable())
-        .layer(middleware::from_fn_with_state(edge, handle_request))
+        .layer(middleware::from_fn_with_state(state, handle_request))
 }
 
 async fn handle_request(
-    State(edge): State<Arc<MiddlewareState>>,
+    State(state): State<Arc<MiddlewareState>>,
     mut request: Request,
     next: Next,
 ) -> Response {
     let started = Instant::now();
-    let id = edge.request_id(request.headers());
-    let asked = request.method().clone();
+    let id = state.request_id(request.headers());
+    let method = request.method().clone();
     let dialect = request.extensions().get::<Dialect>().copied();
     request.extensions_mut().insert(RequestId(Arc::clone(&id)));
-    edge.policies.attach(&mut request);
+    state.policies.attach(&mut request);
 
     // The path can contain a person ID or a signature, so the span has only the route.
     let route = request.extensions().get().map(MatchedPath::as_str);
-    let span = debug_span!(target: LOG_TARGET, "http", request = &*id, method = %asked, route);
+    let span = debug_span!(target: LOG_TARGET, "http", request = &*id, method = %method, route);
     let context = RequestContext {
         id: (!span.is_disabled()).then(|| Arc::clone(&id)),
         ..RequestContext::default()
     };
-    let responding = context.scope(Box::pin(edge.respond(request, next, &id)));
-    let answer = match responding.instrument(span.clone()).await {
+    let future = context.scope(Box::pin(state.respond(request, next, &id)));
+    let raw_response = match future.instrument(span.clone()).await {
         Ok(response) => response,
         Err(problem) => problem.into_response(),
     };
     // No Strict-Transport-Security: it would apply to every port of the host, including listeners
     // without TLS.
-    let response = edge.finish(problem::add_retry_hint(answer, &asked), &id, dialect);
+    let response = state.finish(problem::add_retry_hint(raw_response, &method), &id, dialect);
 
     let status = response.status();
     span.in_scope(|| debug!(target: LOG_TARGET, status = status.as_u16(), "request completed"));
-    count_request(edge.role, &asked, status);
-    metrics::histogram!(names::REQUEST_SECONDS, "listener" => edge.role.label())
+    count_request(state.role, &method, status);
+    metrics::histogram!(names::REQUEST_SECONDS, "listener" => state.role.label())
         .record(started.elapsed().as_secs_f64());
     response
 }
 
 /// Counts a request that was answered.
 pub(crate) fn count_request(role: ListenerRole, method: &Method, status: StatusCode) {
-    let (method, status) = (method_label(method), status_label(status));
+    let method = method_label(method);
+    let status = status_label(status);
     metrics::counter!(names::REQUESTS, "listener" => role.label(), "method" => method, "status" => status)
         .increment(1);
 }
@@ -158,16 +161,17 @@ pub(crate) fn count_request(role: ListenerRole, method: &Method, status: StatusC
 impl MiddlewareState {
     /// Returns the client's request ID if it is safe to log, or generates one.
     fn request_id(&self, headers: &HeaderMap) -> Arc<str> {
-        let given = headers
+        let provided = headers
             .get(REQUEST_ID)
             .and_then(|value| value.to_str().ok())
             .filter(|text| {
                 (1..=REQUEST_ID_BYTES_MAX).contains(&text.len())
                     && text.bytes().all(|byte| byte.is_ascii_graphic())
             });
-        if let Some(text) = given {
+        if let Some(text) = provided {
             return Arc::from(text);
         }
+
         // The ID only needs to be unique. The keyed hash avoids collisions between nodes.
         let count = self.count.fetch_add(1, Ordering::Relaxed);
         Arc::from(format!("{:016x}", self.seed.hash_one(count)))
@@ -184,6 +188,7 @@ impl MiddlewareState {
                 "the Host header must be an IP address or localhost; see `open_to_network` in [http]",
             ));
         }
+
         let is_tls = matches!(self.role, ListenerRole::SecureApi | ListenerRole::Aws);
         let caller = parts.extensions.remove::<Requester>();
         let caller = caller.unwrap_or_else(|| requester::of_connection(&parts, is_tls));
@@ -221,32 +226,33 @@ impl MiddlewareState {
     /// Runs a handler that streams the request body.
     async fn stream(&self, request: Request, next: Next, id: &str) -> Result<Response, Problem> {
         // A client that waits for `100 Continue` may not have sent the body.
-        let is_waiting = request.headers().contains_key(header::EXPECT);
+        let expects_continue = request.headers().contains_key(header::EXPECT);
         let (parts, body) = request.into_parts();
         let policy = parts.extensions.get::<RoutePolicy>();
         let pause_max = policy
             .and_then(|policy| policy.body_pause_max)
             .unwrap_or(self.limits.body_timeout);
-        let (lent, body) = streamed_body::SharedBody::new(body, pause_max);
+        let (shared_body, body) = streamed_body::SharedBody::new(body, pause_max);
         let request = Request::from_parts(parts, body);
-        let answer = Self::run(request, next, id, streamed_body::STREAMED_BODY_TIMEOUT).await;
-        let is_stalled = |answer: &Response| answer.status() == StatusCode::REQUEST_TIMEOUT;
-        if !is_waiting && !answer.as_ref().is_ok_and(is_stalled) {
-            let rest = async { drain_body(lent.rest().await).await };
-            drop(timeout(self.limits.body_timeout, rest).await);
+        let response = Self::run(request, next, id, streamed_body::STREAMED_BODY_TIMEOUT).await;
+
+        let is_stalled = |response: &Response| response.status() == StatusCode::REQUEST_TIMEOUT;
+        if !expects_continue && !response.as_ref().is_ok_and(is_stalled) {
+            let drain = async { drain_body(shared_body.rest().await).await };
+            drop(timeout(self.limits.body_timeout, drain).await);
         }
-        answer
+        response
     }
 
     async fn run(
         request: Request,
         next: Next,
         id: &str,
-        within: std::time::Duration,
+        time_limit: std::time::Duration,
     ) -> Result<Response, Problem> {
         // A handler holds no state that a panic could leave half-changed: it owns its input and calls a port.
         let run = AssertUnwindSafe(next.run(request)).catch_unwind();
-        match timeout(within, run).await {
+        match timeout(time_limit, run).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(_panic)) => {
                 metrics::counter!(names::PANICS).increment(1);
@@ -267,10 +273,12 @@ impl MiddlewareState {
         if PROBES.contains(&parts.uri.path()) {
             return Ok(Share::default());
         }
-        if let (Some(seat), Some(name)) = (parts.extensions.get::<ConnectionHandle>(), &caller.name)
+        if let (Some(connection), Some(name)) =
+            (parts.extensions.get::<ConnectionHandle>(), &caller.name)
         {
-            seat.assign(name, caller.is_trusted(&self.limits.trusted_callers));
+            connection.assign(name, caller.is_trusted(&self.limits.trusted_callers));
         }
+
         let share = self.slots.shares.wait(caller).await?;
         // A change that outlives its connection keeps the share.
         parts.extensions.insert(share.clone());
@@ -281,10 +289,10 @@ impl MiddlewareState {
     /// Renders errors and adds the common response headers.
     fn finish(&self, mut response: Response, id: &str, dialect: Option<Dialect>) -> Response {
         if let Some(dialect) = dialect
-            && let Some(failure) = response.extensions_mut().remove::<Problem>()
+            && let Some(error) = response.extensions_mut().remove::<Problem>()
         {
             let status = response.status();
-            response = replace_body(response, status, dialect.render(failure, id));
+            response = replace_body(response, status, dialect.render(error, id));
             // Face-recognition boxes do not retry after 408, and would lose their events.
             if dialect == Dialect::Events && status == StatusCode::REQUEST_TIMEOUT {
                 *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
@@ -293,7 +301,8 @@ impl MiddlewareState {
                     .insert(header::RETRY_AFTER, HeaderValue::from(1));
             }
         }
-        if let Some(failure) = response.extensions_mut().remove::<Problem>() {
+
+        if let Some(error) = response.extensions_mut().remove::<Problem>() {
             let (status, body) = match self.role {
                 ListenerRole::Api
                 | ListenerRole::SecureApi
@@ -301,26 +310,29 @@ impl MiddlewareState {
                 | ListenerRole::F2Certificates
                 | ListenerRole::Monitoring => (
                     response.status(),
-                    ([problem::CONTENT_TYPE], axum::Json(failure.render(id))).into_response(),
+                    ([problem::CONTENT_TYPE], axum::Json(error.render(id))).into_response(),
                 ),
                 ListenerRole::Aws => {
-                    let failure = AwsError::from(failure);
-                    (failure.status(), failure.render(id))
+                    let error = AwsError::from(error);
+                    (error.status(), error.render(id))
                 },
             };
             response = replace_body(response, status, body);
         }
-        if let Some(failure) = response.extensions_mut().remove::<AwsError>() {
-            let body = failure.render(id);
-            let status = failure.status();
+
+        if let Some(error) = response.extensions_mut().remove::<AwsError>() {
+            let body = error.render(id);
+            let status = error.status();
             response = replace_body(response, status, body);
         }
+
         let headers = response.headers_mut();
         let id = HeaderValue::from_str(id).expect("a request id is printable ASCII");
         headers.insert(REQUEST_ID, id.clone());
         if self.role == ListenerRole::Aws {
             headers.insert(AMZN_REQUEST_ID, id);
         }
+
         headers
             .entry(header::CACHE_CONTROL)
             .or_insert(const { HeaderValue::from_static("no-store") });

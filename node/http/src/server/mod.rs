@@ -136,6 +136,7 @@ impl Source {
             if let Err(error) = stream.set_nodelay(true) {
                 tracing::debug!(%error, "no TCP_NODELAY");
             }
+
             let spawned = match tls {
                 Some(tls) => tls.try_spawn(stream, address),
                 None => Err(stream),
@@ -191,7 +192,7 @@ impl Server {
     }
 
     fn spawn(
-        (listener, address): (Source, SocketAddr),
+        (source, address): (Source, SocketAddr),
         router: Router,
         role: ListenerRole,
         tls: Option<Arc<TlsHandshakes>>,
@@ -200,21 +201,23 @@ impl Server {
         let (stop, stopped) = watch::channel(false);
         let slots_max = u32::try_from(limits.connections_max).unwrap_or(u32::MAX);
         let slots = Arc::new(Semaphore::new(slots_max as usize));
-        let door = ListenerState {
+
+        let state = ListenerState {
             router,
             role,
             tls,
             limits: limits.clone(),
             stopped,
         };
-        let accepting = tokio::spawn(critical(
+        let accept_task = tokio::spawn(critical(
             "http_listener",
-            accept(listener, Arc::new(door), Arc::clone(&slots)),
+            accept(source, Arc::new(state), Arc::clone(&slots)),
         ));
+
         Self {
             address,
             stop,
-            accepting,
+            accepting: accept_task,
             slots,
             slots_max,
         }
@@ -244,32 +247,35 @@ struct ListenerState {
     stopped: watch::Receiver<bool>,
 }
 
-async fn accept(mut listener: Source, door: Arc<ListenerState>, slots: Arc<Semaphore>) {
-    let seats = ConnectionTable::default();
+async fn accept(mut source: Source, state: Arc<ListenerState>, slots: Arc<Semaphore>) {
+    let connections = ConnectionTable::default();
     for number in 0_u64.. {
-        let (stream, address) = match listener.accept(door.tls.as_ref()).await {
+        let (stream, address) = match source.accept(state.tls.as_ref()).await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, listener = door.role.label(), "cannot accept a connection");
+                tracing::warn!(%error, listener = state.role.label(), "cannot accept a connection");
                 sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             },
         };
-        let Some(slot) = acquire_slot(&slots, &seats, door.limits.quotas.connections).await else {
-            count_refused(door.role, names::REASON_FULL);
-            door.limits.shedder.record(Cause::HttpLimit, 1);
+
+        let Some(slot) = acquire_slot(&slots, &connections, state.limits.quotas.connections).await
+        else {
+            count_refused(state.role, names::REASON_FULL);
+            state.limits.shedder.record(Cause::HttpLimit, 1);
             continue;
         };
-        let seat = seats.add(number, &address_key(address.ip()));
-        let door = Arc::clone(&door);
+
+        let handle = connections.add(number, &address_key(address.ip()));
+        let state = Arc::clone(&state);
         // The task is detached. Releasing the slot signals its end.
         drop(tokio::spawn(async move {
             let _slot = slot;
             tokio::select! {
-                () = handle_connection(&door, stream, address, &seat) => {},
-                () = seat.evicted() => {},
+                () = handle_connection(&state, stream, address, &handle) => {},
+                () = handle.evicted() => {},
             }
-            seat.unregister();
+            handle.unregister();
         }));
     }
 }
@@ -278,20 +284,22 @@ async fn accept(mut listener: Source, door: Arc<ListenerState>, slots: Arc<Semap
 /// or else from a stalled or idle connection.
 async fn acquire_slot(
     slots: &Arc<Semaphore>,
-    seats: &ConnectionTable,
+    connections: &ConnectionTable,
     quota: usize,
 ) -> Option<OwnedSemaphorePermit> {
     loop {
-        let free = Arc::clone(slots).try_acquire_owned().ok();
-        if free.is_some() {
-            return free;
+        let permit = Arc::clone(slots).try_acquire_owned().ok();
+        if permit.is_some() {
+            return permit;
         }
-        let is_over_quota = seats.evict(quota).await;
-        if !is_over_quota && !seats.evict_stalled() && !seats.retire_idle().await {
+
+        let is_over_quota = connections.evict(quota).await;
+        if !is_over_quota && !connections.evict_stalled() && !connections.retire_idle().await {
             return None;
         }
-        let freed = timeout(EVICTION_TIMEOUT, Arc::clone(slots).acquire_owned());
-        if let Ok(slot) = freed.await {
+
+        let acquisition = timeout(EVICTION_TIMEOUT, Arc::clone(slots).acquire_owned());
+        if let Ok(slot) = acquisition.await {
             if is_over_quota {
                 umbel_actors::metrics::quota_exceeded(Quota::Connections);
             }
@@ -301,32 +309,33 @@ async fn acquire_slot(
 }
 
 async fn handle_connection(
-    door: &ListenerState,
+    state: &ListenerState,
     stream: Accepted,
     address: SocketAddr,
-    seat: &ConnectionHandle,
+    handle: &ConnectionHandle,
 ) {
-    let _open = names::GaugeGuard::new(names::CONNECTIONS, door.role.label());
-    let origin = (ClientAddress(address.ip()), seat);
+    let _gauge = names::GaugeGuard::new(names::CONNECTIONS, state.role.label());
+    let origin = (ClientAddress(address.ip()), handle);
     let stream = match stream {
         Accepted::Tcp(stream) => stream,
-        Accepted::Tls(stream) => return serve_tls(door, stream, origin).await,
+        Accepted::Tls(stream) => return serve_tls(state, stream, origin).await,
     };
-    let Some(tls) = &door.tls else {
+
+    let Some(tls) = &state.tls else {
         let certificates = Arc::from([]);
         let peer = Peer {
             certificates,
             address: address.ip(),
         };
-        return serve_http(door, stream, peer, origin).await;
+        return serve_http(state, stream, peer, origin).await;
     };
     if let Some(stream) = tls.run(stream, address).await {
-        serve_tls(door, Box::new(stream), origin).await;
+        serve_tls(state, Box::new(stream), origin).await;
     }
 }
 
 async fn serve_tls(
-    door: &ListenerState,
+    state: &ListenerState,
     stream: Box<TlsStream<TcpStream>>,
     origin: (ClientAddress, &ConnectionHandle),
 ) {
@@ -334,11 +343,11 @@ async fn serve_tls(
         .get_ref()
         .1
         .peer_certificates()
-        .filter(|chain| door.tls.as_ref().is_none_or(|tls| tls.keeps_chain(chain)))
+        .filter(|chain| state.tls.as_ref().is_none_or(|tls| tls.keeps_chain(chain)))
         .unwrap_or_default()
         .into();
     serve_http(
-        door,
+        state,
         stream,
         Peer {
             certificates,
@@ -351,63 +360,66 @@ async fn serve_tls(
 
 /// Serves one connection until it closes or the server stops.
 async fn serve_http<S>(
-    door: &ListenerState,
+    state: &ListenerState,
     stream: S,
     peer: Peer,
-    (origin, seat): (ClientAddress, &ConnectionHandle),
+    (client_address, handle): (ClientAddress, &ConnectionHandle),
 ) where
     S: Socket + Send + 'static,
 {
-    let router = door.router.clone();
+    let router = state.router.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());
-        request.extensions_mut().insert(origin);
-        request.extensions_mut().insert(seat.clone());
+        request.extensions_mut().insert(client_address);
+        request.extensions_mut().insert(handle.clone());
         let router = router.clone();
         async move {
-            seat.set_idle(false);
+            handle.set_idle(false);
             let response = dispatch(router, request).await;
             // A streamed response keeps its connection busy.
-            seat.set_idle(response.body().size_hint().exact().is_some());
+            handle.set_idle(response.body().size_hint().exact().is_some());
             Ok::<_, Infallible>(response)
         }
     });
-    let allowance = seat.read_allowance();
+
+    let allowance = handle.read_allowance();
     let io = TokioIo::new(WriteTimeout::new(
         stream,
-        door.limits.write_timeout,
+        state.limits.write_timeout,
         allowance.clone(),
     ));
     let mut builder = http1::Builder::new();
     builder
         .timer(allowance.clone())
-        .header_read_timeout(door.limits.header_timeout)
-        .max_buf_size(door.limits.header_bytes_max.max(BUFFER_BYTES_MIN))
+        .header_read_timeout(state.limits.header_timeout)
+        .max_buf_size(state.limits.header_bytes_max.max(BUFFER_BYTES_MIN))
         // EST clients based on Cisco's libest match `Content-Type` case-sensitively, and cameras
         // have only seen title case.
         .title_case_headers(matches!(
-            door.role,
+            state.role,
             ListenerRole::SecureApi | ListenerRole::Camera
         ));
+
     let mut connection = Box::pin(builder.serve_connection(io, service));
     let stop = async {
         tokio::select! {
-            () = wait_for_stop(door.stopped.clone()) => {},
-            () = seat.retired() => {},
+            () = wait_for_stop(state.stopped.clone()) => {},
+            () = handle.retired() => {},
         }
     };
-    let ended = tokio::select! {
+    let result = tokio::select! {
         ended = connection.as_mut() => ended,
         () = stop => {
             connection.as_mut().graceful_shutdown();
             connection.await
         },
     };
-    if let Err(error) = ended {
+
+    if let Err(error) = result {
         tracing::debug!(%error, "HTTP connection ended early");
         // A timeout is normal: hyper's header timeout also runs on idle keep-alive connections.
         if !error.is_timeout() {
-            count_refused(door.role, names::REASON_PROTOCOL);
+            count_refused(state.role, names::REASON_PROTOCOL);
         }
     }
 }

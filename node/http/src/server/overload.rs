@@ -32,6 +32,7 @@ pub(super) fn load_of(request: &Parts, caller: &Requester, role: ListenerRole) -
             return None;
         }
     }
+
     let is_exempt = match caller.reserve {
         Reserve::Administrators => true,
         // The AWS API has no login page, but its GET requests look like those of one.

@@ -117,8 +117,12 @@ impl PolicyTable {
             method
         };
         let mut methods = self.0.get(path)?.iter();
-        let found = methods.find(|(own, _)| own.as_ref().is_none_or(|own| own == method));
-        found.map(|(_, policy)| *policy)
+        let entry = methods.find(|(route_method, _)| {
+            route_method
+                .as_ref()
+                .is_none_or(|route_method| route_method == method)
+        });
+        entry.map(|(_, policy)| *policy)
     }
 
     /// Adds the policy of the matched route to the request's extensions.

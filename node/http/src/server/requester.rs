@@ -12,25 +12,27 @@ pub(crate) fn of_connection(request: &Parts, is_tls: bool) -> Requester {
     let peer = request.extensions.get::<Peer>();
     if let Some(leaf) = peer.and_then(|peer| peer.certificates.first()) {
         let hash = ring::digest::digest(&ring::digest::SHA256, leaf);
-        let start = hash.as_ref().first_chunk().copied().unwrap_or_default();
-        let name = format!("certificate {:016x}", u64::from_be_bytes(start));
+        let hash_prefix = hash.as_ref().first_chunk().copied().unwrap_or_default();
+        let name = format!("certificate {:016x}", u64::from_be_bytes(hash_prefix));
         return Requester {
             name: Some(name.into()),
             reserve: Reserve::None,
         };
     }
+
     // The login page needs the console's files, which are outside of `/api`.
     let path = request.uri.path();
     let is_console = request.method == "GET" && !path.starts_with("/api/");
-    let (what, reserve) = if is_console || path.starts_with(LOGIN) {
+    let (label, reserve) = if is_console || path.starts_with(LOGIN) {
         ("login", Reserve::Logins)
     } else {
         ("client", Reserve::None)
     };
-    let origin = request.extensions.get::<ClientAddress>();
-    let origin = origin.filter(|ClientAddress(ip)| is_tls || !ip.to_canonical().is_loopback());
+
+    let address = request.extensions.get::<ClientAddress>();
+    let address = address.filter(|ClientAddress(ip)| is_tls || !ip.to_canonical().is_loopback());
     Requester {
-        name: origin.map(|ClientAddress(ip)| format!("{what} {}", address_key(*ip)).into()),
+        name: address.map(|ClientAddress(ip)| format!("{label} {}", address_key(*ip)).into()),
         reserve,
     }
 }

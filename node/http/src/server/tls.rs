@@ -31,9 +31,9 @@ pub enum TlsError {
 pub fn tls(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    authorities: RootCertStore,
+    roots: RootCertStore,
 ) -> Result<Arc<ServerTls>, TlsError> {
-    let verifier = umbel_pki::client_verifier(Arc::new(authorities), true)?;
+    let verifier = umbel_pki::client_verifier(Arc::new(roots), true)?;
     build_tls((chain, key), verifier, rustls::DEFAULT_VERSIONS, &ALPN)
 }
 
@@ -41,11 +41,11 @@ pub fn tls(
 pub fn any_issuer_tls(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    authorities: RootCertStore,
+    roots: RootCertStore,
 ) -> Result<Arc<ServerTls>, TlsError> {
     build_tls(
         (chain, key),
-        umbel_pki::any_issuer_verifier(Arc::new(authorities), true)?,
+        umbel_pki::any_issuer_verifier(Arc::new(roots), true)?,
         rustls::DEFAULT_VERSIONS,
         &ALPN,
     )
@@ -56,14 +56,12 @@ pub fn any_issuer_tls(
 pub fn api_tls(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    devices: Option<RootCertStore>,
+    device_cas: Option<RootCertStore>,
     accepts_any_issuer: bool,
 ) -> Result<Arc<ServerTls>, TlsError> {
-    let verifier = match devices {
-        Some(authorities) if accepts_any_issuer => {
-            umbel_pki::hinting_verifier(Arc::new(authorities))?
-        },
-        Some(authorities) => umbel_pki::client_verifier(Arc::new(authorities), true)?,
+    let verifier = match device_cas {
+        Some(roots) if accepts_any_issuer => umbel_pki::hinting_verifier(Arc::new(roots))?,
+        Some(roots) => umbel_pki::client_verifier(Arc::new(roots), true)?,
         None => WebPkiClientVerifier::no_client_auth(),
     };
     build_tls(

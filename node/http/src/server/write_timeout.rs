@@ -53,10 +53,10 @@ pub(super) struct WriteTimeout<S> {
 }
 
 impl<S: Socket> WriteTimeout<S> {
-    pub(super) const fn new(stream: S, longest: Duration, allowance: ReadAllowance) -> Self {
+    pub(super) const fn new(stream: S, timeout: Duration, allowance: ReadAllowance) -> Self {
         Self {
             stream,
-            longest,
+            longest: timeout,
             allowance,
             is_buffer_limited: false,
             stuck: None,
@@ -78,9 +78,10 @@ impl<S: Socket> WriteTimeout<S> {
             self.stuck = None;
             return progress;
         }
-        let longest = self.longest + allowance;
-        let stuck = self.stuck.get_or_insert_with(|| Box::pin(sleep(longest)));
-        match stuck.as_mut().poll(cx) {
+
+        let timeout = self.longest + allowance;
+        let stall_timer = self.stuck.get_or_insert_with(|| Box::pin(sleep(timeout)));
+        match stall_timer.as_mut().poll(cx) {
             Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
             Poll::Pending => Poll::Pending,
         }

@@ -74,8 +74,9 @@ async fn device_change_is_audited_with_before_and_after() {
 async fn shadow_client_and_cluster_changes_are_audited_without_secrets() {
     let api = Api::new().await;
     api.node.connect("app/1").await;
+
     let shadow = "/api/v1/devices/lamp/shadows/$classic";
-    for (method, uri, body, told) in [
+    for (method, uri, body, expected) in [
         (
             "PATCH",
             shadow,
@@ -113,10 +114,10 @@ async fn shadow_client_and_cluster_changes_are_audited_without_secrets() {
             json!(["local", "create", "join-token", null, 201, null, {"ttl_seconds": 60}]),
         ),
     ] {
-        let kind = if method == "PATCH" { MERGE } else { JSON };
-        let answer = api.send(method, uri, &[kind], body).await;
-        assert!(answer.status < 300, "{answer:?}");
-        assert_eq!(latest(&api).await, told, "{method} {uri}");
+        let content_type = if method == "PATCH" { MERGE } else { JSON };
+        let response = api.send(method, uri, &[content_type], body).await;
+        assert!(response.status < 300, "{response:?}");
+        assert_eq!(latest(&api).await, expected, "{method} {uri}");
     }
 }
 
@@ -124,9 +125,10 @@ async fn shadow_client_and_cluster_changes_are_audited_without_secrets() {
 async fn each_catalog_change_is_audited_once() {
     let api = Api::new().await;
     let (sites, hq) = ("/api/v1/sites", "/api/v1/sites/hq");
-    let one = json!({"address": "1 Main St"});
-    let two = json!({"address": "2 Main St"});
-    for (method, uri, body, told) in [
+    let before = json!({"address": "1 Main St"});
+    let after = json!({"address": "2 Main St"});
+
+    for (method, uri, body, expected) in [
         (
             "POST",
             sites,
@@ -137,13 +139,13 @@ async fn each_catalog_change_is_audited_once() {
             "PATCH",
             hq,
             r#"{"spec":{"address":"2 Main St"}}"#,
-            json!(["local", "change", "site", "hq", 200, one, two]),
+            json!(["local", "change", "site", "hq", 200, before, after]),
         ),
         (
             "PUT",
             hq,
             r#"{"spec":{"address":"2 Main St","time_zone":"UTC"}}"#,
-            json!(["local", "change", "site", "hq", 200, one, two]),
+            json!(["local", "change", "site", "hq", 200, before, after]),
         ),
         (
             "DELETE",
@@ -152,11 +154,12 @@ async fn each_catalog_change_is_audited_once() {
             json!(["local", "delete", "site", "hq", 204, {"address": "2 Main St", "time_zone": "UTC"}, null]),
         ),
     ] {
-        let kind = if method == "PATCH" { MERGE } else { JSON };
-        let answer = api.send(method, uri, &[kind], body).await;
-        assert!(answer.status < 300, "{answer:?}");
-        assert_eq!(latest(&api).await, told, "{method} {uri}");
+        let content_type = if method == "PATCH" { MERGE } else { JSON };
+        let response = api.send(method, uri, &[content_type], body).await;
+        assert!(response.status < 300, "{response:?}");
+        assert_eq!(latest(&api).await, expected, "{method} {uri}");
     }
+
     assert_eq!(
         log(&api, "").await.len(),
         3,
@@ -192,17 +195,19 @@ async fn no_op_requests_are_not_audited() {
 async fn change_completes_and_is_audited_after_a_disconnect() {
     let api = Api::new().await;
     api.node.add_device("lamp", "{}").await;
+
     api.node.ledger.hold();
     {
-        let asked = api.send(
+        let request = api.send(
             "PATCH",
             "/api/v1/devices/lamp",
             &[MERGE],
             r#"{"site":"hq"}"#,
         );
-        let gone = tokio::time::timeout(Duration::from_millis(50), asked).await;
-        assert!(gone.is_err(), "the request is blocked");
+        let result = tokio::time::timeout(Duration::from_millis(50), request).await;
+        assert!(result.is_err(), "the request is blocked");
     }
+
     api.node.ledger.release();
     while log(&api, "").await.is_empty() {
         sleep(Duration::from_millis(5)).await;

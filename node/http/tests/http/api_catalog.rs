@@ -66,22 +66,24 @@ async fn a_resource_is_made_read_changed_and_deleted() {
 async fn site_device_count_is_omitted_while_shards_are_unavailable() {
     let api = Api::new().await;
     for (id, site) in [("a", "hq"), ("b", "hq"), ("c", "plant")] {
-        let said = json!({ "site": site }).to_string();
-        api.node.add_device(id, &said).await;
+        let attributes = json!({ "site": site }).to_string();
+        api.node.add_device(id, &attributes).await;
     }
     for site in ["hq", "quay"] {
         let path = format!("/api/v1/sites/{site}");
         api.send("PUT", &path, &[JSON], r#"{"spec":{}}"#).await;
     }
-    let counted = async || {
+
+    let counts = async || {
         let sites = api.get("/api/v1/sites").await.json();
         [0, 1].map(|site| sites["items"][site]["device_count"].clone())
     };
-    assert_eq!(counted().await, [2, 0]);
+    assert_eq!(counts().await, [2, 0]);
     let site = api.get("/api/v1/sites/hq").await.json();
     assert_eq!(site["device_count"], 2);
+
     api.node.fail_owners(umbel_actors::Refused::Unavailable);
-    assert_eq!(counted().await, [Value::Null, Value::Null]);
+    assert_eq!(counts().await, [Value::Null, Value::Null]);
 }
 
 #[tokio::test]
@@ -189,19 +191,26 @@ async fn plaintext_catalog_access_is_local_only() {
     let (_stop, stopped) = watch::channel(false);
     let node = TestNode::new().await;
     let router = unauthenticated_router(&node, &Limits::default(), stopped);
-    let ask = async |ip: Ipv4Addr, host: &str| {
+    let get_sites = async |ip: Ipv4Addr, host: &str| {
         let router = router.clone().layer(Extension(ClientAddress(ip.into())));
         call(&router, "GET", "/api/v1/sites", &[("host", host)], "").await
     };
-    assert_eq!(ask(Ipv4Addr::LOCALHOST, "localhost:8080").await.status, 200);
-    let far = ask(Ipv4Addr::new(192, 0, 2, 7), "localhost:8080").await;
-    far.assert_problem(403, "forbidden");
-    let rebound = ask(Ipv4Addr::LOCALHOST, "rebound.example").await;
+
+    assert_eq!(
+        get_sites(Ipv4Addr::LOCALHOST, "localhost:8080")
+            .await
+            .status,
+        200
+    );
+    let remote = get_sites(Ipv4Addr::new(192, 0, 2, 7), "localhost:8080").await;
+    remote.assert_problem(403, "forbidden");
+    let rebound = get_sites(Ipv4Addr::LOCALHOST, "rebound.example").await;
     rebound.assert_problem(403, "forbidden");
-    let here = Extension(ClientAddress(Ipv4Addr::LOCALHOST.into()));
-    let brought = [("x-forwarded-for", "192.0.2.7")];
-    let brought = call(&router.layer(here), "GET", "/api/v1/sites", &brought, "").await;
-    brought.assert_problem(403, "forbidden");
+
+    let local = Extension(ClientAddress(Ipv4Addr::LOCALHOST.into()));
+    let forwarded = [("x-forwarded-for", "192.0.2.7")];
+    let forwarded = call(&router.layer(local), "GET", "/api/v1/sites", &forwarded, "").await;
+    forwarded.assert_problem(403, "forbidden");
 }
 
 /// The OpenAPI schema of a spec and its validation are maintained separately.

@@ -119,12 +119,13 @@ async fn revocation_reports_disconnected_clients_and_is_audited() {
     let api = Api::new().await;
     let (id, _) = add(&api, "lamp").await;
     api.node.connect_as("lamp", &id).await;
+
     let revoke = format!("{}/revoke", one(&id));
-    let answer = api.send("POST", &revoke, &[JSON], "{}").await;
-    assert_eq!(answer.status, 200, "{answer:?}");
-    let told = answer.json();
-    assert_eq!(told["disconnected"], json!(["lamp"]));
-    assert_eq!(told["certificates"][0]["status"], "revoked");
+    let response = api.send("POST", &revoke, &[JSON], "{}").await;
+    assert_eq!(response.status, 200, "{response:?}");
+    let body = response.json();
+    assert_eq!(body["disconnected"], json!(["lamp"]));
+    assert_eq!(body["certificates"][0]["status"], "revoked");
     let entry = latest(&api).await;
 
     assert_eq!(
@@ -132,6 +133,7 @@ async fn revocation_reports_disconnected_clients_and_is_audited() {
         ["revoke", "certificate", &id]
     );
     assert_eq!(entry["after"]["disconnected"], json!(["lamp"]));
+
     let activate = format!("{}/activate", one(&id));
     let refused = api.send("POST", &activate, &[JSON], "{}").await;
     let problem = refused.assert_problem(409, "conflict");

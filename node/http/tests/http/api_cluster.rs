@@ -39,7 +39,7 @@ async fn unhealthy_nodes_and_shards_are_listed_first() {
 #[tokio::test]
 async fn cluster_changes_require_json() {
     let api = Api::new().await;
-    for (path, body, status, asked) in [
+    for (path, body, status, expected) in [
         ("nodes/2/drain", "{}", 204, "draining 2 true"),
         ("nodes/2/undrain", "{}", 204, "draining 2 false"),
         ("nodes/3/remove", "{\"force\":true}", 204, "remove 3 true"),
@@ -59,14 +59,18 @@ async fn cluster_changes_require_json() {
     ] {
         let path = format!("/api/v1/cluster/{path}");
         // A cross-site form could send this content type.
-        let foreign = [("content-type", "text/plain")];
-        assert_eq!(api.send("POST", &path, &foreign, body).await.status, 415);
-        let answer = api.send("POST", &path, &[JSON], body).await;
-        assert_eq!(answer.status, status, "{path}");
+        let form_headers = [("content-type", "text/plain")];
+        assert_eq!(
+            api.send("POST", &path, &form_headers, body).await.status,
+            415
+        );
+        let response = api.send("POST", &path, &[JSON], body).await;
+        assert_eq!(response.status, status, "{path}");
         let last = api.node.cluster.requests.lock().pop();
-        assert_eq!(last.as_deref(), Some(asked), "{path}");
+        assert_eq!(last.as_deref(), Some(expected), "{path}");
     }
-    let wrong = [
+
+    let invalid = [
         ("shards/5/transfer", "{}"),
         ("nodes/x/drain", "{}"),
         ("tokens", "{\"ttl_seconds\":0}"),
@@ -78,7 +82,7 @@ async fn cluster_changes_require_json() {
         ("connections/rebalance", "{\"rate\":0}"),
         ("connections/rebalance", "{\"rate\":10001}"),
     ];
-    for (path, body) in wrong {
+    for (path, body) in invalid {
         let path = format!("/api/v1/cluster/{path}");
         assert_eq!(
             api.send("POST", &path, &[JSON], body).await.status,

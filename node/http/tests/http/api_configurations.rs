@@ -68,17 +68,18 @@ async fn suffixed_version_round_trips() {
 #[tokio::test]
 async fn field_origins_are_returned_on_request() {
     let api = Api::new().await;
-    let own = r#"{"type":"camera","attributes":{"config-patch":"{\"b\":3}"}}"#;
-    api.node.add_device("d", own).await;
+    let attributes = r#"{"type":"camera","attributes":{"config-patch":"{\"b\":3}"}}"#;
+    api.node.add_device("d", attributes).await;
     define(&api, json!({"v1.0": {"a": 1, "b": 2}})).await;
-    let told = api.get(&format!("{CONFIG}?origin=true")).await.json();
+
+    let body = api.get(&format!("{CONFIG}?origin=true")).await.json();
     assert_eq!(
-        told["origin"],
+        body["origin"],
         json!({"/a": "cameras v1.0", "/b": "device"})
     );
-    assert_eq!((&told["b"], &told["reported"]), (&json!(3), &json!({})));
-    let odd = api.get(&format!("{CONFIG}?revision=v1.0")).await;
-    odd.assert_problem(400, "invalid-request");
+    assert_eq!((&body["b"], &body["reported"]), (&json!(3), &json!({})));
+    let invalid = api.get(&format!("{CONFIG}?revision=v1.0")).await;
+    invalid.assert_problem(400, "invalid-request");
 }
 
 #[tokio::test]

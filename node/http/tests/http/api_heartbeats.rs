@@ -82,8 +82,8 @@ async fn heartbeat_body_must_be_a_json_object() {
 #[tokio::test(start_paused = true)]
 async fn unavailable_shard_owner_gives_retry_after() {
     let api = Api::new().await;
-    for why in [Refused::Unavailable, Refused::NotOwner, Refused::Overloaded] {
-        api.node.fail_owners(why);
+    for error in [Refused::Unavailable, Refused::NotOwner, Refused::Overloaded] {
+        api.node.fail_owners(error);
         let refused = api.send("POST", LAMP, &[JSON], "{}").await;
         assert_eq!(refused.status, 503);
         assert_eq!(refused.header("retry-after"), "1");

@@ -124,6 +124,7 @@ async fn list(
         .filter(|_| page.alerts.len() > limit);
     let last = last.map(|last| format!("{}.{}", last.is_open(), last.id));
     page.alerts.truncate(limit);
+
     let problems = page.problems.into_iter().map(|(rule, detail)| RuleProblem {
         rule: rule.into(),
         detail,
@@ -175,9 +176,9 @@ async fn acknowledge(
     Extension(principal): Extension<Principal>,
     scope: Scope,
     PathParams(AlertPath { alert }): PathParams<AlertPath>,
-    JsonBody(said): JsonBody<Acknowledgement>,
+    JsonBody(body): JsonBody<Acknowledgement>,
 ) -> Result<(Extension<audit::Change>, Json<Alert>), Problem> {
-    let comment = said.comment.filter(|comment| !comment.trim().is_empty());
+    let comment = body.comment.filter(|comment| !comment.trim().is_empty());
     let author = principal.name.to_string();
     let AcknowledgedAlert { alert, is_repeat } = context
         .services
@@ -211,10 +212,10 @@ async fn silence(
     Extension(principal): Extension<Principal>,
     scope: Scope,
     PathParams(AlertPath { alert: id }): PathParams<AlertPath>,
-    JsonBody(said): JsonBody<NewSilence>,
+    JsonBody(body): JsonBody<NewSilence>,
 ) -> Result<(Extension<audit::Change>, Json<Alert>), Problem> {
     let duration =
-        parse_span(&said.duration).filter(|span| !span.is_zero() && *span <= SILENCE_MAX);
+        parse_span(&body.duration).filter(|span| !span.is_zero() && *span <= SILENCE_MAX);
     let duration = duration.ok_or_else(|| {
         Problem::invalid(
             "#/duration",
@@ -230,8 +231,9 @@ async fn silence(
         "rule": alert.rule,
         "group": alert.by.as_ref().map(|_| &alert.group),
         "ends_at": Timestamp::from_millis(end).rfc3339(),
-        "comment": said.comment.filter(|comment| !comment.trim().is_empty()),
+        "comment": body.comment.filter(|comment| !comment.trim().is_empty()),
     });
+
     let change = Change {
         kind: Kind::Silence,
         name: Name::parse(&format!("alert-{id}")).expect("the silence name is valid"),
@@ -239,8 +241,9 @@ async fn silence(
         conditions: Conditions::default(),
         by: principal.name.to_string(),
     };
-    let changed = context.services.catalog.change(change).await;
-    changed.map_err(|refused| problem(refused, &Conditions::default()))?;
+    let result = context.services.catalog.change(change).await;
+    result.map_err(|error| problem(error, &Conditions::default()))?;
+
     for _ in 0..SILENCE_POLLING.1 {
         if !matches!(
             alert.state(),
@@ -250,11 +253,12 @@ async fn silence(
         }
         sleep(SILENCE_POLLING.0).await;
         // The silence exists even if this read fails.
-        let Ok(now) = context.services.alerts.find(&scope, id).await else {
+        let Ok(current) = context.services.alerts.find(&scope, id).await else {
             break;
         };
-        alert = now;
+        alert = current;
     }
+
     Ok((Extension(to_audit_change(&spec)), Json(alert.into())))
 }
 
@@ -279,7 +283,7 @@ async fn unsilence(
 ) -> Result<StatusCode, Problem> {
     let alert = context.services.alerts.find_for_update(&scope, id).await?;
     let conflict = |detail: String| Problem::new(Trouble::Conflict).with_detail(detail);
-    let found = alert.silenced_by.as_ref().and_then(|name| {
+    let active_silence = alert.silenced_by.as_ref().and_then(|name| {
         let stored = read(&context, |catalog| {
             catalog.get(Kind::Silence, name).cloned()
         })?;
@@ -289,7 +293,8 @@ async fn unsilence(
         ))
     });
     let (silence, revision) =
-        found.ok_or_else(|| conflict("the alert is not silenced".to_owned()))?;
+        active_silence.ok_or_else(|| conflict("the alert is not silenced".to_owned()))?;
+
     let group = alert.by.as_ref().map(|_| &alert.group);
     if silence.rule.as_ref() != Some(&alert.rule) || silence.group.as_ref() != group {
         return Err(conflict(format!(
@@ -297,6 +302,7 @@ async fn unsilence(
             silence.name
         )));
     }
+
     let change = Change {
         kind: Kind::Silence,
         name: silence.name,
@@ -312,7 +318,7 @@ async fn unsilence(
         Err(umbel_services::catalog::Refused::Rejected(_)) => Err(conflict(
             "another request changed the silence: read it again".to_owned(),
         )),
-        Err(refused) => Err(problem(refused, &Conditions::default())),
+        Err(error) => Err(problem(error, &Conditions::default())),
     }
 }
 
@@ -339,9 +345,12 @@ async fn deliveries(
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     // The OpenAPI type is `int64`.
-    let number = |text: &str| u64::try_from(text.parse::<i64>().ok()?).ok();
+    let parse_number = |text: &str| u64::try_from(text.parse::<i64>().ok()?).ok();
     let query: DeliveryFilterParams = parameters.parse()?;
-    let alert = query.alert.as_deref().map(|text| number(text).ok_or(()));
+    let alert = query
+        .alert
+        .as_deref()
+        .map(|text| parse_number(text).ok_or(()));
     let listing = AlertListQuery {
         alert: alert.transpose().map_err(|()| {
             Problem::invalid(
@@ -352,8 +361,10 @@ async fn deliveries(
         })?,
         ..paged_listing(&parameters, ("channel", query.channel.as_deref()))?
     };
+
     let limit = parameters.limit()?;
     let mut page = context.services.alerts.deliveries(&scope, listing).await?;
+
     let last = page.get(limit - 1).filter(|_| page.len() > limit);
     let last = last.map(|last| format!("false.{}", last.id));
     page.truncate(limit);
@@ -381,18 +392,18 @@ async fn test(
     PathParams(ResourcePath { name }): PathParams<ResourcePath>,
 ) -> Result<Json<Delivery>, Problem> {
     let service = &context.services.alerts;
-    let tested = service.test(&name).await;
-    let tested = tested.ok_or_else(|| Problem::not_found("channel", name.as_str()))?;
-    Ok(Json(tested.into()))
+    let delivery = service.test(&name).await;
+    let delivery = delivery.ok_or_else(|| Problem::not_found("channel", name.as_str()))?;
+    Ok(Json(delivery.into()))
 }
 
-fn parse_states(word: &str) -> Result<Vec<alerts::State>, Problem> {
-    let is_meant = |state: &alerts::State| {
-        word == "all"
-            || word == state.as_str()
-            || (word == "open" && *state != alerts::State::Resolved)
+fn parse_states(filter: &str) -> Result<Vec<alerts::State>, Problem> {
+    let is_selected = |state: &alerts::State| {
+        filter == "all"
+            || filter == state.as_str()
+            || (filter == "open" && *state != alerts::State::Resolved)
     };
-    let states: Vec<_> = alerts::State::ALL.into_iter().filter(is_meant).collect();
+    let states: Vec<_> = alerts::State::ALL.into_iter().filter(is_selected).collect();
     if states.is_empty() {
         let detail =
             "`state` must be all, open, pending, firing, acknowledged, silenced or resolved";
@@ -408,11 +419,12 @@ fn paged_listing(
     (parameter, value): (&str, Option<&str>),
 ) -> Result<AlertListQuery, Problem> {
     let name = value.map(Name::parse).transpose();
-    let wrong = |error: umbel_core::ids::NameError| {
+    let invalid_name = |error: umbel_core::ids::NameError| {
         Problem::invalid(format!("query:{parameter}"), "malformed", error.to_string())
     };
+
     Ok(AlertListQuery {
-        name: name.map_err(wrong)?,
+        name: name.map_err(invalid_name)?,
         after: parameters.after(|key| {
             let (is_open, id) = key.split_once('.')?;
             Some((is_open.parse().ok()?, id.parse().ok()?))
@@ -422,6 +434,6 @@ fn paged_listing(
     })
 }
 
-fn to_audit_change(what: &serde_json::Value) -> audit::Change {
-    audit::Change::patched(None, &members(&what.to_string()).unwrap_or_default())
+fn to_audit_change(fields: &serde_json::Value) -> audit::Change {
+    audit::Change::patched(None, &members(&fields.to_string()).unwrap_or_default())
 }

@@ -92,6 +92,7 @@ impl From<alerts::Alert> for Alert {
             by: step.by,
             detail: step.detail,
         });
+
         Self {
             id: alert.id,
             rule: alert.rule.into(),

@@ -121,10 +121,11 @@ pub(crate) async fn preview(
 
     let service = &context.services.alerts;
     let preview = service.preview(rule).await?;
+
     let mut findings = preview.evaluation.findings;
-    findings.sort_by_key(|one| one.level != Level::Breached);
+    findings.sort_by_key(|finding| finding.level != Level::Breached);
     let preview = AlertPreview {
-        firing: findings.partition_point(|one| one.level == Level::Breached),
+        firing: findings.partition_point(|finding| finding.level == Level::Breached),
         total: findings.len(),
         groups: findings
             .into_iter()

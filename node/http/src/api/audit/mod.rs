@@ -95,11 +95,13 @@ pub(super) async fn list(
     let filter = filter(&parameters)?;
     let before = parameters.after(AuditId::parse)?;
     let limit = parameters.limit()?;
+
     let accept = headers.get(header::ACCEPT);
     if accept.is_some_and(|accept| accept.as_bytes().starts_with(NDJSON.as_bytes())) {
-        let wanted = parameters.one("limit").map(|_| limit);
-        return export(&context, &principal, filter, before, wanted);
+        let export_limit = parameters.one("limit").map(|_| limit);
+        return export(&context, &principal, filter, before, export_limit);
     }
+
     let page = page(&context, &filter, before, limit).await?;
     let next = page.next.map(AuditId::text);
     Ok(parameters.page(next.as_deref(), |next| AuditEntries {
@@ -120,16 +122,17 @@ pub(super) async fn page(
         next: before,
         ..AuditPage::default()
     };
+
     for _ in 0..READS_PER_PAGE_MAX {
-        let left = limit - page.entries.len();
-        let more = context
+        let remaining = limit - page.entries.len();
+        let batch = context
             .services
             .fleet
-            .audit_log(filter.clone(), page.next, left);
-        let more = more.await?;
-        page.entries.extend(more.entries);
-        page.missing = more.missing;
-        page.next = more.next;
+            .audit_log(filter.clone(), page.next, remaining);
+        let batch = batch.await?;
+        page.entries.extend(batch.entries);
+        page.missing = batch.missing;
+        page.next = batch.next;
         if page.next.is_none() || page.entries.len() >= limit || !page.missing.is_empty() {
             break;
         }
@@ -143,24 +146,25 @@ pub(super) fn numbers(shards: &[ShardId]) -> Vec<u16> {
 
 pub(super) fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
     parameters.reject_repeats()?;
-    let time = |name: &str, value: Option<&str>| -> Result<Option<Timestamp>, Problem> {
+    let parse_time = |name: &str, value: Option<&str>| -> Result<Option<Timestamp>, Problem> {
         let Some(text) = value else {
             return Ok(None);
         };
-        let time = Moment::parse(text).map(|Moment(at)| Some(at));
-        time.ok_or_else(|| {
+        let parse_time = Moment::parse(text).map(|Moment(at)| Some(at));
+        parse_time.ok_or_else(|| {
             let detail = format!("`{name}` must be a time like 2026-11-20T17:14:33Z");
             Problem::invalid(format!("query:{name}"), "malformed", detail)
         })
     };
+
     let query: AuditFilterParams = parameters.parse()?;
     Ok(Filter {
         by: query.by.text,
-        kind: query.kind.text.map(|word| singular(&word)),
+        kind: query.kind.text.map(|kind| singular(&kind)),
         name: query.name.text,
         device: query.device.text,
-        since: time("since", query.since.as_deref())?,
-        until: time("until", query.until.as_deref())?,
+        since: parse_time("since", query.since.as_deref())?,
+        until: parse_time("until", query.until.as_deref())?,
         verbs: Vec::new(),
     })
 }
@@ -182,9 +186,10 @@ fn export(
         missing: Vec::new(),
         _permit: context.stream_slot(principal)?,
     };
-    let kind = HeaderValue::from_static(NDJSON);
+
+    let content_type = HeaderValue::from_static(NDJSON);
     let body = Body::from_stream(export.lines());
-    Ok(([(header::CONTENT_TYPE, kind)], body).into_response())
+    Ok(([(header::CONTENT_TYPE, content_type)], body).into_response())
 }
 
 struct Export {
@@ -207,6 +212,7 @@ impl Export {
                 let last = json!({ "missing_shards": numbers(&missing) });
                 return Ok((!missing.is_empty()).then(|| (line(&last), export)));
             }
+
             let limit = export.left.min(PAGE_MAX);
             let page = export
                 .services
@@ -215,6 +221,7 @@ impl Export {
             let page = page.await.inspect_err(|error| {
                 tracing::warn!(%error, "audit log export failed");
             })?;
+
             export.left -= page.entries.len().min(export.left);
             export.before = page.next;
             export.is_at_end = page.next.is_none() || export.left == 0;
@@ -223,6 +230,7 @@ impl Export {
                     export.missing.push(shard);
                 }
             }
+
             let lines = page
                 .entries
                 .into_iter()

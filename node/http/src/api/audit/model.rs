@@ -72,6 +72,7 @@ impl From<Entry> for AuditEntry {
             audit::AuditCredential::Certificate(device) => ("certificate", Some(device)),
         };
         let json = |part: Option<String>| part.and_then(|part| RawValue::from_string(part).ok());
+
         Self {
             id: entry.stamp.text(),
             at: entry.stamp.at.into(),

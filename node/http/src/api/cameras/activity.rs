@@ -125,6 +125,7 @@ pub(super) async fn list(
             format!("`{name}` is not a valid ID"),
         )
     };
+
     let now = services.clock.wall();
     let query: CameraEventParams = parameters.parse()?;
     let filter = Filter {
@@ -134,14 +135,14 @@ pub(super) async fn list(
             .filter(|text| !text.is_empty())
             .map(super::parse_camera_id)
             .transpose()
-            .map_err(|_no_id| invalid("camera_id"))?,
+            .map_err(|_error| invalid("camera_id"))?,
         id: query
             .event_id
             .as_deref()
             .filter(|text| !text.is_empty())
             .map(EventId::parse)
             .transpose()
-            .map_err(|_no_id| invalid("event_id"))?,
+            .map_err(|_error| invalid("event_id"))?,
         kind: query
             .activity_type
             .as_deref()
@@ -152,6 +153,7 @@ pub(super) async fn list(
         devices: super::camera_filter(&scope).query,
         person: None,
     };
+
     let limit = query
         .limit
         .as_deref()
@@ -162,61 +164,68 @@ pub(super) async fn list(
         .event_store()?
         .list(filter, before, limit)
         .await?;
+
     let ids: BTreeSet<_> = page.events.iter().map(|event| &event.device).collect();
-    let asked: Vec<_> = ids.iter().map(|id| services.devices.get(id)).collect();
-    let devices: Vec<_> = stream::iter(asked)
+    let lookups: Vec<_> = ids.iter().map(|id| services.devices.get(id)).collect();
+    let devices: Vec<_> = stream::iter(lookups)
         .buffered(LOOKUP_CONCURRENCY)
         .try_collect()
         .await?;
-    let names = devices.iter().flatten().map(|one| {
+    let names = devices.iter().flatten().map(|device| {
         (
-            one.id.as_str(),
-            cameras::display_name(one.id.as_str(), &one.record.attributes),
+            device.id.as_str(),
+            cameras::display_name(device.id.as_str(), &device.record.attributes),
         )
     });
     let names: BTreeMap<_, _> = names.collect();
-    let shown =
+
+    let to_response =
         |event: &Event| CameraEvent::from_event(event, names.get(event.device.as_str()).copied());
-    let events: Vec<_> = page.events.iter().map(shown).collect();
+    let events: Vec<_> = page.events.iter().map(to_response).collect();
     let next = page.next.map(|next| next.to_string());
     Ok(parameters.page(next.as_deref(), |_| events))
 }
 
 impl CameraEvent {
     fn from_event(event: &Event, name: Option<&str>) -> Self {
-        let (known, data) = (&event.known, event.known.data.fields());
+        let details = &event.known;
+        let data = event.known.data.fields();
         let text = |name| data.get(name).and_then(Value::as_str).map(str::to_owned);
-        let both = known
+        let time_range = details
             .at
-            .zip(known.ended_at)
+            .zip(details.ended_at)
             .filter(|(start, end)| start <= end);
-        let seconds = both.map(|(start, end)| end.seconds() - start.seconds());
-        let has_picture = known.attachments.contains_key(THUMBNAIL);
+        let seconds = time_range.map(|(start, end)| end.seconds() - start.seconds());
+
+        let has_picture = details.attachments.contains_key(THUMBNAIL);
         // Unless the ID is a UUID, another camera may use it too.
-        let is_uuid = known
+        let is_uuid = details
             .id
             .as_str()
             .split('-')
             .map(str::len)
             .eq([8, 4, 4, 4, 12]);
-        let whose = if is_uuid {
+        let camera_param = if is_uuid {
             String::new()
         } else {
             format!("?camera_id={}", event.device)
         };
-        let thumbnail = has_picture.then(|| media::media_path("thumbnail", &known.id) + &whose);
-        let playlist = || media::media_path("playlist", &known.id) + media::PLAYLIST + &whose;
+        let thumbnail =
+            has_picture.then(|| media::media_path("thumbnail", &details.id) + &camera_param);
+        let playlist =
+            || media::media_path("playlist", &details.id) + media::PLAYLIST + &camera_param;
         let recording = media::has_recording(event).then(playlist);
         let file = text(RECORDING_FILE);
+
         Self {
-            event_id: known.id.as_str().to_owned(),
+            event_id: details.id.as_str().to_owned(),
             camera_id: event.device.as_str().to_owned(),
             camera_name: name.unwrap_or(event.device.as_str()).to_owned(),
-            activity_type: known.kind.clone().or_else(|| text(UPLOADED_AS)),
+            activity_type: details.kind.clone().or_else(|| text(UPLOADED_AS)),
             start_timestamp: event.time().seconds(),
-            end_timestamp: known.ended_at.map(Timestamp::seconds),
+            end_timestamp: details.ended_at.map(Timestamp::seconds),
             duration_seconds: seconds,
-            confidence: known.confidence.map(Confidence::get),
+            confidence: details.confidence.map(Confidence::get),
             upload_status: if file.is_some() || recording.is_some() {
                 "completed"
             } else {
@@ -226,8 +235,8 @@ impl CameraEvent {
             recording_path: recording.clone(),
             thumbnail_path: thumbnail.clone(),
             start_time: event.time().into(),
-            end_time: known.ended_at.map(Moment),
-            duration_str: seconds.map(|all| match (all / 60, all % 60) {
+            end_time: details.ended_at.map(Moment),
+            duration_str: seconds.map(|total| match (total / 60, total % 60) {
                 (0, seconds) => format!("{seconds}s"),
                 (minutes, seconds) => format!("{minutes}m {seconds}s"),
             }),
@@ -299,23 +308,26 @@ pub(super) async fn cleanup(
             "`days` must be at least 1",
         ));
     }
-    let until = context
+
+    let cutoff = context
         .services
         .clock
         .wall()
         .millis()
         .saturating_sub(u64::from(days) * 86_400_000);
-    let until = Timestamp::from_millis(until);
+    let cutoff = Timestamp::from_millis(cutoff);
     let filter = Filter {
-        until: Some(until),
+        until: Some(cutoff),
         devices: super::camera_filter(&scope).query,
         ..Filter::default()
     };
+
     let events = EventService::from_backend(&context.services)?;
     // Also check the arrival time, or a camera whose clock is behind would lose today's recordings.
-    let is_old = move |event: &Event| event.received_at < until;
+    let is_old = move |event: &Event| event.received_at < cutoff;
     let deleted = events.store.delete_where(filter, is_old, dry_run).await?;
-    let answer = CleanedUp {
+
+    let response = CleanedUp {
         success: true,
         days,
         dry_run,
@@ -327,7 +339,7 @@ pub(super) async fn cleanup(
         Change::Nothing
     } else {
         events.collect().await;
-        Change::created(&body::to_fields(&answer))
+        Change::created(&body::to_fields(&response))
     };
-    Ok((Extension(change), Json(answer)).into_response())
+    Ok((Extension(change), Json(response)).into_response())
 }

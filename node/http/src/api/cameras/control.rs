@@ -185,6 +185,7 @@ pub(super) async fn settings(
 ) -> Result<Json<CameraSettings>, Problem> {
     let id = super::parse_camera_id(&id)?;
     super::find_camera(&context, &scope, &id).await?;
+
     let shadow = shadow(&context, &id).await?;
     let desired = body::to_fields(shadow.pointer("/state/desired").unwrap_or(&Value::Null));
     let profile = read(&context, |catalog| {
@@ -195,6 +196,7 @@ pub(super) async fn settings(
         .and_then(|profile| profile.command("settings"));
     let command =
         command.ok_or_else(|| Problem::not_found("profile with settings", cameras::PROFILE))?;
+
     Ok(Json(CameraSettings {
         success: true,
         settings: Member::Object(command.effective(&desired)).into(),
@@ -212,7 +214,8 @@ async fn send_command(
     let camera = super::find_camera(context, scope, &id)
         .await
         .map_err(unavailable_as_internal)?;
-    let ordered = async {
+
+    let send_result = async {
         context
             .services
             .fleet
@@ -220,11 +223,12 @@ async fn send_command(
             .send_profile_command(&id, command, parameters, &principal.name)
             .await
     };
-    let ordered = ordered
+    let send_result = send_result
         .await
-        .map_err(|refused| unavailable_as_internal(refused.into()))?;
-    let (published, execution) =
-        ordered.map_err(|why| Problem::new(Kind::InvalidRequest).with_detail(why.message))?;
+        .map_err(|error| unavailable_as_internal(error.into()))?;
+    let (published, execution) = send_result
+        .map_err(|rejection| Problem::new(Kind::InvalidRequest).with_detail(rejection.message))?;
+
     let name = cameras::display_name(id.as_str(), &camera.record.attributes);
     let pending_site = execution.site().map(str::to_owned);
     let message = match (camera.record.presence == Presence::Online, command) {
@@ -236,7 +240,8 @@ async fn send_command(
         (false, "reboot") => format!("{name} is not connected, and may never receive the command"),
         (false, _) => format!("{name} gets its {command} when it connects"),
     };
-    let answer = CameraCommand {
+
+    let response = CameraCommand {
         success: true,
         topic: published.topic,
         message,
@@ -246,7 +251,7 @@ async fn send_command(
     Ok((
         Extension(AuditedDevice(id)),
         Extension(Change::created(parameters)),
-        Json(answer),
+        Json(response),
     )
         .into_response())
 }

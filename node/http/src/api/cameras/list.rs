@@ -79,15 +79,17 @@ pub(super) async fn list(
     let limit = parameters
         .one("limit")
         .map_or(Ok(PAGE_MAX), |_| parameters.limit())?;
+
     let services = &context.services;
     let page = services
         .devices
         .list(&scope, super::all_cameras(), after, limit)
         .await?;
+
     let ids: Vec<_> = page
         .devices
         .iter()
-        .filter_map(|one| one.id.as_device())
+        .filter_map(|device| device.id.as_device())
         .collect();
     let mut cameras = Vec::with_capacity(ids.len());
     if !ids.is_empty() {
@@ -98,8 +100,9 @@ pub(super) async fn list(
             .event_store()?
             .counts(ids.clone(), since)
             .await?;
-        let asked: Vec<_> = ids.iter().map(|id| shadow(&context, id)).collect();
-        let shadows: Vec<_> = stream::iter(asked)
+
+        let lookups: Vec<_> = ids.iter().map(|id| shadow(&context, id)).collect();
+        let shadows: Vec<_> = stream::iter(lookups)
             .buffered(LOOKUP_CONCURRENCY)
             .try_collect()
             .await?;
@@ -111,6 +114,7 @@ pub(super) async fn list(
             ));
         }
     }
+
     Ok(parameters.page(page.next.as_ref().map(DeviceId::as_str), |_| cameras))
 }
 
@@ -130,26 +134,28 @@ pub(super) async fn shadow(context: &Context, id: &DeviceId) -> Result<Value, Pr
 
 impl Camera {
     fn from_device(device: &DeviceView, shadow: &Value, activity_24h: u64) -> Self {
-        let (record, attributes) = (&device.record, &device.record.attributes);
-        let fact = |name| attributes.derived.first(name).map(str::to_owned);
+        let record = &device.record;
+        let attributes = &device.record.attributes;
+        let derived = |name| attributes.derived.first(name).map(str::to_owned);
         let (connection_status, connection_status_str) = match record.presence {
             Presence::Online => ("connected", "Connected"),
             Presence::Stale | Presence::Offline => ("disconnected", "Disconnected"),
             Presence::Never => ("disconnected", "Never connected"),
         };
         let session = record.session.as_ref();
-        let came_or_went = session.map_or(record.since, |session| session.connected_at);
+        let presence_changed_at = session.map_or(record.since, |session| session.connected_at);
+
         Self {
             id: device.id.as_str().to_owned(),
             name: cameras::display_name(device.id.as_str(), attributes).to_owned(),
-            ip: fact("network.ip_address"),
-            status: effective_mode(shadow, came_or_went)
+            ip: derived("network.ip_address"),
+            status: effective_mode(shadow, presence_changed_at)
                 .unwrap_or("unknown")
                 .to_lowercase(),
             connection_status,
             connection_status_str,
             last_seen: device.last_seen.map(Timestamp::seconds),
-            firmware_version: fact("firmware"),
+            firmware_version: derived("firmware"),
             activity_24h,
             rtsp_url: attributes.free.get("rtsp_url").cloned(),
         }
@@ -158,17 +164,18 @@ impl Camera {
 
 /// Returns the mode that was desired or reported last. Shadow timestamps are in seconds, and the
 /// report wins a tie. Each connection restores the desired mode, which renews its time.
-fn effective_mode(shadow: &Value, came_or_went: Timestamp) -> Option<&str> {
-    let said = |section: &str| {
+fn effective_mode(shadow: &Value, presence_changed_at: Timestamp) -> Option<&str> {
+    let mode_in = |section: &str| {
         let at = shadow.pointer(&format!("/metadata/{section}/mode/timestamp"));
         let mode = shadow
             .pointer(&format!("/state/{section}/mode"))?
             .as_str()?;
         Some((at.and_then(Value::as_u64), mode))
     };
-    let ordered = said("desired").map(|(at, mode)| (at.max(Some(came_or_went.seconds())), mode));
-    let both = ordered.into_iter().chain(said("reported"));
-    both.max_by_key(|(at, _)| *at).map(|(_, mode)| mode)
+    let desired =
+        mode_in("desired").map(|(at, mode)| (at.max(Some(presence_changed_at.seconds())), mode));
+    let candidates = desired.into_iter().chain(mode_in("reported"));
+    candidates.max_by_key(|(at, _)| *at).map(|(_, mode)| mode)
 }
 
 #[cfg(test)]

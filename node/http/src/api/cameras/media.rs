@@ -53,9 +53,9 @@ struct CameraIdParams {
 }
 
 /// Returns the URL path of an event's media.
-pub(super) fn media_path(what: &str, event: &EventId) -> String {
+pub(super) fn media_path(kind: &str, event: &EventId) -> String {
     format!(
-        "/api/media/{what}/{}",
+        "/api/media/{kind}/{}",
         layers::encode_path_segment(event.as_str())
     )
 }
@@ -81,17 +81,16 @@ async fn find(
     scope: &Scope,
     parameters: &Parameters,
     id: &str,
-    (has, what): RequiredMedia,
+    (has_media, label): RequiredMedia,
 ) -> Result<Event, Problem> {
     parameters.reject_repeats()?;
-    let missing = || Problem::not_found(what, &truncate_for_display(id));
-    let id = EventId::parse(id).map_err(|_no_id| missing())?;
-    let (store, devices) = (
-        context.services.fleet.event_store()?,
-        super::camera_filter(scope).query,
-    );
+    let missing = || Problem::not_found(label, &truncate_for_display(id));
+    let id = EventId::parse(id).map_err(|_error| missing())?;
+
+    let store = context.services.fleet.event_store()?;
+    let devices = super::camera_filter(scope).query;
     let query: CameraIdParams = parameters.parse()?;
-    let found = if let Some(camera) = query.camera_id.as_deref() {
+    let events = if let Some(camera) = query.camera_id.as_deref() {
         let filter = Filter {
             device: Some(super::parse_camera_id(camera)?),
             id: Some(id),
@@ -102,7 +101,7 @@ async fn find(
     } else {
         store.find(&id, devices).await?
     };
-    found.into_iter().find(has).ok_or_else(missing)
+    events.into_iter().find(has_media).ok_or_else(missing)
 }
 
 async fn respond(
@@ -175,22 +174,26 @@ pub(super) async fn playlist(
 ) -> Result<Response, Problem> {
     let id = event.strip_suffix(PLAYLIST).unwrap_or(&event);
     let event = find(&context, &scope, &parameters, id, RECORDING).await?;
+
     let query: CameraIdParams = parameters.parse()?;
-    let whose = query
+    let camera_param = query
         .camera_id
         .as_deref()
         .map(|_| format!("?camera_id={}", event.device));
-    let (whose, known) = (whose.unwrap_or_default(), &event.known);
-    let key = known
+    let camera_param = camera_param.unwrap_or_default();
+    let details = &event.known;
+    let key = details
         .attachments
         .contains_key(KEY)
-        .then(|| media_path("key", &known.id) + &whose);
-    let folder = media_path("segment", &known.id);
+        .then(|| media_path("key", &details.id) + &camera_param);
+
+    let folder = media_path("segment", &details.id);
     let segments = segments(&event).into_iter();
     let text = cameras::playlist(
         key.as_deref(),
-        segments.map(|(number, _)| format!("{folder}/{number}.ts{whose}")),
+        segments.map(|(number, _)| format!("{folder}/{number}.ts{camera_param}")),
     );
+
     Ok((
         [(header::CONTENT_TYPE, "application/vnd.apple.mpegurl")],
         text,
@@ -249,9 +252,9 @@ pub(super) async fn segment(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let event = find(&context, &scope, &parameters, &event, RECORDING).await?;
-    let mut all = segments(&event).into_iter();
-    let found = all.find(|(number, _)| segment == format!("{number}.ts"));
+    let mut candidates = segments(&event).into_iter();
+    let matching = candidates.find(|(number, _)| segment == format!("{number}.ts"));
     let (_, name) =
-        found.ok_or_else(|| Problem::not_found("segment", &truncate_for_display(&segment)))?;
+        matching.ok_or_else(|| Problem::not_found("segment", &truncate_for_display(&segment)))?;
     respond(&context, &event, name, &headers).await
 }

@@ -38,7 +38,7 @@ pub(super) fn routes() -> Vec<Route> {
 /// Returns `true` for a path of this API, whose errors have the fields `success` and `error`.
 pub(super) fn is_route(path: &str) -> bool {
     let rest = path.strip_prefix("/api/");
-    rest.is_some_and(|rest| PATHS.iter().any(|begin| rest.starts_with(begin)))
+    rest.is_some_and(|rest| PATHS.iter().any(|prefix| rest.starts_with(prefix)))
 }
 
 /// Returns a filter for the cameras in the scope.
@@ -54,9 +54,9 @@ fn all_cameras() -> Filter {
 }
 
 /// Parses a case-insensitive camera ID.
-fn parse_camera_id(said: &str) -> Result<DeviceId, Problem> {
-    cameras::parse_camera_id(said)
-        .ok_or_else(|| Problem::not_found("camera", &umbel_core::json::truncate_for_display(said)))
+fn parse_camera_id(text: &str) -> Result<DeviceId, Problem> {
+    cameras::parse_camera_id(text)
+        .ok_or_else(|| Problem::not_found("camera", &umbel_core::json::truncate_for_display(text)))
 }
 
 /// Looks up a camera. One outside the scope yields 404, like a missing one.
@@ -66,6 +66,6 @@ async fn find_camera(
     id: &DeviceId,
 ) -> Result<DeviceView, Problem> {
     let device = context.services.devices.find(scope, id).await?;
-    let camera = device.filter(|one| cameras::is_camera(&one.record.attributes));
+    let camera = device.filter(|device| cameras::is_camera(&device.record.attributes));
     camera.ok_or_else(|| Problem::not_found("camera", id.as_str()))
 }

@@ -87,8 +87,10 @@ pub(crate) async fn list(State(context): State<Context>) -> Json<BuiltInPolicies
 /// A file takes precedence over the catalog.
 fn overridden_by(context: &Context, name: &str) -> Option<String> {
     let mut files = context.services.catalog.configured().iter();
-    if let Some(found) = files.find(|one| one.kind == Kind::Policy && one.name == name) {
-        return Some(found.file.clone());
+    if let Some(configured) =
+        files.find(|resource| resource.kind == Kind::Policy && resource.name == name)
+    {
+        return Some(configured.file.clone());
     }
     let name = Name::parse(name).ok()?;
     read(context, |catalog| {

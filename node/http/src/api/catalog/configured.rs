@@ -9,22 +9,24 @@ use super::{
 };
 
 fn all(context: &Context, kind: Kind) -> impl Iterator<Item = &ConfiguredResource> {
-    let all = context.services.catalog.configured();
-    all.iter().filter(move |one| one.kind == kind)
+    let resources = context.services.catalog.configured();
+    resources
+        .iter()
+        .filter(move |resource| resource.kind == kind)
 }
 
-fn place(one: &ConfiguredResource) -> Place {
+fn place(resource: &ConfiguredResource) -> Place {
     Place {
-        node: one.node,
-        file: one.file.clone(),
+        node: resource.node,
+        file: resource.file.clone(),
     }
 }
 
 /// Lists the configured resources of a kind.
 pub(super) fn list(context: &Context, kind: Kind) -> Vec<FromFile> {
-    let all = all(context, kind).map(|one| FromFile {
-        name: one.name.clone(),
-        place: place(one),
+    let all = all(context, kind).map(|resource| FromFile {
+        name: resource.name.clone(),
+        place: place(resource),
     });
     all.collect()
 }
@@ -33,14 +35,17 @@ pub(super) fn list(context: &Context, kind: Kind) -> Vec<FromFile> {
 pub(super) fn mark_overridden(context: &Context, kind: Kind, resources: &mut [AnyResource]) {
     for resource in resources {
         let mut all = all(context, kind);
-        resource.hidden_by = all.find(|one| one.name == resource.name).map(place);
+        resource.hidden_by = all
+            .find(|configured| configured.name == resource.name)
+            .map(place);
     }
 }
 
 /// Describes where the configuration defines a resource that is not in the catalog.
 pub(super) fn describe_location(context: &Context, kind: Kind, name: &Name) -> Option<String> {
-    let one = all(context, kind).find(|one| one.name == name.as_str())?;
-    let (file, node) = (&one.file, one.node);
+    let resource = all(context, kind).find(|resource| resource.name == name.as_str())?;
+    let file = &resource.file;
+    let node = resource.node;
     Some(format!(
         "there is no {kind} `{name}` in the catalog: node {node} defines it in {file}"
     ))

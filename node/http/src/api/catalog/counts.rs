@@ -25,12 +25,13 @@ pub(super) async fn add(
             token.last_used_at = last_use.map(Into::into);
         }
     }
+
     if kind != Kind::Site || resources.is_empty() {
         return;
     }
     let sites = resources.iter().map(|site| site.name.clone()).collect();
-    let counting = context.services.fleet.devices_at(sites);
-    if let Ok(Ok(counts)) = tokio::time::timeout(COUNT_TIMEOUT, counting).await {
+    let count_request = context.services.fleet.devices_at(sites);
+    if let Ok(Ok(counts)) = tokio::time::timeout(COUNT_TIMEOUT, count_request).await {
         for (site, count) in resources.iter_mut().zip(counts) {
             // The count would include devices outside the scope.
             site.device_count = scope

@@ -57,31 +57,32 @@ pub(super) async fn in_shards(
         return Ok(Vec::new());
     }
 
-    let (mut of_devices, mut of_certificates) = (DeviceFilter::default(), Filter::default());
+    let mut device_filter = DeviceFilter::default();
+    let mut certificate_filter = Filter::default();
     if kind == Kind::Site {
-        of_devices.site = Some(name.to_string());
-        return devices(context, of_devices, None).await;
+        device_filter.site = Some(name.to_string());
+        return devices(context, device_filter, None).await;
     } else if kind == Kind::Type {
-        of_devices.device_type = Some(name.to_string());
-        return devices(context, of_devices, None).await;
+        device_filter.device_type = Some(name.to_string());
+        return devices(context, device_filter, None).await;
     } else if kind == Kind::Group {
         return policy_holders(context, name).await;
     } else if kind == Kind::Policy && Versions::from_resource(&resource).is_attached {
-        of_certificates.policy = Some(name.clone());
+        certificate_filter.policy = Some(name.clone());
     } else if kind == Kind::Authority
-        && let Some(issuer) = CaSpec::from_resource(&resource).and_then(|one| id_of(&one))
+        && let Some(issuer) = CaSpec::from_resource(&resource).and_then(|ca| id_of(&ca))
     {
-        of_certificates.issuer = Some(issuer);
-        of_certificates.statuses = vec![Status::Active];
-        of_certificates.ends_from = Some(context.services.clock.wall());
+        certificate_filter.issuer = Some(issuer);
+        certificate_filter.statuses = vec![Status::Active];
+        certificate_filter.ends_from = Some(context.services.clock.wall());
     } else {
         return Ok(Vec::new());
     }
-    certificates(context, of_certificates).await
+    certificates(context, certificate_filter).await
 }
 
-fn id_of(authority: &CaSpec) -> Option<CertificateId> {
-    let certificate = CertificateDer::from_pem_slice(authority.certificate.as_bytes());
+fn id_of(ca: &CaSpec) -> Option<CertificateId> {
+    let certificate = CertificateDer::from_pem_slice(ca.certificate.as_bytes());
     Some(certificate_id(&certificate.ok()?))
 }
 
@@ -119,6 +120,7 @@ async fn devices(
             page.devices
                 .retain(|device| device.record.attributes.groups.contains(group));
         }
+
         // An empty page can have a successor.
         if !page.devices.is_empty() || page.next.is_none() {
             let ids = page.devices.iter().map(|device| device.id.to_string());
@@ -139,7 +141,10 @@ async fn certificates(context: &Context, filter: Filter) -> Result<Vec<Dependent
         );
         let page = page.await?;
         if !page.certificates.is_empty() || page.next.is_none() {
-            let ids = page.certificates.iter().map(|one| one.id.to_string());
+            let ids = page
+                .certificates
+                .iter()
+                .map(|certificate| certificate.id.to_string());
             return Ok(ids
                 .map(|name| Dependent {
                     kind: CERTIFICATE,
@@ -155,27 +160,31 @@ async fn certificates(context: &Context, filter: Filter) -> Result<Vec<Dependent
 pub(super) fn conflict(
     (kind, name): (Kind, &Name),
     mut dependents: Vec<Dependent>,
-    rights: Option<&Permissions>,
+    permissions: Option<&Permissions>,
 ) -> Problem {
-    let all = dependents.len();
+    let total = dependents.len();
     dependents.retain(|dependent| {
         let area = match Kind::parse(dependent.kind) {
             Some(kind) => Area::Catalog(kind),
             None if dependent.kind == DEVICE => Area::Devices,
             None => Area::Certificates,
         };
-        rights.is_none_or(|rights| rights.scope(area, Verb::Read) == AccessScope::Everything)
+        permissions.is_none_or(|permissions| {
+            permissions.scope(area, Verb::Read) == AccessScope::Everything
+        })
     });
     dependents.truncate(DEPENDENTS_MAX);
-    let named = dependents.iter().take(NAMED_MAX);
-    let named: Vec<_> = named
-        .map(|one| format!("{} `{}`", one.kind, one.name))
+
+    let labels = dependents.iter().take(NAMED_MAX);
+    let labels: Vec<_> = labels
+        .map(|dependent| format!("{} `{}`", dependent.kind, dependent.name))
         .collect();
-    let users = match named.len() {
+    let users = match labels.len() {
         0 => "resources that you may not read".to_owned(),
-        count if count < all => format!("{} and others", named.join(", ")),
-        _ => named.join(", "),
+        count if count < total => format!("{} and others", labels.join(", ")),
+        _ => labels.join(", "),
     };
+
     let detail = format!(
         "{kind} `{name}` is in use by {users}. Change or remove these first, or force the deletion with \
          `--force` or `?force=true`"

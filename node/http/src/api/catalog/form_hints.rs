@@ -14,12 +14,14 @@ use super::kinds::specialize;
 pub(crate) fn add(schemas: &mut Value) {
     let hints = serde_json::from_str(include_str!("form_hints.json"));
     merge(schemas, hints.expect("form_hints.json is JSON"));
+
     for kind in Kind::ALL.into_iter().filter(|kind| kind.is_user_writable()) {
         for field in kind.secret_fields() {
             let hint = json!({"AnySpec": {"properties": {*field: {"x-secret": true}}}});
             merge(schemas, specialize(&hint, kind));
         }
     }
+
     for (field, mut values) in [
         ("kinds", Area::all().map(Area::as_str).collect()),
         ("verbs", Verb::ALL.map(Verb::as_str).to_vec()),

@@ -48,32 +48,43 @@ impl Definition {
         kind: Kind,
         name: Option<&Name>,
     ) -> Result<Self, Problem> {
-        let mut members = body::object(headers, body, accepted)?;
-        check_fields(&members)?;
-        let wrong = |pointer: &str, detail: String| Problem::invalid(pointer, "invalid", detail);
-        if let Some(said) = members.get("kind")
-            && said.as_str().and_then(Kind::parse) != Some(kind)
+        let mut fields = body::object(headers, body, accepted)?;
+        check_fields(&fields)?;
+
+        let invalid = |pointer: &str, detail: String| Problem::invalid(pointer, "invalid", detail);
+        if let Some(declared) = fields.get("kind")
+            && declared.as_str().and_then(Kind::parse) != Some(kind)
         {
-            return Err(wrong("#/kind", format!("must be `{kind}`, as in the path")));
+            return Err(invalid(
+                "#/kind",
+                format!("must be `{kind}`, as in the path"),
+            ));
         }
-        let said = members.get("name").map(|said| {
-            let said = said.as_str().unwrap_or_default();
-            Name::parse(said).map_err(|error| wrong("#/name", error.to_string()))
+
+        let declared = fields.get("name").map(|declared| {
+            let declared = declared.as_str().unwrap_or_default();
+            Name::parse(declared).map_err(|error| invalid("#/name", error.to_string()))
         });
-        let name = match (said.transpose()?, name) {
-            (Some(said), Some(name)) if said != *name => {
-                return Err(wrong("#/name", format!("must be `{name}`, as in the path")));
+        let name = match (declared.transpose()?, name) {
+            (Some(declared), Some(name)) if declared != *name => {
+                return Err(invalid(
+                    "#/name",
+                    format!("must be `{name}`, as in the path"),
+                ));
             },
             (_, Some(name)) => name.clone(),
-            (Some(said), None) => said,
-            (None, None) => return Err(wrong("#/name", "a new resource needs a name".to_owned())),
+            (Some(declared), None) => declared,
+            (None, None) => {
+                return Err(invalid("#/name", "a new resource needs a name".to_owned()));
+            },
         };
-        match members.remove("spec") {
+
+        match fields.remove("spec") {
             Some(Json::Object(spec)) => Ok(Self {
                 name,
                 spec: body::text(without_unset_fields(kind, spec)),
             }),
-            Some(_) | None => Err(wrong(
+            Some(_) | None => Err(invalid(
                 "#/spec",
                 "is required and must be an object".to_owned(),
             )),
@@ -88,9 +99,10 @@ fn without_unset_fields(kind: Kind, mut spec: JsonObject) -> JsonObject {
         let Json::Object(fields) = item else {
             return item.clone();
         };
-        let set = fields.iter().filter(|(_, value)| **value != Json::Null);
+        let non_null = fields.iter().filter(|(_, value)| **value != Json::Null);
         Json::Object(
-            set.map(|(name, value)| (Arc::clone(name), value.clone()))
+            non_null
+                .map(|(name, value)| (Arc::clone(name), value.clone()))
                 .collect(),
         )
     };
@@ -106,33 +118,34 @@ fn without_unset_fields(kind: Kind, mut spec: JsonObject) -> JsonObject {
     spec
 }
 
-fn check_fields(members: &JsonObject) -> Result<(), Problem> {
-    let mut names = members.iter().map(|(name, _)| name.as_ref());
-    let Some(foreign) = names.find(|name| !FIELDS.contains(name)) else {
+fn check_fields(fields: &JsonObject) -> Result<(), Problem> {
+    let mut names = fields.iter().map(|(name, _)| name.as_ref());
+    let Some(unknown) = names.find(|name| !FIELDS.contains(name)) else {
         return Ok(());
     };
-    let meant = nearest(foreign, FIELDS.into_iter());
-    let meant = meant.map_or_else(
+
+    let suggestion = nearest(unknown, FIELDS.into_iter());
+    let suggestion = suggestion.map_or_else(
         || "the settings of a resource belong in `spec`".to_owned(),
-        |meant| format!("did you mean `{meant}`?"),
+        |suggestion| format!("did you mean `{suggestion}`?"),
     );
-    let pointer = format!("#/{}", escape_token(foreign));
+    let pointer = format!("#/{}", escape_token(unknown));
     Err(Problem::invalid(
         pointer,
         "unknown",
-        format!("unknown field; {meant}"),
+        format!("unknown field; {suggestion}"),
     ))
 }
 
 /// Converts the request's preconditions to catalog conditions.
 pub(super) fn conditions(headers: &HeaderMap) -> Result<Conditions, Problem> {
-    let read = Preconditions::read(headers)?;
-    let tags = |condition: Condition| match condition {
+    let preconditions = Preconditions::read(headers)?;
+    let to_revision_match = |condition: Condition| match condition {
         Condition::Any => RevisionMatch::Any,
         Condition::OneOf(revisions) => RevisionMatch::OneOf(revisions),
     };
     Ok(Conditions {
-        matches: read.if_match.map(tags),
-        differs: read.if_none_match.map(tags),
+        matches: preconditions.if_match.map(to_revision_match),
+        differs: preconditions.if_none_match.map(to_revision_match),
     })
 }

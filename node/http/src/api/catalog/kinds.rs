@@ -19,17 +19,18 @@ use crate::api::{
 
 /// Replaces `Any` with the name of `kind` in a part of the OpenAPI document.
 pub(crate) fn specialize(part: &Value, kind: Kind) -> Value {
-    let capital = |words: &str| -> String {
+    let pascal_case = |words: &str| -> String {
         let words = words.split('-').map(|word| word.split_at(1));
         words
             .map(|(first, rest)| first.to_uppercase() + rest)
             .collect()
     };
+
     let text = part
         .to_string()
         .replace("/api/v1/Anys", &format!("/api/v1/{}", kind.plural()))
-        .replace("Anys", &capital(kind.plural()))
-        .replace("Any", &capital(kind.singular()));
+        .replace("Anys", &pascal_case(kind.plural()))
+        .replace("Any", &pascal_case(kind.singular()));
     serde_json::from_str(&text).expect("only a name changed")
 }
 
@@ -40,6 +41,7 @@ pub(crate) fn spec(kind: Kind) -> Schemas {
         T::schemas(&mut schemas);
         schemas
     }
+
     match kind {
         Kind::Artifact => with_parts::<ArtifactSpec>(),
         Kind::Authorizer => with_parts::<AuthorizerSpec>(),

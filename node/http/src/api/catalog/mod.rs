@@ -63,11 +63,12 @@ pub(super) fn routes() -> Vec<Route> {
         delete_route,
         revisions_route,
     ];
-    let mut all = routes![built_in_policies::list];
+
+    let mut routes = routes![built_in_policies::list];
     for kind in Kind::ALL.into_iter().filter(|kind| kind.is_user_writable()) {
-        all.extend(per_kind.map(|route| route(kind)));
+        routes.extend(per_kind.map(|route| route(kind)));
     }
-    all
+    routes
 }
 
 /// The path of a resource.
@@ -124,31 +125,34 @@ async fn list(
     let after = parameters.after(|key| Name::parse(key).ok())?;
     let services = &context.services;
     let hidden = visibility::hidden(services, &scope, kind).await?;
-    let (found, is_more) = read(&context, |catalog| {
-        let mut found: Vec<(Name, Arc<Resource>)> = Vec::new();
+
+    let (page, has_more) = read(&context, |catalog| {
+        let mut page: Vec<(Name, Arc<Resource>)> = Vec::new();
         let mut bytes = 0;
-        let all = catalog.list(kind, after.as_ref());
+        let resources = catalog.list(kind, after.as_ref());
         for (name, resource) in
-            all.filter(|(name, _)| scope.shows(kind, name) && !hidden.contains(name))
+            resources.filter(|(name, _)| scope.shows(kind, name) && !hidden.contains(name))
         {
-            if found.len() == limit || bytes > PAGE_BYTES_MAX {
-                return (found, true);
+            if page.len() == limit || bytes > PAGE_BYTES_MAX {
+                return (page, true);
             }
             bytes += resource.spec.len();
-            found.push((name.clone(), Arc::clone(resource)));
+            page.push((name.clone(), Arc::clone(resource)));
         }
-        (found, false)
+        (page, false)
     });
-    let last = found.last().filter(|_| is_more);
+    let last = page.last().filter(|_| has_more);
     let last = last.map(|(name, _)| name.as_str());
-    let mut items = Vec::with_capacity(found.len());
-    for (name, resource) in &found {
+
+    let mut items = Vec::with_capacity(page.len());
+    for (name, resource) in &page {
         let resource = visibility::redacted(services, &scope, kind, Arc::clone(resource)).await;
         items.push(AnyResource::new(kind, name, &resource));
     }
     counts::add(&context, &scope, kind, &mut items).await;
     super::sinks::add_status(&context, &scope, kind, &mut items).await;
     configured::mark_overridden(&context, kind, &mut items);
+
     let configured = match &after {
         None => configured::list(&context, kind),
         Some(_) => Vec::new(),
@@ -181,15 +185,19 @@ async fn list(
 )]
 async fn create(
     State(context): State<Context>,
-    asked: ChangeContext,
+    change_context: ChangeContext,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let definition = Definition::read(&headers, &body, body::JSON, asked.kind, None)?;
-    let location = format!("/api/v1/{}/{}", asked.kind.plural(), definition.name);
+    let definition = Definition::read(&headers, &body, body::JSON, change_context.kind, None)?;
+    let location = format!(
+        "/api/v1/{}/{}",
+        change_context.kind.plural(),
+        definition.name
+    );
     let verb = Verb::Create(definition.spec);
-    let wish = asked.into_request(definition.name, verb, Conditions::default());
-    let mut response = wish.execute(&context).await?;
+    let request = change_context.into_request(definition.name, verb, Conditions::default());
+    let mut response = request.execute(&context).await?;
     if let Ok(location) = HeaderValue::try_from(location) {
         response.headers_mut().insert(header::LOCATION, location);
     }
@@ -220,31 +228,34 @@ async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let conditions = Preconditions::read(&headers)?;
-    let found = read(&context, |catalog| catalog.get(kind, &name).cloned());
-    let found = found.ok_or_else(|| {
-        let elsewhere = configured::describe_location(&context, kind, &name);
-        elsewhere.map_or_else(
+    let stored = read(&context, |catalog| catalog.get(kind, &name).cloned());
+    let stored = stored.ok_or_else(|| {
+        let location = configured::describe_location(&context, kind, &name);
+        location.map_or_else(
             || unknown(kind, &name),
             |detail| Problem::new(Trouble::NotFound).with_detail(detail),
         )
     })?;
-    let found = visible(&context, &scope, (kind, &name), found).await?;
-    let found = found.ok_or_else(|| unknown(kind, &name))?;
-    let revision = Some(found.revision);
+    let stored = visible(&context, &scope, (kind, &name), stored).await?;
+    let stored = stored.ok_or_else(|| unknown(kind, &name))?;
+
+    let revision = Some(stored.revision);
     if conditions
         .if_none_match
         .is_some_and(|condition| condition.holds(revision))
     {
-        let tag = (header::ETAG, etag::for_version(found.revision));
+        let tag = (header::ETAG, etag::for_version(stored.revision));
         return Ok((StatusCode::NOT_MODIFIED, [tag]).into_response());
     }
-    let mut resource = AnyResource::new(kind, &name, &found);
-    let one = std::slice::from_mut(&mut resource);
-    counts::add(&context, &scope, kind, one).await;
-    super::sinks::add_status(&context, &scope, kind, one).await;
-    configured::mark_overridden(&context, kind, one);
-    resource.warnings = warnings::find(&context, &scope.0, kind, &name, &found).await;
-    let tag = (header::ETAG, etag::for_version(found.revision));
+
+    let mut resource = AnyResource::new(kind, &name, &stored);
+    let items = std::slice::from_mut(&mut resource);
+    counts::add(&context, &scope, kind, items).await;
+    super::sinks::add_status(&context, &scope, kind, items).await;
+    configured::mark_overridden(&context, kind, items);
+    resource.warnings = warnings::find(&context, &scope.0, kind, &name, &stored).await;
+
+    let tag = (header::ETAG, etag::for_version(stored.revision));
     Ok(([tag], Json(resource)).into_response())
 }
 
@@ -269,13 +280,18 @@ async fn get(
 )]
 async fn put(
     State(context): State<Context>,
-    asked: ChangeContext,
+    change_context: ChangeContext,
     path: PathParams<ResourcePath>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let wish = asked.into_request_with_body(path, &headers, &body, (body::JSON, Verb::Replace))?;
-    wish.execute(&context).await
+    let request = change_context.into_request_with_body(
+        path,
+        &headers,
+        &body,
+        (body::JSON, Verb::Replace),
+    )?;
+    request.execute(&context).await
 }
 
 /// Update a resource with a JSON merge patch.
@@ -297,14 +313,18 @@ async fn put(
 )]
 async fn patch(
     State(context): State<Context>,
-    asked: ChangeContext,
+    change_context: ChangeContext,
     path: PathParams<ResourcePath>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let wish =
-        asked.into_request_with_body(path, &headers, &body, (body::MERGE_PATCH, Verb::Merge))?;
-    wish.execute(&context).await
+    let request = change_context.into_request_with_body(
+        path,
+        &headers,
+        &body,
+        (body::MERGE_PATCH, Verb::Merge),
+    )?;
+    request.execute(&context).await
 }
 
 /// Delete a resource.
@@ -323,17 +343,19 @@ async fn patch(
 )]
 async fn delete(
     State(context): State<Context>,
-    asked: ChangeContext,
+    change_context: ChangeContext,
     PathParams(ResourcePath { name }): PathParams<ResourcePath>,
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let conditions = conditions(&headers)?;
     if parameters.parse::<ForceParams>()?.force {
-        let wish = asked.into_request(name, Verb::Delete, conditions.forced());
-        return wish.execute(&context).await;
+        let request = change_context.into_request(name, Verb::Delete, conditions.forced());
+        return request.execute(&context).await;
     }
-    asked.delete_unused(&context, name, conditions).await
+    change_context
+        .delete_unused(&context, name, conditions)
+        .await
 }
 
 /// List the stored revisions of a resource.
@@ -357,11 +379,13 @@ async fn revisions(
     let current = current.ok_or_else(|| unknown(kind, &name))?;
     let current = visible(&context, &scope, (kind, &name), current).await?;
     let current = current.ok_or_else(|| unknown(kind, &name))?;
+
     let older = context.services.catalog.older(kind, &name);
-    let older = older.map_err(|refused| problem(refused, &Conditions::default()))?;
+    let older = older.map_err(|error| problem(error, &Conditions::default()))?;
     // The resource may have changed between the two reads.
     let older = older.into_iter().flatten();
     let older = older.filter(|older| older.revision < current.revision);
+
     let mut items = vec![AnyResource::new(kind, &name, &current)];
     for older in older.collect::<Vec<_>>() {
         let older = visible(&context, &scope, (kind, &name), Arc::new(older)).await?;
@@ -393,15 +417,16 @@ fn resource_at_revision(
     name: &Name,
     revision: u64,
 ) -> Result<Arc<Resource>, Problem> {
-    let is_it = |resource: &Resource| resource.revision == revision;
+    let has_revision = |resource: &Resource| resource.revision == revision;
     let current = read(context, |catalog| catalog.get(kind, name).cloned());
-    if let Some(current) = current.filter(|current| is_it(current)) {
+    if let Some(current) = current.filter(|current| has_revision(current)) {
         return Ok(current);
     }
+
     let older = context.services.catalog.older(kind, name);
     let older = older.ok().flatten().unwrap_or_default();
-    let found = older.into_iter().find(is_it).map(Arc::new);
-    found.ok_or_else(|| {
+    let matching = older.into_iter().find(has_revision).map(Arc::new);
+    matching.ok_or_else(|| {
         Problem::new(Trouble::OutcomeUnknown)
             .with_detail("the change was applied, but another request has changed the resource since: read it again")
     })
@@ -416,10 +441,10 @@ fn unknown(kind: Kind, name: &Name) -> Problem {
 }
 
 /// Maps a catalog error to an API problem.
-pub(super) fn problem(refused: Refused, conditions: &Conditions) -> Problem {
-    let detail = refused.to_string();
-    let trouble = match refused {
-        Refused::Rejected(rejected) => match rejected {
+pub(super) fn problem(error: Refused, conditions: &Conditions) -> Problem {
+    let detail = error.to_string();
+    let problem_kind = match error {
+        Refused::Rejected(change_error) => match change_error {
             ChangeError::NotFound(kind, name) => return unknown(kind, &name),
             ChangeError::Condition { current } => {
                 let header = match conditions.matches {
@@ -428,9 +453,9 @@ pub(super) fn problem(refused: Refused, conditions: &Conditions) -> Problem {
                 };
                 return Problem::precondition_failed(header, current);
             },
-            ChangeError::Invalid(fault) => {
-                let pointer = format!("#{}", fault.pointer);
-                return Problem::invalid(pointer, "invalid", fault.detail);
+            ChangeError::Invalid(invalid) => {
+                let pointer = format!("#{}", invalid.pointer);
+                return Problem::invalid(pointer, "invalid", invalid.detail);
             },
             ChangeError::TooLarge { .. } => Trouble::TooLarge,
             ChangeError::InUse { by, .. } => {
@@ -450,7 +475,8 @@ pub(super) fn problem(refused: Refused, conditions: &Conditions) -> Problem {
         Refused::Busy(_) => Trouble::Overloaded,
         Refused::Internal(_) => return Problem::new(Trouble::Internal),
     };
-    Problem::new(trouble).with_detail(detail)
+
+    Problem::new(problem_kind).with_detail(detail)
 }
 
 #[cfg(test)]

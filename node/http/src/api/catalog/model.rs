@@ -79,7 +79,7 @@ impl AnyResource {
             kind: kind.singular(),
             name: name.to_string(),
             // Stored specs are always valid JSON.
-            spec: spec.unwrap_or_else(|_never| RawValue::NULL.to_owned()),
+            spec: spec.unwrap_or_else(|_error| RawValue::NULL.to_owned()),
             revision: resource.revision,
             changed_at: resource.changed_at.into(),
             changed_by: resource.changed_by.clone(),

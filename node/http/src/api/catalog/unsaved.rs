@@ -31,8 +31,8 @@ pub(in crate::api) async fn validate(
     };
     Grantor::new(services, &principal.rights).check(Grant::Change(&change))?;
 
-    let refused = |why| problem(why, &Conditions::default());
-    let prepared = services.catalog.prepare(change).await.map_err(refused)?;
+    let to_problem = |error| problem(error, &Conditions::default());
+    let prepared = services.catalog.prepare(change).await.map_err(to_problem)?;
     let resource = read(context, |catalog| {
         decide(catalog, &prepared.change, 0, services.clock.wall()).map(|decision| match decision {
             Decision::Put(resource) => Some(Arc::new(resource)),
@@ -40,6 +40,6 @@ pub(in crate::api) async fn validate(
         })
     });
     resource
-        .map_err(|why| refused(why.into()))?
+        .map_err(|error| to_problem(error.into()))?
         .ok_or_else(|| unknown(kind, name))
 }

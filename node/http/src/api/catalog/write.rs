@@ -54,15 +54,16 @@ impl<S: Send + Sync> FromRequestParts<S> for ChangeContext {
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
         let kind = parts.extensions.get::<Kind>().copied();
-        let by = parts.extensions.get::<Principal>();
-        let rights = by.map(|principal| Arc::clone(&principal.rights));
-        let by = by
+        let author = parts.extensions.get::<Principal>();
+        let permissions = author.map(|principal| Arc::clone(&principal.rights));
+        let author = author
             .map_or(LOCAL_PRINCIPAL, |principal| &principal.name)
             .to_owned();
+
         Ok(Self {
             kind: kind.ok_or_else(|| Problem::new(Trouble::Internal))?,
-            by,
-            rights,
+            by: author,
+            rights: permissions,
             is_trial: Parameters::from_request_parts(parts, state)
                 .await?
                 .parse::<super::DryRunParams>()?
@@ -99,20 +100,23 @@ impl ChangeContext {
         name: Name,
         conditions: Conditions,
     ) -> Result<Response, Problem> {
-        let (kind, rights) = (self.kind, self.rights.clone());
-        let conflict = |found| dependents::conflict((kind, &name), found, rights.as_deref());
+        let kind = self.kind;
+        let permissions = self.rights.clone();
+        let conflict =
+            |dependents| dependents::conflict((kind, &name), dependents, permissions.as_deref());
         let in_shards = dependents::in_shards(context, kind, &name).await?;
         if !in_shards.is_empty() {
             let resources = dependents::in_catalog(context, kind, &name);
             return Err(conflict([resources, in_shards].concat()));
         }
-        let deleted = if kind == Kind::Policy {
+
+        let result = if kind == Kind::Policy {
             self.delete_policy(context, name.clone(), conditions).await
         } else {
-            let wish = self.into_request(name.clone(), Verb::Delete, conditions);
-            wish.execute(context).await
+            let request = self.into_request(name.clone(), Verb::Delete, conditions);
+            request.execute(context).await
         };
-        match deleted {
+        match result {
             Err(problem) if !problem.dependents.is_empty() => Err(conflict(problem.dependents)),
             other => other,
         }
@@ -129,14 +133,15 @@ impl ChangeContext {
         let holder = if self.is_trial {
             policies::find_holder(services, &policy).await?
         } else {
-            let gone = policies::delete(services, &policy, conditions.clone(), &self.by).await;
-            gone.map_err(|why| {
-                if let Refused::List(why) = why {
-                    return problem(why, &conditions);
+            let result = policies::delete(services, &policy, conditions.clone(), &self.by).await;
+            result.map_err(|error| {
+                if let Refused::List(error) = error {
+                    return problem(error, &conditions);
                 }
-                why.into()
+                error.into()
             })?
         };
+
         if let Some(holder) = holder {
             let detail = format!(
                 "the certificate {holder} has this policy, or a deleted one: detach it first"
@@ -144,8 +149,8 @@ impl ChangeContext {
             return Err(Problem::new(Trouble::Conflict).with_detail(detail));
         }
         if self.is_trial {
-            let wish = self.into_request(policy, Verb::Delete, conditions);
-            return wish.execute(context).await;
+            let request = self.into_request(policy, Verb::Delete, conditions);
+            return request.execute(context).await;
         }
         Ok(StatusCode::NO_CONTENT.into_response())
     }
@@ -173,43 +178,47 @@ pub(super) struct ChangeRequest {
 impl ChangeRequest {
     pub(super) async fn execute(self, context: &Context) -> Result<Response, Problem> {
         let catalog = &context.services.catalog;
-        if let Some(rights) = &self.rights {
-            Grantor::new(&context.services, rights).check(Grant::Change(&self.change))?;
+        if let Some(permissions) = &self.rights {
+            Grantor::new(&context.services, permissions).check(Grant::Change(&self.change))?;
         }
         let scope = self
             .rights
             .as_ref()
-            .map_or(AccessScope::Everything, |rights| {
-                rights.scope(Area::Alerts, access::Verb::Read)
+            .map_or(AccessScope::Everything, |permissions| {
+                permissions.scope(Area::Alerts, access::Verb::Read)
             });
 
-        let (kind, name) = (self.change.kind, self.change.name.clone());
+        let kind = self.change.kind;
+        let name = self.change.name.clone();
         let conditions = self.change.conditions.clone();
         let prepared = catalog.prepare(self.change).await;
-        let prepared = prepared.map_err(|refused| problem(refused, &conditions))?;
+        let prepared = prepared.map_err(|error| problem(error, &conditions))?;
         let PreparedChange { change, secret } = prepared;
+
         if self.is_trial {
-            let checked = Box::pin(check_group_change(&context.services, &change)).await;
-            checked.map_err(|refused| problem(refused, &conditions))?;
-            let tried = evaluate_dry_run(context, &scope, &change).await;
-            return tried.map_err(|rejected| problem(rejected.into(), &conditions));
+            let validation = Box::pin(check_group_change(&context.services, &change)).await;
+            validation.map_err(|error| problem(error, &conditions))?;
+            let preview = evaluate_dry_run(context, &scope, &change).await;
+            return preview.map_err(|change_error| problem(change_error.into(), &conditions));
         }
+
         if kind == Kind::Policy && change.verb == Verb::Delete {
             Box::pin(keep_attachments_effective(context, &change)).await?;
         }
-        let changed = change_catalog(&context.services, change).await;
-        let outcome = changed.map_err(|refused| problem(refused, &conditions))?;
+        let result = change_catalog(&context.services, change).await;
+        let outcome = result.map_err(|error| problem(error, &conditions))?;
         let status = match outcome {
             Outcome::Deleted(_) => return Ok(StatusCode::NO_CONTENT.into_response()),
             Outcome::Created(_) => StatusCode::CREATED,
             Outcome::Changed(_) | Outcome::Unchanged(_) => StatusCode::OK,
         };
-        let made = resource_at_revision(context, kind, &name, outcome.revision())?;
-        let mut shown = AnyResource::new(kind, &name, &made);
-        shown.warnings = warnings::find(context, &scope, kind, &name, &made).await;
-        shown.token = secret.map(|secret| secret.reveal().to_owned());
-        let tag = (header::ETAG, etag::for_version(made.revision));
-        Ok((status, [tag], Json(shown)).into_response())
+
+        let stored = resource_at_revision(context, kind, &name, outcome.revision())?;
+        let mut body = AnyResource::new(kind, &name, &stored);
+        body.warnings = warnings::find(context, &scope, kind, &name, &stored).await;
+        body.token = secret.map(|secret| secret.reveal().to_owned());
+        let tag = (header::ETAG, etag::for_version(stored.revision));
+        Ok((status, [tag], Json(body)).into_response())
     }
 }
 
@@ -217,7 +226,8 @@ impl ChangeRequest {
 /// one as attached. Without that mark, the certificates of the deleted policy would get the default policy.
 async fn keep_attachments_effective(context: &Context, change: &Change) -> Result<(), Problem> {
     let services = &context.services;
-    if !policies::versions(services, &change.name).is_some_and(|(_, known)| known.is_attached) {
+    if !policies::versions(services, &change.name).is_some_and(|(_, versions)| versions.is_attached)
+    {
         return Ok(());
     }
     if change.name.as_str() == NO_PERMISSIONS_POLICY {
@@ -226,8 +236,9 @@ async fn keep_attachments_effective(context: &Context, change: &Change) -> Resul
         );
         return Err(Problem::new(Trouble::Conflict).with_detail(detail));
     }
-    let stored = policies::ensure_placeholder(services, &change.by).await;
-    stored.map_err(|refused| problem(refused, &change.conditions))
+
+    let result = policies::ensure_placeholder(services, &change.by).await;
+    result.map_err(|error| problem(error, &change.conditions))
 }
 
 /// Evaluates a change against the local catalog without committing it.
@@ -236,17 +247,20 @@ async fn evaluate_dry_run(
     scope: &AccessScope,
     change: &Change,
 ) -> Result<Response, ChangeError> {
-    let (kind, name, now) = (change.kind, &change.name, context.services.clock.wall());
-    let (current, decided) = read(context, |catalog| {
+    let kind = change.kind;
+    let name = &change.name;
+    let now = context.services.clock.wall();
+    let (current, decision) = read(context, |catalog| {
         let current = catalog.get(kind, name).cloned();
         // A placeholder revision above the current one.
         let revision = current.as_ref().map_or(0, |current| current.revision) + 1;
         (current, decide(catalog, change, revision, now))
     });
+
     let is_new = current.is_none();
-    let made = match (decided?, current) {
+    let resource = match (decision?, current) {
         (Decision::Delete, _) => return Ok(StatusCode::NO_CONTENT.into_response()),
-        (Decision::Put(made), _) => Arc::new(made),
+        (Decision::Put(resource), _) => Arc::new(resource),
         (Decision::Keep(_), Some(current)) => current,
         (Decision::Keep(_), None) => return Err(ChangeError::NotFound(kind, name.clone())),
     };
@@ -255,10 +269,11 @@ async fn evaluate_dry_run(
     } else {
         StatusCode::OK
     };
-    let mut shown = AnyResource::new(kind, name, &made);
-    shown.warnings = warnings::find(context, scope, kind, name, &made).await;
-    if let Some(rollout) = read(context, |catalog| catalog.rollout_of(name, &made)) {
-        shown.device_count = count_targets(context, &rollout).await;
+
+    let mut body = AnyResource::new(kind, name, &resource);
+    body.warnings = warnings::find(context, scope, kind, name, &resource).await;
+    if let Some(rollout) = read(context, |catalog| catalog.rollout_of(name, &resource)) {
+        body.device_count = count_targets(context, &rollout).await;
     }
-    Ok((status, Json(shown)).into_response())
+    Ok((status, Json(body)).into_response())
 }

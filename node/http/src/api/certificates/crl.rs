@@ -67,16 +67,18 @@ pub(crate) async fn get(
             return Err(Problem::invalid("query:format", "unknown-format", detail));
         },
     };
-    let name = Name::parse(&name).map_err(|_no_name| Problem::not_found("authority", &name))?;
-    let list = context.services.issuer.revocation_list(&name).await;
-    if let Err(IssuanceError::NoCa(why)) = list {
-        return Err(Problem::new(Kind::NotFound).with_detail(why));
+
+    let name = Name::parse(&name).map_err(|_error| Problem::not_found("authority", &name))?;
+    let crl = context.services.issuer.revocation_list(&name).await;
+    if let Err(IssuanceError::NoCa(reason)) = crl {
+        return Err(Problem::new(Kind::NotFound).with_detail(reason));
     }
-    let list = list?;
+    let crl = crl?;
+
     Ok(if is_pem {
-        let kind = [(header::CONTENT_TYPE, "application/x-pem-file")];
-        (kind, revocation_list_pem(&list)).into_response()
+        let content_type = [(header::CONTENT_TYPE, "application/x-pem-file")];
+        (content_type, revocation_list_pem(&crl)).into_response()
     } else {
-        ([(header::CONTENT_TYPE, "application/pkix-crl")], list).into_response()
+        ([(header::CONTENT_TYPE, "application/pkix-crl")], crl).into_response()
     })
 }

@@ -52,10 +52,13 @@ pub(crate) async fn list(
     let page = certificates
         .list(&Scope::UNRESTRICTED, filter, after, parameters.limit()?)
         .await?;
+
     let next = page.next.map(|next| next.to_string());
     let items = page.certificates.into_iter();
     Ok(parameters.page(next.as_deref(), |next| Certificates {
-        items: items.map(|one| without_pem(one.into())).collect(),
+        items: items
+            .map(|certificate| without_pem(certificate.into()))
+            .collect(),
         next,
     }))
 }
@@ -90,10 +93,14 @@ pub(crate) async fn revoke(
             "`until` is in the past",
         ));
     }
+
     let certificates = &context.services.certificates;
-    let changed = certificates.revoke_device(id, until).await?;
+    let status_change = certificates.revoke_device(id, until).await?;
     let until = until.map(|until| ("until".into(), Value::Text(until.rfc3339().into())));
-    Ok(status_change_response(changed, until.into_iter().collect()))
+    Ok(status_change_response(
+        status_change,
+        until.into_iter().collect(),
+    ))
 }
 
 /// Readmit a device.

@@ -75,8 +75,8 @@ pub(super) struct CertificatePath {
 impl CertificatePath {
     pub(super) fn id(&self) -> Result<CertificateId, Problem> {
         let id = self.id.parse();
-        id.map_err(|why: umbel_core::certificates::CertificateIdError| {
-            Problem::invalid("path:id", "malformed", why.to_string())
+        id.map_err(|error: umbel_core::certificates::CertificateIdError| {
+            Problem::invalid("path:id", "malformed", error.to_string())
         })
     }
 }
@@ -138,7 +138,7 @@ pub(super) async fn list(
     Ok(parameters.page(next.as_deref(), |next| Certificates {
         items: items
             .into_iter()
-            .map(|one| without_pem(one.into()))
+            .map(|certificate| without_pem(certificate.into()))
             .collect(),
         next,
     }))
@@ -163,9 +163,10 @@ pub(super) async fn expiry(
         let detail = "this count covers the whole fleet, but you have a device scope: list the certificates of your devices instead";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
-    let ends = context.services.certificates.ends(filter(&parameters)?);
-    let ends = ends.await?.into_iter();
-    let months = ends
+
+    let expiries = context.services.certificates.ends(filter(&parameters)?);
+    let expiries = expiries.await?.into_iter();
+    let months = expiries
         .map(|(month, count)| (month.to_string(), count))
         .collect();
     Ok(Json(CertificateEnds { months }))
@@ -206,69 +207,73 @@ pub(super) async fn register(
     State(context): State<Context>,
     Extension(caller): Extension<Principal>,
     scope: Scope,
-    JsonBody(wanted): JsonBody<NewCertificate>,
+    JsonBody(requested): JsonBody<NewCertificate>,
 ) -> Result<Response, Problem> {
     let certificates = &context.services.certificates;
-    let mut read = certificates.read(&wanted.pem)?;
-    read.origin = wanted.origin.unwrap_or_else(|| "api".to_owned());
+    let mut parsed = certificates.read(&requested.pem)?;
+    parsed.origin = requested.origin.unwrap_or_else(|| "api".to_owned());
     let grantor = Grantor::new(&context.services, &caller.rights);
-    if read.is_trusted_without_ca() {
+    if parsed.is_trusted_without_ca() {
         grantor.check_registration_without_ca()?;
-        read.device = None;
+        parsed.device = None;
     }
-    let own = read.device.clone();
-    let status = match &wanted.status {
-        Some(word) => word
+
+    let named_device = parsed.device.clone();
+    let status = match &requested.status {
+        Some(text) => text
             .parse()
-            .map_err(|why: umbel_core::certificates::StatusError| {
-                Problem::invalid("#/status", "unknown", why.to_string())
+            .map_err(|error: umbel_core::certificates::StatusError| {
+                Problem::invalid("#/status", "unknown", error.to_string())
             })?,
         None => Status::Active,
     };
-    let device = match &wanted.device {
+    let device = match &requested.device {
         Some(id) => Some(
             DeviceId::parse(id)
-                .map_err(|why| Problem::invalid("#/device", "malformed", why.to_string()))?,
+                .map_err(|error| Problem::invalid("#/device", "malformed", error.to_string()))?,
         ),
-        None => read.device.clone(),
+        None => parsed.device.clone(),
     };
-    let wanted = Certificate {
+    let requested = Certificate {
         status,
         device,
-        ..read
+        ..parsed
     };
-    let id = wanted.id;
+    let id = requested.id;
+
     // To assign the certificate to another device than it names, the caller needs both in scope.
-    let named = Certificate {
-        device: own.or_else(|| wanted.device.clone()),
-        ..wanted.clone()
+    let as_named = Certificate {
+        device: named_device.or_else(|| requested.device.clone()),
+        ..requested.clone()
     };
-    let recorded = certificates.get(id).await?;
-    let all: Vec<_> = [wanted.clone(), named]
+    let existing = certificates.get(id).await?;
+    let affected: Vec<_> = [requested.clone(), as_named]
         .into_iter()
-        .chain(recorded.clone())
+        .chain(existing.clone())
         .collect();
-    if all.len() > certificates.filter_by_scope(&scope, all).await.len() {
+    if affected.len() > certificates.filter_by_scope(&scope, affected).await.len() {
         let detail = "this certificate does not belong to a device in your device scope";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
-    grantor.check_common_name(&wanted.common_name)?;
+
+    grantor.check_common_name(&requested.common_name)?;
     // A certificate that names its device authenticates that device without a record.
-    let assigned = wanted
+    let assigned = requested
         .device
         .as_ref()
-        .filter(|id| id.as_str() != wanted.common_name);
+        .filter(|id| id.as_str() != requested.common_name);
     if let Some(device) = assigned {
         grantor
-            .check_assignment(recorded.as_ref().unwrap_or(&wanted), device)
+            .check_assignment(existing.as_ref().unwrap_or(&requested), device)
             .await?;
     }
-    let kept = certificates.register(wanted).await?;
-    let change = Change::created(&audit_fields(&kept));
-    let place = HeaderValue::try_from(format!("/api/v1/certificates/{id}"));
-    let place = place.map_err(|_never| Problem::new(Kind::Internal))?;
-    let answer = (StatusCode::CREATED, Json(Shown::from(kept)));
-    Ok(([(header::LOCATION, place)], Extension(change), answer).into_response())
+
+    let registered = certificates.register(requested).await?;
+    let change = Change::created(&audit_fields(&registered));
+    let location = HeaderValue::try_from(format!("/api/v1/certificates/{id}"));
+    let location = location.map_err(|_error| Problem::new(Kind::Internal))?;
+    let response = (StatusCode::CREATED, Json(Shown::from(registered)));
+    Ok(([(header::LOCATION, location)], Extension(change), response).into_response())
 }
 
 /// Revoke a certificate permanently.
@@ -356,9 +361,9 @@ pub(super) async fn delete(
     scope: Scope,
     PathParams(path): PathParams<CertificatePath>,
 ) -> Result<Response, Problem> {
-    let known = find_in_scope(&context, &scope, &path).await?;
-    context.services.certificates.delete(known.id).await?;
-    let change = Change::deleted(&audit_fields(&known));
+    let certificate = find_in_scope(&context, &scope, &path).await?;
+    context.services.certificates.delete(certificate.id).await?;
+    let change = Change::deleted(&audit_fields(&certificate));
     Ok((StatusCode::NO_CONTENT, Extension(change)).into_response())
 }
 
@@ -373,16 +378,20 @@ async fn set_status(
     if !scope.is_unrestricted() {
         find_in_scope(context, scope, path).await?;
     }
-    let changed = context.services.certificates.set_status(id, status).await?;
+
+    let status_change = context.services.certificates.set_status(id, status).await?;
     let status = ("status".into(), Value::Text(status.as_str().into()));
     Ok(status_change_response(
-        changed,
+        status_change,
         JsonObject::from_iter([status]),
     ))
 }
 
 /// Builds the response and its audit record.
-pub(super) fn status_change_response(changed: StatusChange, mut said: JsonObject) -> Response {
+pub(super) fn status_change_response(
+    status_change: StatusChange,
+    mut fields: JsonObject,
+) -> Response {
     let names = |clients: &[umbel_core::ids::ClientId]| {
         let clients = clients.iter().take(20);
         Value::Array(
@@ -391,33 +400,39 @@ pub(super) fn status_change_response(changed: StatusChange, mut said: JsonObject
                 .collect(),
         )
     };
-    let ids = changed.certificates.iter().take(20);
-    let ids = ids.map(|one| Value::Text(one.id.to_string().into()));
-    said.insert("certificates", Value::Array(ids.collect()));
-    said.insert("disconnected", names(&changed.disconnected));
-    let change = Change::created(&said);
-    let mut devices = changed.certificates.iter();
-    let about = devices
-        .find_map(|one| one.device.clone())
+
+    let ids = status_change.certificates.iter().take(20);
+    let ids = ids.map(|certificate| Value::Text(certificate.id.to_string().into()));
+    fields.insert("certificates", Value::Array(ids.collect()));
+    fields.insert("disconnected", names(&status_change.disconnected));
+    let change = Change::created(&fields);
+
+    let mut devices = status_change.certificates.iter();
+    let audited_device = devices
+        .find_map(|certificate| certificate.device.clone())
         .map(AuditedDevice);
-    let mut answer = (Extension(change), Json(CertificatesChanged::from(changed))).into_response();
-    if let Some(about) = about {
-        answer.extensions_mut().insert(about);
+    let mut response = (
+        Extension(change),
+        Json(CertificatesChanged::from(status_change)),
+    )
+        .into_response();
+    if let Some(audited_device) = audited_device {
+        response.extensions_mut().insert(audited_device);
     }
-    answer
+    response
 }
 
 /// Returns the fields of a certificate for the audit log.
 fn audit_fields(certificate: &Certificate) -> JsonObject {
     let device = certificate.device.as_ref();
-    let members = [
+    let fields = [
         ("status", Some(certificate.status.as_str().to_owned())),
         ("device", device.map(|device| device.as_str().to_owned())),
         ("origin", Some(certificate.origin.clone())),
     ];
-    let members = members.into_iter();
-    let members = members.filter_map(|(name, text)| Some((name.into(), Value::Text(text?.into()))));
-    members.collect()
+    let fields = fields.into_iter();
+    let fields = fields.filter_map(|(name, text)| Some((name.into(), Value::Text(text?.into()))));
+    fields.collect()
 }
 
 /// Returns a registered certificate that is in the scope, or 404.
@@ -426,23 +441,24 @@ pub(super) async fn find_in_scope(
     scope: &Scope,
     path: &CertificatePath,
 ) -> Result<Certificate, Problem> {
-    let found = context
+    let certificate = context
         .services
         .certificates
         .find(scope, path.id()?)
         .await?;
-    found.ok_or_else(|| Problem::not_found(CERTIFICATE, &path.id))
+    certificate.ok_or_else(|| Problem::not_found(CERTIFICATE, &path.id))
 }
 
 fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
     parameters.reject_repeats_except(&["status"])?;
-    let malformed = |name: &str, why: &dyn std::fmt::Display| {
-        Problem::invalid(format!("query:{name}"), "malformed", why.to_string())
+    let malformed = |name: &str, error: &dyn std::fmt::Display| {
+        Problem::invalid(format!("query:{name}"), "malformed", error.to_string())
     };
+
     let query: CertificateFilterParams = parameters.parse()?;
-    let statuses = query.status.iter().map(|word| {
-        let status = word.parse::<Status>();
-        status.map_err(|why| malformed("status", &why))
+    let statuses = query.status.iter().map(|text| {
+        let status = text.parse::<Status>();
+        status.map_err(|error| malformed("status", &error))
     });
     let device = query.device.as_deref().map(DeviceId::parse).transpose();
     let issuer = query.issuer.as_deref().map(str::parse).transpose();
@@ -454,14 +470,15 @@ fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
         });
         time.transpose()
     };
+
     Ok(Filter {
         statuses: statuses.collect::<Result<_, _>>()?,
-        device: device.map_err(|why| malformed("device", &why))?,
-        issuer: issuer.map_err(|why: umbel_core::certificates::CertificateIdError| {
-            malformed("issuer", &why)
+        device: device.map_err(|error| malformed("device", &error))?,
+        issuer: issuer.map_err(|error: umbel_core::certificates::CertificateIdError| {
+            malformed("issuer", &error)
         })?,
         ends_from: time("ends_from", query.ends_from.as_deref())?,
         ends_before: time("ends_before", query.ends_before.as_deref())?,
-        policy: policy.map_err(|why| malformed("policy", &why))?,
+        policy: policy.map_err(|error| malformed("policy", &error))?,
     })
 }

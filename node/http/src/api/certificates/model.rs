@@ -65,16 +65,17 @@ pub(crate) struct Certificate {
 }
 
 impl From<certificates::Certificate> for Certificate {
-    fn from(known: certificates::Certificate) -> Self {
+    fn from(record: certificates::Certificate) -> Self {
         let text = |text: String| (!text.is_empty()).then_some(text);
         // For a certificate that was never presented, only the ID is known.
-        let is_seen = !known.serial.is_empty();
-        let policies = known.policies.iter();
-        let is_any = known.client_ids == certificates::ClientIdScope::Any;
-        let client_ids = known
+        let is_seen = !record.serial.is_empty();
+        let policies = record.policies.iter();
+        let is_any = record.client_ids == certificates::ClientIdScope::Any;
+        let client_ids = record
             .is_aws_style()
             .then(|| if is_any { "any" } else { "apps" }.to_owned());
-        let inline: BTreeMap<String, serde_json::Value> = known
+
+        let inline: BTreeMap<String, serde_json::Value> = record
             .inline_policies
             .iter()
             .map(|(name, document)| {
@@ -84,26 +85,27 @@ impl From<certificates::Certificate> for Certificate {
                 )
             })
             .collect();
-        let others: Vec<_> = known.other_devices.into_iter().map(String::from).collect();
+        let other_devices: Vec<_> = record.other_devices.into_iter().map(String::from).collect();
+
         Self {
-            id: known.id.to_string(),
-            status: known.status.to_string(),
-            device: known.device.map(String::from),
-            other_devices: (!others.is_empty()).then_some(others),
+            id: record.id.to_string(),
+            status: record.status.to_string(),
+            device: record.device.map(String::from),
+            other_devices: (!other_devices.is_empty()).then_some(other_devices),
             client_ids,
-            common_name: text(known.common_name),
-            serial: text(known.serial),
-            issuer: known.issuer.map(|issuer| issuer.to_string()),
-            not_before: is_seen.then_some(known.not_before.into()),
-            not_after: is_seen.then_some(known.not_after.into()),
+            common_name: text(record.common_name),
+            serial: text(record.serial),
+            issuer: record.issuer.map(|issuer| issuer.to_string()),
+            not_before: is_seen.then_some(record.not_before.into()),
+            not_after: is_seen.then_some(record.not_after.into()),
             policies: policies.map(|policy| policy.as_str().to_owned()).collect(),
             inline_policies: (!inline.is_empty()).then_some(inline),
-            origin: text(known.origin),
-            made_at: known.made_at.into(),
-            changed_at: known.changed_at.into(),
-            last_used: known.last_used.map(Moment),
-            revision: known.revision,
-            pem: text(known.pem),
+            origin: text(record.origin),
+            made_at: record.made_at.into(),
+            changed_at: record.changed_at.into(),
+            last_used: record.last_used.map(Moment),
+            revision: record.revision,
+            pem: text(record.pem),
         }
     }
 }
@@ -157,13 +159,15 @@ pub(super) struct CertificatesChanged {
 }
 
 impl From<StatusChange> for CertificatesChanged {
-    fn from(changed: StatusChange) -> Self {
+    fn from(status_change: StatusChange) -> Self {
         let names = |clients: Vec<ClientId>| clients.into_iter().map(String::from).collect();
-        let certificates = changed.certificates.into_iter();
+        let certificates = status_change.certificates.into_iter();
         Self {
-            certificates: certificates.map(|one| without_pem(one.into())).collect(),
-            disconnected: names(changed.disconnected),
-            remaining: names(changed.remaining),
+            certificates: certificates
+                .map(|certificate| without_pem(certificate.into()))
+                .collect(),
+            disconnected: names(status_change.disconnected),
+            remaining: names(status_change.remaining),
         }
     }
 }

@@ -55,14 +55,14 @@ pub(crate) struct AttachmentPath {
 )]
 pub(crate) async fn attach(
     State(context): State<Context>,
-    Extension(asker): Extension<Principal>,
+    Extension(caller): Extension<Principal>,
     scope: Scope,
     PathParams(AttachmentPath { id, policy }): PathParams<AttachmentPath>,
 ) -> Result<Response, Problem> {
-    let known = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
-    Grantor::new(&context.services, &asker.rights).check_attachment(&known, &policy)?;
-    let changed = policies::attach(&context.services, known.id, &policy, &asker.name);
-    Ok(policy_change_response(changed.await?))
+    let certificate = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
+    Grantor::new(&context.services, &caller.rights).check_attachment(&certificate, &policy)?;
+    let update = policies::attach(&context.services, certificate.id, &policy, &caller.name);
+    Ok(policy_change_response(update.await?))
 }
 
 /// Attach or replace an inline policy.
@@ -89,7 +89,8 @@ pub(crate) async fn put_inline(
 ) -> Result<Response, Problem> {
     let services = &context.services;
     let document = document.to_string();
-    let known = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
+    let certificate = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
+
     if caller
         .rights
         .scope(Area::Catalog(Kind::Policy), Verb::Write)
@@ -98,12 +99,16 @@ pub(crate) async fn put_inline(
         let detail = "an inline policy needs the permission to write policies";
         return Err(Problem::new(problem::Kind::Forbidden).with_detail(detail));
     }
-    Grantor::new(services, &caller.rights).check_inline_attachment(&known, &policy, &document)?;
+    Grantor::new(services, &caller.rights).check_inline_attachment(
+        &certificate,
+        &policy,
+        &document,
+    )?;
     check_inline_policy(&policy, &document)
         .map_err(|error| Problem::invalid("#", "invalid", error.to_string()))?;
 
-    let changed = inline_policies::put(services, known.id, &policy, &document, &caller.name);
-    Ok(policy_change_response(changed.await?))
+    let update = inline_policies::put(services, certificate.id, &policy, &document, &caller.name);
+    Ok(policy_change_response(update.await?))
 }
 
 /// Detach a policy from a certificate.
@@ -122,27 +127,28 @@ pub(crate) async fn put_inline(
 )]
 pub(crate) async fn detach(
     State(context): State<Context>,
-    Extension(asker): Extension<Principal>,
+    Extension(caller): Extension<Principal>,
     scope: Scope,
     PathParams(AttachmentPath { id, policy }): PathParams<AttachmentPath>,
 ) -> Result<Response, Problem> {
-    let known = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
-    Grantor::new(&context.services, &asker.rights).check_detachment(&known, &policy)?;
-    let changed = if policies::may_restore_default(&context.services, &known, &policy) {
-        policies::detach(&context.services, known.id, &policy).await
+    let certificate = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
+    Grantor::new(&context.services, &caller.rights).check_detachment(&certificate, &policy)?;
+    let update = if policies::may_restore_default(&context.services, &certificate, &policy) {
+        policies::detach(&context.services, certificate.id, &policy).await
     } else {
-        policies::detach_without_default(&context.services, &known, &policy, &asker.name).await
+        policies::detach_without_default(&context.services, &certificate, &policy, &caller.name)
+            .await
     };
-    Ok(policy_change_response(changed?))
+    Ok(policy_change_response(update?))
 }
 
-fn policy_change_response(changed: PolicyUpdate) -> Response {
-    let change = policy_change(&changed);
-    let (_, now) = changed;
-    let about = now.device.clone().map(AuditedDevice);
-    let mut answer = (Extension(change), Json(Shown::from(now))).into_response();
-    if let Some(about) = about {
-        answer.extensions_mut().insert(about);
+fn policy_change_response(update: PolicyUpdate) -> Response {
+    let change = policy_change(&update);
+    let (_, certificate) = update;
+    let audited_device = certificate.device.clone().map(AuditedDevice);
+    let mut response = (Extension(change), Json(Shown::from(certificate))).into_response();
+    if let Some(audited_device) = audited_device {
+        response.extensions_mut().insert(audited_device);
     }
-    answer
+    response
 }

@@ -10,21 +10,21 @@ use crate::{
 };
 
 impl From<Refused> for Problem {
-    fn from(refused: Refused) -> Self {
-        match refused {
-            Refused::Certificate(CertificateError::Refused(why)) => why.into(),
-            Refused::Certificate(CertificateError::Conflict(why)) => {
-                let kind = match why {
+    fn from(error: Refused) -> Self {
+        match error {
+            Refused::Certificate(CertificateError::Refused(cause)) => cause.into(),
+            Refused::Certificate(CertificateError::Conflict(cause)) => {
+                let kind = match cause {
                     CertificateConflict::TooLarge(_) => Kind::TooLarge,
                     CertificateConflict::Revision { .. }
                     | CertificateConflict::Status { .. }
                     | CertificateConflict::Active => Kind::Conflict,
                 };
-                Self::new(kind).with_detail(why.to_string())
+                Self::new(kind).with_detail(cause.to_string())
             },
-            Refused::List(why) => problem(why, &umbel_core::catalog::Conditions::default()),
-            Refused::NotFound(why) => Self::new(Kind::NotFound).with_detail(why),
-            Refused::Malformed(why) => Self::invalid("#/pem", "malformed", why),
+            Refused::List(cause) => problem(cause, &umbel_core::catalog::Conditions::default()),
+            Refused::NotFound(cause) => Self::new(Kind::NotFound).with_detail(cause),
+            Refused::Malformed(cause) => Self::invalid("#/pem", "malformed", cause),
         }
     }
 }

@@ -99,6 +99,7 @@ impl ChangeContent {
         };
         let deleted = stored.document.is_none();
         let document = stored.document.unwrap_or_default();
+
         Ok(Self::Shadow {
             shadow: match kind.name() {
                 // MQTT accepts this name. No shadow name contains a slash, so the result is unique.
@@ -148,6 +149,7 @@ impl TryFrom<Entry> for ChangeRecord {
             Change::Deleted { .. } => ChangeContent::Deleted,
             Change::LeftScope => ChangeContent::LeftScope,
         };
+
         Ok(Self {
             id: id.to_string(),
             at: record.at.into(),

@@ -54,9 +54,11 @@ pub(super) async fn list(
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     let after = parameters.after(|key| ClientId::parse(key).ok())?;
-    let (services, limit) = (&context.services, parameters.limit()?);
+    let services = &context.services;
+    let limit = parameters.limit()?;
     let prefix = parameters.text("prefix")?.unwrap_or_default();
     let page = services.clients.list(&scope, &prefix, after, limit).await?;
+
     let next = page.next.as_ref().map(ClientId::as_str);
     let missing_shards: Vec<_> = page.missing.iter().map(|shard| shard.0).collect();
     let items = page.clients;
@@ -82,13 +84,13 @@ pub(super) async fn subscriptions(
     PathParams(path): PathParams<ClientPath>,
 ) -> Result<Json<Subscriptions>, Problem> {
     let id = path.client(CLIENT)?;
-    let Some(found) = context.services.clients.subscriptions(&id).await else {
+    let Some(subscriptions) = context.services.clients.subscriptions(&id).await else {
         // Fails if the session's shard is unavailable: the session may exist.
         context.services.clients.get(&id).await?;
         return Err(Problem::not_found("MQTT session", id.as_str()));
     };
     Ok(Json(Subscriptions {
-        items: found.into_iter().map(Into::into).collect(),
+        items: subscriptions.into_iter().map(Into::into).collect(),
     }))
 }
 
@@ -143,20 +145,21 @@ pub(super) async fn kick(
 ) -> Result<Response, Problem> {
     let id = path.client(CLIENT)?;
     parameters.reject_repeats()?;
-    let how = Kick {
+    let options = Kick {
         clean_session: parameters.flag("clean_session")?,
         prevent_will: parameters.flag("prevent_will")?,
     };
-    if context.services.clients.kick(&id, how).await {
-        let said = [
-            ("clean_session", how.clean_session),
-            ("prevent_will", how.prevent_will),
+
+    if context.services.clients.kick(&id, options).await {
+        let flags = [
+            ("clean_session", options.clean_session),
+            ("prevent_will", options.prevent_will),
         ];
-        let said = said.into_iter().filter(|(_, is_so)| *is_so);
-        let said: JsonObject = said
-            .map(|(name, is_so)| (name.into(), Value::Bool(is_so)))
+        let flags = flags.into_iter().filter(|(_, is_set)| *is_set);
+        let flags: JsonObject = flags
+            .map(|(name, is_set)| (name.into(), Value::Bool(is_set)))
             .collect();
-        Ok((StatusCode::NO_CONTENT, Extension(Change::created(&said))).into_response())
+        Ok((StatusCode::NO_CONTENT, Extension(Change::created(&flags))).into_response())
     } else {
         Err(unknown(&id))
     }

@@ -141,13 +141,20 @@ async fn backup_response(
     } else {
         Tolerance::DamagedHistory
     };
-    let parts = context
+
+    let chunks = context
         .services
         .cluster
         .backup(passphrase, extras, tolerance)
         .await?;
-    let kind = HeaderValue::from_static("application/octet-stream");
-    let (streamed, parts) = StreamOutcome::watch(parts);
-    let body = Body::from_stream(parts);
-    Ok((Extension(streamed), [(header::CONTENT_TYPE, kind)], body).into_response())
+
+    let content_type = HeaderValue::from_static("application/octet-stream");
+    let (outcome, chunks) = StreamOutcome::watch(chunks);
+    let body = Body::from_stream(chunks);
+    Ok((
+        Extension(outcome),
+        [(header::CONTENT_TYPE, content_type)],
+        body,
+    )
+        .into_response())
 }

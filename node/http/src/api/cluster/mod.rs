@@ -237,8 +237,8 @@ pub(super) async fn undrain(
 }
 
 async fn set_draining(context: &Context, node: u64, draining: bool) -> Result<StatusCode, Problem> {
-    let operator = &context.services.cluster;
-    operator.set_draining(node, draining).await?;
+    let cluster = &context.services.cluster;
+    cluster.set_draining(node, draining).await?;
     tracing::info!(
         peer = node,
         draining,
@@ -326,9 +326,11 @@ pub(super) async fn create_token(
         let detail = format!("must be from 1 to {TTL_SECONDS_MAX}");
         return Err(Problem::invalid("#/ttl_seconds", "out-of-range", detail));
     }
+
     let ttl = Duration::from_secs(ttl_seconds);
     let token = context.services.cluster.create_token(ttl).await?;
     tracing::info!(ttl_seconds, "an operator created a join token");
+
     // Audit the lifetime, never the token.
     let change = Change::field("ttl_seconds", Value::from(ttl_seconds));
     Ok((StatusCode::CREATED, Extension(change), Json(token)))
@@ -375,29 +377,32 @@ pub(super) async fn set_replace_after(
     JsonBody(Replacement { seconds }): JsonBody<Replacement>,
 ) -> Result<AuditedResponse, Problem> {
     if seconds.is_some_and(|seconds| !REPLACE_AFTER_SECONDS.contains(&seconds)) {
-        let (least, most) = (REPLACE_AFTER_SECONDS.start(), REPLACE_AFTER_SECONDS.end());
-        let detail = format!("must be from {least} to {most}, or null");
+        let min = REPLACE_AFTER_SECONDS.start();
+        let max = REPLACE_AFTER_SECONDS.end();
+        let detail = format!("must be from {min} to {max}, or null");
         return Err(Problem::invalid("#/seconds", "out-of-range", detail));
     }
-    let after = seconds.map(Duration::from_secs);
-    context.services.cluster.set_replace_after(after).await?;
+
+    let delay = seconds.map(Duration::from_secs);
+    context.services.cluster.set_replace_after(delay).await?;
     tracing::info!(
         seconds,
         "an operator set the delay after which an unreachable node is replaced"
     );
+
     let seconds = seconds.map_or(Value::Null, Value::from);
     Ok(changed(Change::field("seconds", seconds)))
 }
 
 impl From<OperatorError> for Problem {
-    fn from(denied: OperatorError) -> Self {
-        let kind = match &denied {
+    fn from(error: OperatorError) -> Self {
+        let kind = match &error {
             OperatorError::NotFound(_) => Kind::NotFound,
             OperatorError::Conflict(_) => Kind::Conflict,
             OperatorError::NoQuorum(_) => Kind::NoQuorum,
             // The cause is already logged.
             OperatorError::Internal(_) => return Self::new(Kind::Internal),
         };
-        Self::new(kind).with_detail(denied.to_string())
+        Self::new(kind).with_detail(error.to_string())
     }
 }

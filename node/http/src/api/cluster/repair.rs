@@ -67,6 +67,7 @@ pub(crate) async fn repair(
             "must name at least one node",
         ));
     }
+
     let lost = lost_nodes.into_iter().map(NodeId).collect();
     let report = context
         .services
@@ -107,6 +108,7 @@ pub(crate) async fn set_replicas(
             "must be 3 or 5",
         ));
     }
+
     context.services.cluster.set_replicas(replicas).await?;
     Ok(changed(Change::field(
         "replicas",

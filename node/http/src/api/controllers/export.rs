@@ -52,15 +52,16 @@ struct ExportParams {
 pub(super) async fn export(tables: Tables, parameters: Parameters) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     let query: ExportParams = parameters.parse()?;
-    let only = query
+    let csv_table = query
         .csv
         .as_deref()
         .map(|name| table("query:csv", name))
         .transpose()?;
+
     let mut export = Export {
         tables,
-        is_csv: only.is_some(),
-        left: only.map_or_else(
+        is_csv: csv_table.is_some(),
+        left: csv_table.map_or_else(
             || Table::ALL.into_iter().rev().collect(),
             |table| vec![table],
         ),
@@ -73,15 +74,16 @@ pub(super) async fn export(tables: Tables, parameters: Parameters) -> Result<Res
         if export.left.is_empty() {
             return Ok(None);
         }
-        let part = export.next_chunk().await.map_err(io::Error::other)?;
-        Ok::<_, io::Error>(Some((part, export)))
+        let chunk = export.next_chunk().await.map_err(io::Error::other)?;
+        Ok::<_, io::Error>(Some((chunk, export)))
     });
-    let (kind, file) = only.map_or_else(
+
+    let (content_type, file) = csv_table.map_or_else(
         || ("application/json", "controller-metadata.json".to_owned()),
         |table| ("text/csv; charset=utf-8", format!("{table}.csv")),
     );
     let headers = [
-        (header::CONTENT_TYPE, kind.to_owned()),
+        (header::CONTENT_TYPE, content_type.to_owned()),
         (
             header::CONTENT_DISPOSITION,
             format!("attachment; filename=\"{file}\""),
@@ -117,15 +119,17 @@ impl Export {
                 } else {
                     ','
                 };
-                let head = if self.is_csv {
+                let header = if self.is_csv {
                     csv_header(table)
                 } else {
                     format!("{opening}\n\"{table}\": [")
                 };
-                out += &head;
-                (self.scan, self.has_rows) = (Some(self.tables.store.scan(table, None)), false);
+                out += &header;
+                self.scan = Some(self.tables.store.scan(table, None));
+                self.has_rows = false;
                 continue;
             };
+
             let Some(group) = scan.advance().await? else {
                 self.scan = None;
                 self.left.pop();
@@ -138,6 +142,7 @@ impl Export {
                 }
                 continue;
             };
+
             for row in group.rows(table).map(|row| self.tables.redact(row)) {
                 if self.is_csv {
                     out += &csv_line(&row);

@@ -99,34 +99,43 @@ pub(super) async fn import(
     parameters.reject_repeats()?;
     let query: ImportParams = parameters.parse()?;
     let dry_run = query.dry_run;
-    let named = query
+    let named_table = query
         .table
         .as_deref()
         .map(|name| table("query:table", name));
-    let name = named.transpose()?.map_or("the body", |table| table.name());
-    let _turn = IMPORT_PERMITS.acquire().await;
+    let name = named_table
+        .transpose()?
+        .map_or("the body", |table| table.name());
+
+    let _permit = IMPORT_PERMITS.acquire().await;
     let files = files(&headers, name, read_body(body).await?).await?;
     let read = spawn_blocking(move || read(&files)).await;
     let import = read.map_err(|_panic| Problem::new(Kind::Internal))??;
+
     let mut warnings: Vec<String> = import.warnings.iter().cloned().collect();
     let plan = Box::pin(tables.store.import(import, dry_run)).await?;
-    let plan = plan.map_err(|faults| invalid(&faults))?;
+    let plan = plan.map_err(|errors| invalid(&errors))?;
     warnings.extend(plan.warnings);
+
     let counts = plan.counts;
-    let is_change = !dry_run && counts.values().any(|one| one.created + one.updated > 0);
-    let counted = |Counts {
-                       created,
-                       updated,
-                       unchanged,
-                   }| RowCounts {
+    let is_change = !dry_run
+        && counts
+            .values()
+            .any(|table_counts| table_counts.created + table_counts.updated > 0);
+    let to_row_counts = |Counts {
+                             created,
+                             updated,
+                             unchanged,
+                         }| RowCounts {
         created,
         updated,
         unchanged,
     };
     let tables: BTreeMap<_, _> = counts
         .into_iter()
-        .map(|(table, counts)| (table.to_string(), counted(counts)))
+        .map(|(table, counts)| (table.to_string(), to_row_counts(counts)))
         .collect();
+
     let change = if is_change {
         Change::created(&body::to_fields(&tables))
     } else {
@@ -146,7 +155,7 @@ async fn read_body(body: Body) -> Result<Bytes, Problem> {
     match Limited::new(body, BYTES_MAX).collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => Err(too_large()),
-        Err(_broken) => Err(Problem::invalid(
+        Err(_error) => Err(Problem::invalid(
             "#",
             "incomplete",
             "the request body is incomplete",
@@ -184,32 +193,34 @@ async fn files(
     name: &str,
     body: Bytes,
 ) -> Result<Vec<(String, Bytes)>, Problem> {
-    let said = headers
+    let content_type = headers
         .get(header::CONTENT_TYPE)
         .and_then(|value| value.to_str().ok());
-    let said = said.unwrap_or_default();
-    let essence = said.split(';').next().unwrap_or_default().trim();
+    let content_type = content_type.unwrap_or_default();
+    let essence = content_type.split(';').next().unwrap_or_default().trim();
     if !TYPES
         .iter()
-        .any(|known| essence.eq_ignore_ascii_case(known))
+        .any(|media_type| essence.eq_ignore_ascii_case(media_type))
     {
         let detail = "send application/json, text/csv or multipart/form-data";
         return Err(Problem::new(Kind::UnsupportedMediaType).with_detail(detail));
     }
-    let Ok(boundary) = multer::parse_boundary(said) else {
+
+    let Ok(boundary) = multer::parse_boundary(content_type) else {
         return Ok(vec![(name.to_owned(), body)]);
     };
-    let broken = |error: multer::Error| Problem::invalid("#", "malformed", error.to_string());
+    let malformed = |error: multer::Error| Problem::invalid("#", "malformed", error.to_string());
     let mut form = multer::Multipart::new(stream::iter([Ok::<_, Infallible>(body)]), boundary);
     let mut files = Vec::new();
-    while let Some(field) = form.next_field().await.map_err(broken)? {
+    while let Some(field) = form.next_field().await.map_err(malformed)? {
         let name = field
             .file_name()
             .or_else(|| field.name())
             .unwrap_or(name)
             .to_owned();
-        files.push((name, field.bytes().await.map_err(broken)?));
+        files.push((name, field.bytes().await.map_err(malformed)?));
     }
+
     if files.is_empty() {
         return Err(Problem::invalid("#", "missing", "the form has no file"));
     }

@@ -65,11 +65,12 @@ impl FromRequestParts<Context> for Tables {
             let detail = "these tables cover the whole fleet, but you have a device scope: use /api/v1/devices/{id}/wiring for one device";
             return Err(Problem::new(Kind::Forbidden).with_detail(detail));
         }
-        let asker = parts.extensions.get::<AuthContext>();
-        let reach = asker.map(|asker| asker.principal.rights.scope(Area::Devices, Verb::Write));
+
+        let auth = parts.extensions.get::<AuthContext>();
+        let write_scope = auth.map(|auth| auth.principal.rights.scope(Area::Devices, Verb::Write));
         Ok(Self {
             store: store(context)?,
-            may_change: reach == Some(AccessScope::Everything),
+            may_change: write_scope == Some(AccessScope::Everything),
         })
     }
 }
@@ -99,23 +100,24 @@ fn table(pointer: &str, name: &str) -> Result<Table, Problem> {
 }
 
 /// Lists each fault in `errors`, with a pointer `table/row/column`.
-fn invalid(faults: &[ImportError]) -> Problem {
-    let error = |fault: &ImportError| {
-        let place = fault.table.zip(fault.row).zip(fault.column);
+fn invalid(errors: &[ImportError]) -> Problem {
+    let to_field_error = |error: &ImportError| {
+        let location = error.table.zip(error.row).zip(error.column);
         FieldError {
-            pointer: place.map_or_else(
+            pointer: location.map_or_else(
                 || "#".to_owned(),
                 |((table, row), column)| format!("{table}/{row}/{column}"),
             ),
             code: "invalid".to_owned(),
-            detail: fault.to_string(),
+            detail: error.to_string(),
         }
     };
-    let first = faults
+
+    let first = errors
         .first()
         .map(ImportError::to_string)
         .unwrap_or_default();
     let mut problem = Problem::new(Kind::InvalidRequest).with_detail(first);
-    problem.errors = faults.iter().map(error).collect();
+    problem.errors = errors.iter().map(to_field_error).collect();
     problem
 }

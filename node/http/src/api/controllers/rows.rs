@@ -97,13 +97,18 @@ pub(super) async fn list(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    let (table, limit) = (table("path:table", &path.table)?, parameters.limit()?);
+    let table = table("path:table", &path.table)?;
+    let limit = parameters.limit()?;
     let after = parameters.after(|id| id.parse().ok().filter(|id| *id >= 0))?;
+
     let mut scan = tables.store.scan(table, after);
-    let (mut items, mut looked_at, mut last, mut next) = (Vec::new(), 0, after, None);
+    let mut items = Vec::new();
+    let mut scanned = 0;
+    let mut last = after;
+    let mut next = None;
     while let Some(group) = scan.advance().await? {
         let is_full = items.len() >= limit && group.rows(table).next().is_some();
-        if is_full || looked_at >= SCANNED_MAX {
+        if is_full || scanned >= SCANNED_MAX {
             next = last.map(|id| id.to_string());
             break;
         }
@@ -112,8 +117,10 @@ pub(super) async fn list(
                 .rows(table)
                 .map(|row| MetadataRow(tables.redact(row).to_json_object())),
         );
-        (looked_at, last) = (looked_at + 1, Some(group.id));
+        scanned = scanned + 1;
+        last = Some(group.id);
     }
+
     let columns = table.columns().iter().map(|column| column.name).collect();
     Ok(parameters.page(next.as_deref(), |next| MetadataPage {
         columns,
@@ -164,19 +171,21 @@ pub(super) async fn get(
 pub(super) async fn put(
     tables: Tables,
     PathParams(path): PathParams<RowPath>,
-    JsonBody(MetadataRow(members)): JsonBody<MetadataRow>,
+    JsonBody(MetadataRow(fields)): JsonBody<MetadataRow>,
 ) -> Result<(StatusCode, Extension<Change>, Json<MetadataRow>), Problem> {
     let (table, id) = path.parse()?;
     let mut import = Import::default();
-    import.add_row(table, id, members);
+    import.add_row(table, id, fields);
     let row = import
         .row(table, id)
         .cloned()
         .filter(|_| import.faults.is_empty());
     let row = row.ok_or_else(|| invalid(&import.faults))?;
+
     let before = stored(&tables, table, id).await?;
-    let planned = Box::pin(tables.store.import(import, false)).await?;
-    planned.map_err(|faults| invalid(&faults))?;
+    let plan = Box::pin(tables.store.import(import, false)).await?;
+    plan.map_err(|errors| invalid(&errors))?;
+
     let status = if before.is_some() {
         StatusCode::OK
     } else {
@@ -221,18 +230,18 @@ pub(super) async fn delete(
 }
 
 async fn stored(tables: &Tables, table: Table, id: Id) -> Result<Option<Row>, Problem> {
-    let found = tables
+    let lookup = tables
         .store
         .read_with(|snapshot| Ok(snapshot.row(table, id).map_err(|key| vec![key])?.cloned()));
-    Ok(found.await?)
+    Ok(lookup.await?)
 }
 
 fn audit_fields(row: &Row) -> JsonObject {
-    let mut members = row.to_json_object();
-    if let Some(secret) = members.get_mut(SECRET_COLUMN) {
+    let mut fields = row.to_json_object();
+    if let Some(secret) = fields.get_mut(SECRET_COLUMN) {
         *secret = umbel_core::catalog::REDACTED_SECRET.into();
     }
-    body::to_fields(&members)
+    body::to_fields(&fields)
 }
 
 fn no_row(table: Table, id: Id) -> Problem {

@@ -106,7 +106,7 @@ pub(super) async fn get(
     let services = &context.services;
     // The request was authorized for this exact ID, so other spellings of the MAC address do not
     // match.
-    let found = match Mac::parse(id.as_str()).filter(|mac| mac.device() == id) {
+    let entry = match Mac::parse(id.as_str()).filter(|mac| mac.device() == id) {
         Some(mac) => {
             store(&context)?
                 .read_with(|snapshot| wiring(snapshot, mac))
@@ -114,12 +114,13 @@ pub(super) async fn get(
         },
         None => None,
     };
-    let Some(mut wiring) = found else {
-        let known = services.devices.get(&id).await?;
-        return known
+    let Some(mut wiring) = entry else {
+        let device = services.devices.get(&id).await?;
+        return device
             .map(|_| Json(Wiring::default()))
             .ok_or_else(|| Problem::not_found("device", id.as_str()));
     };
+
     let pins = wiring
         .connectors
         .iter_mut()
@@ -128,16 +129,17 @@ pub(super) async fn get(
     let sensors = scope
         .filter_items(services, sensors, |sensor| sensor.device.as_str())
         .await;
-    let asked: Vec<_> = sensors
+    let lookups: Vec<_> = sensors
         .iter()
         .map(|sensor| services.fleet.latest(&sensor.device))
         .collect();
-    let latest = try_join_all(asked).await?;
+    let latest = try_join_all(lookups).await?;
+
     for (sensor, latest) in sensors.into_iter().zip(latest) {
         for datapoint in &mut sensor.datapoints {
-            let found = latest.get(&datapoint.metric);
+            let entry = latest.get(&datapoint.metric);
             (datapoint.value, datapoint.at) =
-                found.map(|found| (found.value, found.at.into())).unzip();
+                entry.map(|entry| (entry.value, entry.at.into())).unzip();
         }
     }
     Ok(Json(wiring))
@@ -147,7 +149,9 @@ fn wiring(snapshot: &Snapshot, mac: Mac) -> Result<Option<Wiring>, Vec<MissingKe
     let Some(controller) = snapshot.controller(mac).map_err(|key| vec![key])? else {
         return Ok(None);
     };
-    let (mut connectors, mut missing) = (Vec::new(), Vec::new());
+
+    let mut connectors = Vec::new();
+    let mut missing = Vec::new();
     for connector in controller.rows(Table::Connectors) {
         let pin = |pin: &Row| WiredPin {
             pinid: pin.id(),
@@ -165,6 +169,7 @@ fn wiring(snapshot: &Snapshot, mac: Mac) -> Result<Option<Wiring>, Vec<MissingKe
             pins,
         });
     }
+
     connectors.sort_by_key(|connector| connector.connectornumber);
     let wiring = Wiring {
         deviceid: Some(controller.id),
@@ -179,11 +184,12 @@ fn sensor(snapshot: &Snapshot, pin: &Row) -> Result<Option<WiredSensor>, Missing
     let Some(row) = id.map_or(Ok(None), |id| snapshot.row(Table::Devices, id))? else {
         return Ok(None);
     };
+
     let datapoints = snapshot
         .template(row)?
         .map(Group::datapoints)
         .unwrap_or_default();
-    let shown = |Datapoint { metric, row }: Datapoint<'_>| WiredDatapoint {
+    let to_wired = |Datapoint { metric, row }: Datapoint<'_>| WiredDatapoint {
         datapointid: row.id(),
         metric,
         prepend: row.text("prepend").unwrap_or_default().to_owned(),
@@ -192,11 +198,12 @@ fn sensor(snapshot: &Snapshot, pin: &Row) -> Result<Option<WiredSensor>, Missing
         value: None,
         at: None,
     };
+
     Ok(Some(WiredSensor {
         deviceid: row.id(),
         devicename: name(row),
         device: sensor_device(row.id()),
-        datapoints: datapoints.into_iter().map(shown).collect(),
+        datapoints: datapoints.into_iter().map(to_wired).collect(),
     }))
 }
 

@@ -10,7 +10,7 @@ use crate::problem::Problem;
 /// Validates a patch of a device's attributes.
 pub(super) fn validate_patch(
     services: &Services,
-    said: &JsonObject,
+    current_fields: &JsonObject,
     patch: &JsonObject,
 ) -> Result<(), Problem> {
     if ["type", "groups"]
@@ -19,16 +19,17 @@ pub(super) fn validate_patch(
     {
         return Ok(());
     }
-    let patched = |from: &Attributes, patch: &JsonObject| {
+
+    let patched = |base: &Attributes, patch: &JsonObject| {
         let patch = Bytes::from(body::text(patch.clone()));
-        from.patched(&patch)
+        base.patched(&patch)
     };
     // The registry reports malformed patches.
-    let Ok(now) = patched(&Attributes::default(), said) else {
+    let Ok(current) = patched(&Attributes::default(), current_fields) else {
         return Ok(());
     };
-    match patched(&now, patch) {
-        Ok(next) => Ok(validate_attributes(services, &now, &next)?),
+    match patched(&current, patch) {
+        Ok(next) => Ok(validate_attributes(services, &current, &next)?),
         Err(_) => Ok(()),
     }
 }

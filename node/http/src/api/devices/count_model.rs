@@ -47,30 +47,31 @@ pub(crate) struct ValueCount {
 }
 
 impl From<ClusterTally> for DeviceCount {
-    fn from(counted: ClusterTally) -> Self {
+    fn from(cluster_tally: ClusterTally) -> Self {
         Self {
-            count: counted.tally.count,
-            missing_shards: numbers(&counted.missing),
+            count: cluster_tally.tally.count,
+            missing_shards: numbers(&cluster_tally.missing),
         }
     }
 }
 
 impl DeviceCounts {
     /// Keeps at most `limit` values of the field.
-    pub(crate) fn new(by: &str, mut counted: ClusterTally, limit: usize) -> Self {
-        let tally = &mut counted.tally;
+    pub(crate) fn new(group_by: &str, mut cluster_tally: ClusterTally, limit: usize) -> Self {
+        let tally = &mut cluster_tally.tally;
         tally.truncate(limit);
         let items = tally.ranked().into_iter().map(|(value, count)| ValueCount {
             value: value.to_owned(),
             count,
         });
+
         Self {
-            by: by.to_owned(),
+            by: group_by.to_owned(),
             items: items.collect(),
             others: tally.others,
             without: tally.without,
             count: tally.count,
-            missing_shards: numbers(&counted.missing),
+            missing_shards: numbers(&cluster_tally.missing),
         }
     }
 }

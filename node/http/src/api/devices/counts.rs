@@ -70,14 +70,14 @@ pub(crate) async fn count(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let filter = parse_device_filter(&parameters, &context.services.catalog)?;
-    let counted = reject_unreliable_zero(
+    let tally = reject_unreliable_zero(
         context
             .services
             .devices
             .count_devices(&scope, filter, None)
             .await?,
     )?;
-    Ok(Json(DeviceCount::from(counted)).into_response())
+    Ok(Json(DeviceCount::from(tally)).into_response())
 }
 
 /// Count devices by the value of a field.
@@ -99,28 +99,29 @@ pub(crate) async fn counts(
 ) -> Result<Response, Problem> {
     let catalog = &context.services.catalog;
     let filter = parse_device_filter(&parameters, catalog)?;
-    let by = parameters.one("by").unwrap_or_default();
+    let group_by = parameters.one("by").unwrap_or_default();
     catalog
-        .countable(by)
+        .countable(group_by)
         .map_err(|cause| Problem::invalid("query:by", "malformed", cause))?;
     let limit = parameters.limit()?;
-    let counted = reject_unreliable_zero(
+
+    let tally = reject_unreliable_zero(
         context
             .services
             .devices
-            .count_devices(&scope, filter, Some(by.to_owned()))
+            .count_devices(&scope, filter, Some(group_by.to_owned()))
             .await?,
     )?;
-    Ok(Json(DeviceCounts::new(by, counted, limit)).into_response())
+    Ok(Json(DeviceCounts::new(group_by, tally, limit)).into_response())
 }
 
 /// Rejects a count of zero while shards are unavailable: a script would take it for "no such devices".
-fn reject_unreliable_zero(counted: ClusterTally) -> Result<ClusterTally, Problem> {
-    if counted.tally.count > 0 || counted.missing.is_empty() {
-        return Ok(counted);
+fn reject_unreliable_zero(cluster_tally: ClusterTally) -> Result<ClusterTally, Problem> {
+    if cluster_tally.tally.count > 0 || cluster_tally.missing.is_empty() {
+        return Ok(cluster_tally);
     }
     Err(Problem::new(Kind::NoQuorum).with_detail(format!(
         "the number of devices is unknown: {} shards have no leader. Retry, or run `umbel ctl shard list`",
-        counted.missing.len()
+        cluster_tally.missing.len()
     )))
 }

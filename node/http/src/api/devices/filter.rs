@@ -105,6 +105,7 @@ pub(crate) fn parse_device_filter_with(
         let detail = format!("at most {TAG_FILTERS_MAX} tags");
         return Err(Problem::invalid("query:tag", "too-many", detail));
     }
+
     let selection: DeviceQueryParams = parameters.parse()?;
     let mut filter = Filter {
         presences,
@@ -119,34 +120,36 @@ pub(crate) fn parse_device_filter_with(
             .map(|text| query(text, catalog))
             .transpose()?,
     };
+
     for (name, value) in [
         ("near", options.near.as_deref()),
         ("bbox", options.bbox.as_deref()),
     ] {
         if let Some(text) = value {
             let area = Query::parse(&format!("{name}:{text:?}"));
-            let wrong = |error: QueryError| {
+            let invalid = |error: QueryError| {
                 Problem::invalid(format!("query:{name}"), "malformed", error.cause)
             };
-            filter = filter.within_scope(&area.map_err(wrong)?);
+            filter = filter.within_scope(&area.map_err(invalid)?);
         }
     }
+
     if let Some(text) = options.search.text {
-        let wrong = |detail: String| Problem::invalid("query:search", "out-of-range", detail);
-        filter = filter.within_scope(&Query::search(&text).map_err(wrong)?);
+        let invalid = |detail: String| Problem::invalid("query:search", "out-of-range", detail);
+        filter = filter.within_scope(&Query::search(&text).map_err(invalid)?);
     }
     Ok(filter)
 }
 
 fn query(text: &str, catalog: &CatalogService) -> Result<Query, Problem> {
-    let wrong = |error: &QueryError| Problem::invalid("query:q", "malformed", error.to_string());
-    let query = Query::parse_at(text, catalog.now()).map_err(|error| wrong(&error))?;
-    query.check_supported().map_err(wrong)?;
+    let invalid = |error: &QueryError| Problem::invalid("query:q", "malformed", error.to_string());
+    let query = Query::parse_at(text, catalog.now()).map_err(|error| invalid(&error))?;
+    query.check_supported().map_err(invalid)?;
     let query = catalog
         .resolve_query(&query)
-        .map_err(|error| wrong(&error))?;
+        .map_err(|error| invalid(&error))?;
     // Check again, because a dynamic group's query may use a field that is not available yet.
-    query.check_supported().map_err(wrong)?;
+    query.check_supported().map_err(invalid)?;
     Ok(query)
 }
 

@@ -78,7 +78,7 @@ pub(crate) struct Acknowledged {
 )]
 pub(crate) async fn send(
     State(context): State<Context>,
-    Extension(asker): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
     origin: Option<Extension<ClientAddress>>,
     PathParams(DevicePath { id }): PathParams<DevicePath>,
     headers: HeaderMap,
@@ -89,27 +89,33 @@ pub(crate) async fn send(
         let detail = "heartbeats require release 0.2 or later on every node";
         return Err(Problem::new(Kind::NotOwner).with_detail(detail));
     }
-    let (words, is_repaired) = read(&headers, &body)?;
-    let (said, loss) = truncate_to_fit(&words);
-    let own = asker.caller().filter(|caller| caller.device == id);
+
+    let (payload, is_repaired) = read(&headers, &body)?;
+    let (stored_payload, loss) = truncate_to_fit(&payload);
+    let device_caller = auth.caller().filter(|caller| caller.device == id);
     let heartbeat = Heartbeat {
-        principal: match own {
+        principal: match device_caller {
             Some(caller) => caller.principal.clone(),
-            None => asker.principal.name.as_ref().to_owned(),
+            None => auth.principal.name.as_ref().to_owned(),
         },
         ip: origin.map_or_else(String::new, |Extension(ClientAddress(ip))| {
             ip.to_canonical().to_string()
         }),
-        speaker: match (own, &asker.principal.by) {
+        speaker: match (device_caller, &auth.principal.by) {
             (Some(_), _) => HeartbeatSender::Itself,
             // As with MQTT, a local caller may claim to be any device.
             (None, AuthMethod::Local) => HeartbeatSender::Claim,
             (None, _) => HeartbeatSender::Other,
         },
     };
-    let noted = services.fleet.heartbeat(&id, heartbeat, said).await?;
-    let noted = noted.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
-    let not_kept = if noted.is_unkept {
+
+    let outcome = services
+        .fleet
+        .heartbeat(&id, heartbeat, stored_payload)
+        .await?;
+    let outcome = outcome.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
+
+    let not_kept = if outcome.is_unkept {
         Some("this node has reached its limit of devices whose heartbeat data it stores".to_owned())
     } else if let Some(loss) = loss {
         Some(format!(
@@ -120,15 +126,16 @@ pub(crate) async fn send(
             "the body is not valid JSON in UTF-8: its invalid values were replaced".to_owned()
         })
     };
-    let answer = Acknowledged {
+
+    let response = Acknowledged {
         ack: true,
         server_time: services.clock.wall().into(),
-        config_version: noted.configuration.version,
-        config_update_available: noted.configuration.is_waiting,
+        config_version: outcome.configuration.version,
+        config_update_available: outcome.configuration.is_waiting,
         not_kept,
     };
     // Heartbeats are not audited, because each entry costs a commit.
-    Ok((Extension(Change::Nothing), Json(answer)).into_response())
+    Ok((Extension(Change::Nothing), Json(response)).into_response())
 }
 
 /// Returns the body, and whether it had to be repaired. A `NaN` or a Latin-1 byte must not make its device offline.
@@ -138,38 +145,40 @@ fn read(headers: &HeaderMap, bytes: &Bytes) -> Result<(Value, bool), Problem> {
         body::object(headers, &bytes, body::JSON).map(Value::Object)
     };
     match object(bytes.clone()) {
-        Ok(words) => Ok((words, false)),
+        Ok(payload) => Ok((payload, false)),
         Err(problem) => {
             let repaired = repair_payload(bytes).and_then(|text| object(Bytes::from(text)).ok());
-            repaired.map(|words| (words, true)).ok_or(problem)
+            repaired.map(|payload| (payload, true)).ok_or(problem)
         },
     }
 }
 
 /// Returns the body to store, unless it is empty, and what was lost. A large body must not make its device offline.
-fn truncate_to_fit(words: &Value) -> (Option<String>, Option<String>) {
-    let stored = |words: &Value| Some(words.to_text()).filter(|text| text != "{}");
-    if fits(words) {
-        return (stored(words), None);
+fn truncate_to_fit(payload: &Value) -> (Option<String>, Option<String>) {
+    let to_stored = |payload: &Value| Some(payload.to_text()).filter(|text| text != "{}");
+    if fits(payload) {
+        return (to_stored(payload), None);
     }
-    let short = |items: usize| shortened(words, items * 32, items);
+
+    let short = |items: usize| shortened(payload, items * 32, items);
     if let Some(short) = [32, 16, 8, 4, 2, 1].into_iter().map(short).find(fits) {
         let loss = "long texts and arrays were shortened".to_owned();
-        return (stored(&short), Some(loss));
+        return (to_stored(&short), Some(loss));
     }
+
     let mut budget = Budget {
         values: HEARTBEAT_VALUES_MAX,
         bytes: HEARTBEAT_BYTES_MAX,
     };
-    let kept = budget.take(&short(4), 0);
-    let all = count(words);
-    let dropped = all.saturating_sub(kept.as_ref().map_or(0, count));
-    let loss = format!("{dropped} of {all} values were dropped");
-    (kept.as_ref().and_then(stored), Some(loss))
+    let truncated = budget.take(&short(4), 0);
+    let total = count(payload);
+    let dropped = total.saturating_sub(truncated.as_ref().map_or(0, count));
+    let loss = format!("{dropped} of {total} values were dropped");
+    (truncated.as_ref().and_then(to_stored), Some(loss))
 }
 
-fn fits(words: &Value) -> bool {
-    count(words) <= HEARTBEAT_VALUES_MAX && words.to_text().len() <= HEARTBEAT_BYTES_MAX
+fn fits(payload: &Value) -> bool {
+    count(payload) <= HEARTBEAT_VALUES_MAX && payload.to_text().len() <= HEARTBEAT_BYTES_MAX
 }
 
 /// The room that is left in a stored heartbeat.
@@ -183,20 +192,20 @@ impl Budget {
     fn take(&mut self, value: &Value, overhead: usize) -> Option<Value> {
         let values = self.values.checked_sub(1)?;
         match value {
-            Value::Object(members) => {
+            Value::Object(fields) => {
                 self.bytes = self.bytes.checked_sub(overhead + "{}".len())?;
-                let mut members: Vec<_> = members.iter().collect();
-                members.sort_by_cached_key(|(name, value)| priority(name, value));
-                let kept = members.into_iter().filter_map(|(name, value)| {
+                let mut fields: Vec<_> = fields.iter().collect();
+                fields.sort_by_cached_key(|(name, value)| priority(name, value));
+                let fitting = fields.into_iter().filter_map(|(name, value)| {
                     let key = Value::Text(Arc::clone(name)).to_text();
                     Some((Arc::clone(name), self.take(value, key.len() + ":,".len())?))
                 });
-                Some(Value::Object(kept.collect()))
+                Some(Value::Object(fitting.collect()))
             },
             Value::Array(items) => {
                 self.bytes = self.bytes.checked_sub(overhead + "[]".len())?;
-                let kept = items.iter().map_while(|item| self.take(item, ",".len()));
-                Some(Value::Array(kept.collect()))
+                let fitting = items.iter().map_while(|item| self.take(item, ",".len()));
+                Some(Value::Array(fitting.collect()))
             },
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => {
                 self.bytes = self.bytes.checked_sub(overhead + value.to_text().len())?;
@@ -215,21 +224,24 @@ fn priority(name: &str, value: &Value) -> (bool, usize) {
 }
 
 /// The value with texts of at most `bytes`, and arrays of at most `items`.
-fn shortened(value: &Value, bytes: usize, items: usize) -> Value {
-    let part = |value| shortened(value, bytes, items);
+fn shortened(value: &Value, max_bytes: usize, max_items: usize) -> Value {
+    let shorten = |value| shortened(value, max_bytes, max_items);
     match value {
-        Value::Object(members) => {
-            let members = members
+        Value::Object(fields) => {
+            let fields = fields
                 .iter()
-                .map(|(name, value)| (Arc::clone(name), part(value)));
-            Value::Object(members.collect())
+                .map(|(name, value)| (Arc::clone(name), shorten(value)));
+            Value::Object(fields.collect())
         },
-        Value::Array(all) => Value::Array(all.iter().take(items).map(part).collect()),
+        Value::Array(elements) => {
+            Value::Array(elements.iter().take(max_items).map(shorten).collect())
+        },
         // Both ends stay: a stack trace has its message at one of them.
-        Value::Text(text) if text.len() > bytes => {
-            let start = text.get(..text.floor_char_boundary(bytes / 2));
-            let end = text.get(text.ceil_char_boundary(text.len() - bytes / 2)..);
-            let (start, end) = (start.unwrap_or_default(), end.unwrap_or_default());
+        Value::Text(text) if text.len() > max_bytes => {
+            let start = text.get(..text.floor_char_boundary(max_bytes / 2));
+            let end = text.get(text.ceil_char_boundary(text.len() - max_bytes / 2)..);
+            let start = start.unwrap_or_default();
+            let end = end.unwrap_or_default();
             Value::Text(format!("{start}…{end}").into())
         },
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => value.clone(),
@@ -238,7 +250,7 @@ fn shortened(value: &Value, bytes: usize, items: usize) -> Value {
 
 fn count(value: &Value) -> usize {
     match value {
-        Value::Object(members) => members.iter().map(|(_, value)| count(value)).sum(),
+        Value::Object(fields) => fields.iter().map(|(_, value)| count(value)).sum(),
         Value::Array(items) => items.iter().map(count).sum(),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => 1,
     }

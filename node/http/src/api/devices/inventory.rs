@@ -24,21 +24,24 @@ pub(crate) struct Inventory {
 }
 
 impl From<&Attributes> for Inventory {
-    fn from(said: &Attributes) -> Self {
-        let mut all = Self::default();
-        for (field, values) in &said.derived.fields {
+    fn from(attributes: &Attributes) -> Self {
+        let mut inventory = Self::default();
+        for (field, values) in &attributes.derived.fields {
             match field.split_once('.').unwrap_or((field, "")) {
-                ("firmware", "") => all.firmware_version = values.first().cloned(),
-                ("capability", "") => all.capabilities.clone_from(values),
+                ("firmware", "") => inventory.firmware_version = values.first().cloned(),
+                ("capability", "") => inventory.capabilities.clone_from(values),
                 ("models", name) => drop(
-                    all.cv_model_versions
+                    inventory
+                        .cv_model_versions
                         .insert(name.to_owned(), values.join(", ")),
                 ),
-                ("network", name) => drop(all.network.insert(name.to_owned(), values.join(", "))),
+                ("network", name) => {
+                    drop(inventory.network.insert(name.to_owned(), values.join(", ")))
+                },
                 _ => {},
             }
         }
-        all
+        inventory
     }
 }
 

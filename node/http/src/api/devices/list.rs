@@ -66,12 +66,13 @@ pub(crate) async fn list(
     }
     let (mut devices, next) = read_page(services, &scope, filter, &parameters).await?;
     // The query also matches IDs that differ in case.
-    let is_selected = |id: &str| ids.is_empty() || ids.iter().any(|one| one.as_str() == id);
+    let is_selected = |id: &str| ids.is_empty() || ids.iter().any(|item| item.as_str() == id);
     devices.retain(|device| is_selected(device.id.as_str()));
+
     Ok(parameters.page(next.as_deref(), |next| Devices {
         items: devices
             .iter()
-            .map(|one| with_block(&context, one))
+            .map(|item| with_block(&context, item))
             .collect(),
         next,
     }))
@@ -102,6 +103,7 @@ async fn read_page(
     let query: ListOptions = parameters.parse()?;
     let sort = query.sort.as_deref().unwrap_or("id").parse::<Sort>();
     let sort = sort.map_err(|detail| Problem::invalid("query:sort", "unknown", detail))?;
+
     if sort == Sort::default() {
         let after = parameters.after(|key| DeviceId::parse(key).ok())?;
         let page = services
@@ -110,6 +112,7 @@ async fn read_page(
             .await?;
         return Ok((page.devices, page.next.map(|id| id.to_string())));
     }
+
     let after = parameters.after(|key| sort.parse_cursor(key))?;
     let page = services
         .devices

@@ -79,16 +79,20 @@ pub(crate) async fn get(
     let mut view = view(&parameters)?;
     catalog.read(|catalog| {
         let sites = catalog.site_positions().into_iter();
-        view.sites = sites.map(|(name, at)| (name.to_string(), at)).collect();
+        view.sites = sites
+            .map(|(name, position)| (name.to_string(), position))
+            .collect();
     });
+
     let query: Viewport = parameters.parse()?;
-    let silent = match query.at.as_deref() {
+    let missing_nodes = match query.at.as_deref() {
         Some(text) => rewind(&mut view, &context.services, text).await?,
         None => 0,
     };
+
     let level = view.level();
     let (map, missing) = context.services.devices.map(&scope, filter, view).await?;
-    let bytes = encode_map(&map, level, missing.len() + silent);
+    let bytes = encode_map(&map, level, missing.len() + missing_nodes);
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], bytes).into_response())
 }
 
@@ -107,6 +111,7 @@ fn view(parameters: &Parameters) -> Result<MapView, Problem> {
                 format!("the level must be from 0 to {}", MapView::LEVEL_MAX),
             )
         })?;
+
     let (south_west, north_east): (Position, Position) =
         Geofence::corners(query.view.as_deref().unwrap_or("-180,-90,180,90")).map_err(|cause| {
             Problem::invalid("query:view", "malformed", cause.replace("`bbox`", "`view`"))
@@ -125,11 +130,13 @@ async fn rewind(view: &mut MapView, services: &Services, text: &str) -> Result<u
             "must be a time like `-3h` or `2026-12-05T08:00:00Z`",
         )
     })?;
+
     let past = changed_since(services, at.min(now)).await?;
     if past.devices().map(|(id, _)| id.len() + 3).sum::<usize>() > CHANGED_BYTES_MAX {
         let detail = "too many devices have changed their state since then: choose a later time";
         return Err(Problem::new(Kind::TooLarge).with_detail(detail));
     }
+
     let changed = past
         .devices()
         .filter_map(|(id, state)| Some((DeviceId::parse(id).ok()?, state)));
@@ -141,6 +148,7 @@ fn encode_map(map: &DeviceMap, level: u8, missing: usize) -> Vec<u8> {
     let mut bytes = vec![FORMAT, level];
     bytes.put_u16_le(u16::try_from(missing).unwrap_or(u16::MAX));
     bytes.put_u32_le(map.unplaced);
+
     for cluster in map.clusters.values() {
         for degrees in cluster.center().into_iter().chain(cluster.bounds()) {
             bytes.put_i32_le(degrees);

@@ -122,6 +122,7 @@ pub(super) async fn get(
         let tag = (header::ETAG, etag::for_version(device.record.revision));
         return Ok((StatusCode::NOT_MODIFIED, [tag]).into_response());
     }
+
     // Return the record even if these lookups fail.
     let (heartbeat, latest) = tokio::join!(
         context.services.fleet.last_heartbeat_payload(&id),
@@ -131,14 +132,15 @@ pub(super) async fn get(
         heartbeat.is_err().then_some("heartbeat"),
         latest.is_err().then_some("metrics"),
     ];
-    let shown = Device {
+
+    let body = Device {
         unavailable: unavailable.into_iter().flatten().collect(),
         heartbeat: heartbeat.unwrap_or_default().and_then(LastHeartbeat::new),
         metrics: latest_values(latest.unwrap_or_default()),
         ..with_block(&context, &device)
     };
     let tag = (header::ETAG, etag::for_version(device.record.revision));
-    Ok(([tag], Json(shown)).into_response())
+    Ok(([tag], Json(body)).into_response())
 }
 
 /// Create a device or replace its attributes.
@@ -174,38 +176,41 @@ pub(super) async fn put(
     body: Bytes,
 ) -> Result<Response, Problem> {
     let conditions = Preconditions::read(&headers)?;
-    let wanted: Registration = body::parse_body(&headers, &body)?;
-    validate_fields(&body::to_fields(&wanted))?;
+    let registration: Registration = body::parse_body(&headers, &body)?;
+    validate_fields(&body::to_fields(&registration))?;
+
     for _ in 0..ATTEMPTS {
         let current = context.services.devices.get(&id).await?;
         conditions.check(current.as_ref().map(|device| device.record.revision))?;
-        let next = Attributes::default().patched(&body::bytes(&wanted));
+        let next = Attributes::default().patched(&body::bytes(&registration));
         authorize(&context, &caller, (&id, current.as_ref()), next.ok()).await?;
-        let after = body::to_fields(&wanted);
+        let after = body::to_fields(&registration);
         let before = current
             .as_ref()
             .map(registration_fields)
             .unwrap_or_default();
         validate_patch(&context.services, &before, &after)?;
+
         // Audit the write as a creation if the device is not registered yet.
-        let known = current.as_ref().filter(|device| device.record.listed);
-        let change = Change::replaced(known.map(registration_fields).as_ref(), &after);
-        let (status, written) = match current {
+        let registered = current.as_ref().filter(|device| device.record.listed);
+        let change = Change::replaced(registered.map(registration_fields).as_ref(), &after);
+
+        let (status, result) = match current {
             None => (
                 StatusCode::CREATED,
                 context.services.devices.create(&id, body.clone()).await,
             ),
             Some(device) => {
-                let patch = replacement_patch(&device, &wanted);
+                let patch = replacement_patch(&device, &registration);
                 let revision = Some(device.record.revision);
-                let written = context.services.devices.patch(&id, patch, revision).await;
+                let result = context.services.devices.patch(&id, patch, revision).await;
                 (
                     StatusCode::OK,
-                    ensure_listed(&context.services, &id, written).await,
+                    ensure_listed(&context.services, &id, result).await,
                 )
             },
         };
-        match written {
+        match result {
             Ok(device) => {
                 return Ok((Extension(change), device_response(status, &device)).into_response());
             },
@@ -251,18 +256,20 @@ pub(super) async fn patch(
     let conditions = Preconditions::read(&headers)?;
     let patch = body::object(&headers, &body, body::MERGE_PATCH)?;
     validate_fields(&patch)?;
+
     for _ in 0..ATTEMPTS {
         let (mut revision, before) = check_preconditions(&context, &id, &conditions).await?;
         validate_patch(&context.services, &before, &patch)?;
         if !caller.rights.manages_all_devices()
             && let Some(device) = context.services.devices.get(&id).await?
         {
-            let now = &device.record;
-            let next = now.attributes.patched(&body);
+            let record = &device.record;
+            let next = record.attributes.patched(&body);
             authorize(&context, &caller, (&id, Some(&device)), next.ok()).await?;
             // Write only the revision that was authorized.
-            revision = revision.or(Some(now.revision));
+            revision = revision.or(Some(record.revision));
         }
+
         match context
             .services
             .devices
@@ -313,7 +320,9 @@ pub(super) async fn delete(
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     let query: DeleteDeviceParams = parameters.parse()?;
-    let (with_shadows, with_retained) = (query.shadows, query.retained);
+    let with_shadows = query.shadows;
+    let with_retained = query.retained;
+
     let grantor = Grantor::new(&context.services, &caller.rights);
     if with_shadows
         && !grantor
@@ -343,13 +352,14 @@ pub(super) async fn delete(
         let (revision, before) = match check_preconditions(&context, &id, &conditions).await {
             // A deleted device may still have shadows, retained messages or history.
             Err(problem) if problem.kind == Kind::NotFound && with_leftovers => Default::default(),
-            checked => checked?,
+            result => result?,
         };
+
         match context.services.devices.delete(&id, revision).await {
             Ok(()) => {
-                let gone = delete_leftovers(&context, &id, &query).await;
-                let answer = gone.map(|_count| StatusCode::NO_CONTENT).into_response();
-                return Ok((Extension(Change::deleted(&before)), answer).into_response());
+                let cleanup = delete_leftovers(&context, &id, &query).await;
+                let response = cleanup.map(|_count| StatusCode::NO_CONTENT).into_response();
+                return Ok((Extension(Change::deleted(&before)), response).into_response());
             },
             Err(EditError::NotFound) if with_leftovers => {
                 let count = delete_leftovers(&context, &id, &query).await?;
@@ -379,11 +389,12 @@ async fn delete_leftovers(
             .broker
             .retained_clear(&id.clone().into())
             .await;
-        cleared.map_err(|_unavailable| {
+        cleared.map_err(|_error| {
             let detail = "the device is deleted, but some of its retained messages may remain: repeat the request when every shard has a leader and every node runs release 0.3 or later";
             Problem::new(Kind::OutcomeUnknown).with_detail(detail)
         })?;
     }
+
     let count = if query.shadows {
         shadows::delete_all(context, id).await?
     } else {
@@ -393,7 +404,7 @@ async fn delete_leftovers(
     // The deletions above add entries to the history.
     if query.history {
         let erased = Box::pin(context.services.history.erasures.erase(id)).await;
-        erased.map_err(|_unavailable| {
+        erased.map_err(|_error| {
             let detail = "the device is deleted, but its history may remain: repeat the request when every shard has a leader";
             Problem::new(Kind::OutcomeUnknown).with_detail(detail)
         })?;
@@ -416,23 +427,24 @@ async fn authorize(
 /// Validates each field separately to locate an error, because the registry validates a patch as a
 /// whole.
 pub(super) fn validate_fields(patch: &JsonObject) -> Result<(), Problem> {
-    let judge = |pointer: String, patch: JsonObject| {
+    let validate = |pointer: String, patch: JsonObject| {
         let patch = Bytes::from(body::text(patch));
-        let judged = Attributes::default().patched(&patch);
-        judged.map_err(|error| Problem::invalid(pointer, "invalid", error.to_string()))
+        let result = Attributes::default().patched(&patch);
+        result.map_err(|error| Problem::invalid(pointer, "invalid", error.to_string()))
     };
-    let only =
+    let single_field =
         |name: &Arc<str>, value: &Value| JsonObject::from_iter([(Arc::clone(name), value.clone())]);
+
     for (name, value) in patch.iter() {
         let pointer = format!("#/{}", escape_token(name));
         if let Value::Object(entries) = value {
             for (entry, value) in entries.iter() {
                 let pointer = format!("{pointer}/{}", escape_token(entry));
-                let one = Value::Object(only(entry, value));
-                judge(pointer, only(name, &one))?;
+                let nested = Value::Object(single_field(entry, value));
+                validate(pointer, single_field(name, &nested))?;
             }
         }
-        judge(pointer, only(name, value))?;
+        validate(pointer, single_field(name, value))?;
     }
     Ok(())
 }
@@ -460,25 +472,29 @@ fn registration_fields(device: &DeviceView) -> JsonObject {
 
 /// Builds the patch that replaces a device's attributes. The system-managed enrollment attribute is
 /// kept unless the request names it.
-fn replacement_patch(device: &DeviceView, wanted: &Registration) -> Bytes {
-    let mut wanted = wanted.clone();
-    if let Some(enrolled) = device.record.attributes.free.get(ENROLLMENT_ATTRIBUTE) {
-        let attributes = wanted.attributes.entry(ENROLLMENT_ATTRIBUTE.to_owned());
-        attributes.or_insert_with(|| enrolled.clone());
+fn replacement_patch(device: &DeviceView, registration: &Registration) -> Bytes {
+    let mut registration = registration.clone();
+    if let Some(enrollment) = device.record.attributes.free.get(ENROLLMENT_ATTRIBUTE) {
+        let attributes = registration
+            .attributes
+            .entry(ENROLLMENT_ATTRIBUTE.to_owned());
+        attributes.or_insert_with(|| enrollment.clone());
     }
-    let patch =
-        JsonObject::replacement_patch(&registration_fields(device), &body::to_fields(&wanted));
+    let patch = JsonObject::replacement_patch(
+        &registration_fields(device),
+        &body::to_fields(&registration),
+    );
     body::text(patch).into()
 }
 
 fn with_block(context: &Context, device: &DeviceView) -> Device {
     let certificates = &context.services.certificates;
-    let until = device
+    let blocked_until = device
         .id
         .as_device()
         .and_then(|id| certificates.blocked_until(&id));
     Device {
-        blocked_until: until.map(Into::into),
+        blocked_until: blocked_until.map(Into::into),
         ..Device::from(device)
     }
 }

@@ -108,19 +108,21 @@ pub(crate) struct Device {
 impl From<&DeviceView> for Device {
     fn from(view: &DeviceView) -> Self {
         let record = view.record.as_ref();
-        let said = &record.attributes;
-        let place = |wanted| {
-            said.facts()
-                .find(|(name, _)| *name == wanted)
+        let attributes = &record.attributes;
+        let fact = |key| {
+            attributes
+                .facts()
+                .find(|(name, _)| *name == key)
                 .map(|(_, value)| value.to_owned())
         };
+
         Self {
             id: view.id.as_str().to_owned(),
             state: record.presence.into(),
             reason: Some(record.reason.as_str().to_owned()),
             since: Some(record.since.into()),
             evidence: Some(record.evidence.as_str().to_owned()),
-            relay: said
+            relay: attributes
                 .relayed
                 .as_ref()
                 .and_then(|state| Some(state.relay.as_ref()?.client.to_string())),
@@ -136,20 +138,20 @@ impl From<&DeviceView> for Device {
             config_version: (record.config_version > 0).then_some(record.config_version),
             configuration: Version::from_number(record.config_version)
                 .map(|version| version.to_string()),
-            r#type: said.device_type.clone(),
-            site: said.site.clone(),
-            region: said.region.clone(),
-            groups: said.groups.clone(),
-            tags: said.tags.clone(),
-            attributes: said.free.clone(),
+            r#type: attributes.device_type.clone(),
+            site: attributes.site.clone(),
+            region: attributes.region.clone(),
+            groups: attributes.groups.clone(),
+            tags: attributes.tags.clone(),
+            attributes: attributes.free.clone(),
             location: Location {
-                zone: place("zone"),
-                floor: place("floor"),
-                description: said.location.description.clone(),
-                gps: said.position(),
+                zone: fact("zone"),
+                floor: fact("floor"),
+                description: attributes.location.description.clone(),
+                gps: attributes.position(),
             },
-            maintenance: said.maintenance,
-            inventory: said.into(),
+            maintenance: attributes.maintenance,
+            inventory: attributes.into(),
             revision: record.revision,
             listed: record.listed,
             created_at: Some(record.created_at.into()),
@@ -168,10 +170,10 @@ pub(crate) struct LastHeartbeat {
 }
 
 impl LastHeartbeat {
-    pub(crate) fn new(words: HeartbeatPayload) -> Option<Self> {
+    pub(crate) fn new(payload: HeartbeatPayload) -> Option<Self> {
         Some(Self {
-            at: words.at.into(),
-            said: RawValue::from_string(words.said).ok()?,
+            at: payload.at.into(),
+            said: RawValue::from_string(payload.said).ok()?,
         })
     }
 }
@@ -292,16 +294,16 @@ pub(crate) struct Registration {
 }
 
 impl From<&Attributes> for Registration {
-    fn from(said: &Attributes) -> Self {
+    fn from(attributes: &Attributes) -> Self {
         Self {
-            r#type: said.device_type.clone(),
-            site: said.site.clone(),
-            region: said.region.clone(),
-            groups: said.groups.clone(),
-            tags: said.tags.clone(),
-            attributes: said.free.clone(),
-            location: said.location.clone(),
-            maintenance: said.maintenance.then_some(true),
+            r#type: attributes.device_type.clone(),
+            site: attributes.site.clone(),
+            region: attributes.region.clone(),
+            groups: attributes.groups.clone(),
+            tags: attributes.tags.clone(),
+            attributes: attributes.free.clone(),
+            location: attributes.location.clone(),
+            maintenance: attributes.maintenance.then_some(true),
         }
     }
 }
@@ -343,12 +345,13 @@ fn text(bytes_max: usize) -> ObjectBuilder {
         .max_length(Some(bytes_max))
 }
 
-fn entries(names: &str, bytes_max: usize) -> Object {
+fn entries(name_pattern: &str, bytes_max: usize) -> Object {
     let name = ObjectBuilder::new()
         .schema_type(Type::String)
-        .pattern(Some(names))
+        .pattern(Some(name_pattern))
         .min_length(Some(1))
         .max_length(Some(NAME_BYTES_MAX));
+
     ObjectBuilder::new()
         .schema_type(Type::Object)
         .property_names(Some(name.build()))
@@ -371,11 +374,11 @@ pub(crate) struct Quarantined {
 }
 
 impl From<umbel_actors::Quarantined> for Quarantined {
-    fn from(one: umbel_actors::Quarantined) -> Self {
+    fn from(entry: umbel_actors::Quarantined) -> Self {
         Self {
-            id: one.device.into(),
-            reason: format!("{} failures, the last: {}", one.failures, one.message),
-            since: Some(one.since.into()),
+            id: entry.device.into(),
+            reason: format!("{} failures, the last: {}", entry.failures, entry.message),
+            since: Some(entry.since.into()),
         }
     }
 }

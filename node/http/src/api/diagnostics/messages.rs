@@ -112,13 +112,13 @@ struct RetainedMessages {
 
 impl MqttMessage {
     fn new(topic: String, at: Moment, retained: bool, payload: &[u8]) -> Self {
-        let shown = payload.get(..PAYLOAD_BYTES_MAX).unwrap_or(payload);
+        let excerpt = payload.get(..PAYLOAD_BYTES_MAX).unwrap_or(payload);
         Self {
             topic,
             at,
             retained,
             size: payload.len(),
-            payload: Payload::from_bytes(shown, shown.len() < payload.len()),
+            payload: Payload::from_bytes(excerpt, excerpt.len() < payload.len()),
         }
     }
 }
@@ -137,58 +137,61 @@ impl MqttMessage {
 pub(super) async fn publish(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
-    JsonBody(said): JsonBody<NewMessage>,
+    JsonBody(body): JsonBody<NewMessage>,
 ) -> Result<Response, Problem> {
-    let wrong =
-        |member: &str, detail: &str| Problem::invalid(format!("#/{member}"), "invalid", detail);
-    if !client_may_publish(&said.topic) || holds_credentials(&said.topic) {
-        return Err(wrong(
+    let invalid =
+        |field: &str, detail: &str| Problem::invalid(format!("#/{field}"), "invalid", detail);
+    if !client_may_publish(&body.topic) || holds_credentials(&body.topic) {
+        return Err(invalid(
             "topic",
             "this topic is reserved for the server or for provisioning",
         ));
     }
-    let payload = match (said.payload, said.payload_base64) {
+
+    let payload = match (body.payload, body.payload_base64) {
         (Some(_), Some(_)) => {
-            return Err(wrong(
+            return Err(invalid(
                 "payload_base64",
                 "a message can have only one payload",
             ));
         },
-        (None, Some(coded)) => STANDARD
-            .decode(coded.trim())
-            .map_err(|_wrong| wrong("payload_base64", "is not valid Base64"))?,
+        (None, Some(encoded)) => STANDARD
+            .decode(encoded.trim())
+            .map_err(|_error| invalid("payload_base64", "is not valid Base64"))?,
         (text, None) => text.unwrap_or_default().into_bytes(),
     };
     let levels = [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce];
     let qos = *levels
-        .get(usize::from(said.qos))
-        .ok_or_else(|| wrong("qos", "QoS must be 0, 1 or 2"))?;
-    authorize_topics(&context.services, &principal, &said.topic, Verb::Write).await?;
+        .get(usize::from(body.qos))
+        .ok_or_else(|| invalid("qos", "QoS must be 0, 1 or 2"))?;
+
+    authorize_topics(&context.services, &principal, &body.topic, Verb::Write).await?;
     // The payload may hold a secret, and stays out of the audit log.
     let change = Extension(Change::field(
         "topic",
-        Value::Text(said.topic.as_str().into()),
+        Value::Text(body.topic.as_str().into()),
     ));
     let message = Message {
-        retain: said.retain,
+        retain: body.retain,
         ..Message::from_cluster(
-            said.topic,
+            body.topic,
             payload.into(),
             qos,
             context.services.clock.shared(),
         )
     };
-    let published = match scoped_author(&context.services, &principal, &message).await? {
+
+    let result = match scoped_author(&context.services, &principal, &message).await? {
         Some(author) => context.services.clients.publish_as(message, &author).await,
         None => context.services.clients.publish(message).await,
     };
-    published.map_err(|refused| match refused {
-        PublishError::Topic(_) => wrong("topic", &refused.to_string()),
-        PublishError::Retain => wrong("retain", &refused.to_string()),
+    result.map_err(|error| match error {
+        PublishError::Topic(_) => invalid("topic", &error.to_string()),
+        PublishError::Retain => invalid("retain", &error.to_string()),
         PublishError::QuotaExceeded => {
-            Problem::new(Kind::Overloaded).with_detail(refused.to_string())
+            Problem::new(Kind::Overloaded).with_detail(error.to_string())
         },
-        PublishError::TooLarge => Problem::new(Kind::TooLarge).with_detail(refused.to_string()),
+        PublishError::TooLarge => Problem::new(Kind::TooLarge).with_detail(error.to_string()),
         PublishError::Unavailable => Refused::Unknown.into(),
     })?;
     Ok((StatusCode::NO_CONTENT, change).into_response())
@@ -218,15 +221,16 @@ pub(super) async fn watch(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    let wrong = |detail: String| Problem::invalid("query:filter", "malformed", detail);
+    let invalid = |detail: String| Problem::invalid("query:filter", "malformed", detail);
     let text = parameters.one("filter").unwrap_or_default().to_owned();
     let filter =
-        Filter::parse(&text, &Limits::default()).map_err(|error| wrong(error.to_string()))?;
+        Filter::parse(&text, &Limits::default()).map_err(|error| invalid(error.to_string()))?;
     if filter.group().is_some() {
-        return Err(wrong(
+        return Err(invalid(
             "a shared subscription would take messages away from its members".to_owned(),
         ));
     }
+
     authorize_topics(&context.services, &principal, &text, Verb::Read).await?;
     let permit = context.stream_slot(&principal)?;
     let watch = context.services.broker.watch(&text, &principal.name).await;
@@ -236,16 +240,18 @@ pub(super) async fn watch(
             reason.label()
         ))
     })?;
-    let paced = ThrottledWatch {
+
+    let throttled = ThrottledWatch {
         watch,
         services: Arc::clone(&context.services),
         second_ends: Instant::now() + SECOND,
         seen: 0,
     };
-    let held = (permit, names::GaugeGuard::new(names::STREAMS, "api"));
-    let frames = stream::unfold((paced, held), |(mut paced, held)| async move {
-        Some((paced.next().await?, (paced, held)))
+    let guards = (permit, names::GaugeGuard::new(names::STREAMS, "api"));
+    let frames = stream::unfold((throttled, guards), |(mut throttled, guards)| async move {
+        Some((throttled.next().await?, (throttled, guards)))
     });
+
     let events = stream::iter([sse::Event::default().comment("subscribed")]).chain(frames);
     let events = events.take_until(Box::pin(wait_until_unauthorized(
         context.clone(),
@@ -260,19 +266,20 @@ pub(super) async fn watch(
 }
 
 /// Resolves when the caller loses the permission, or the device leaves the caller's scope.
-async fn wait_until_unauthorized(context: Context, mut who: Principal, filter: String) {
-    if matches!(who.by, AuthMethod::Local | AuthMethod::Anonymous) {
+async fn wait_until_unauthorized(context: Context, mut principal: Principal, filter: String) {
+    if matches!(principal.by, AuthMethod::Local | AuthMethod::Anonymous) {
         return std::future::pending().await;
     }
-    while authorize_topics(&context.services, &who, &filter, Verb::Read)
+
+    while authorize_topics(&context.services, &principal, &filter, Verb::Read)
         .await
         .is_ok()
     {
         sleep(SECOND).await;
-        let Ok(now) = context.gatekeeper.revalidate(&who) else {
+        let Ok(revalidated) = context.gatekeeper.revalidate(&principal) else {
             return;
         };
-        who = now;
+        principal = revalidated;
     }
 }
 
@@ -299,21 +306,23 @@ impl ThrottledWatch {
                     );
                 }
             }
+
             // Yield to the scheduler, because a busy topic is always ready.
             tokio::task::consume_budget().await;
             let Ok(message) = timeout_at(self.second_ends, self.watch.next()).await else {
                 continue;
             };
             let message = message?;
+
             self.seen = self.seen.saturating_add(1);
             if self.seen <= PER_SECOND_MAX && !holds_credentials(&message.topic) {
-                let shown = MqttMessage::new(
+                let data = MqttMessage::new(
                     message.topic,
                     self.services.clock.wall().into(),
                     message.retain,
                     &message.payload,
                 );
-                return sse::Event::default().event("message").json_data(shown).ok();
+                return sse::Event::default().event("message").json_data(data).ok();
             }
         }
     }
@@ -342,6 +351,7 @@ pub(super) async fn retained(
         let detail = "you have a device scope: subscribe to `umbel/devices/ID/#` to get the retained messages of one device";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
+
     parameters.reject_repeats()?;
     let after = parameters.after(|topic| Some(topic.to_owned()))?;
     let page = context
@@ -349,7 +359,8 @@ pub(super) async fn retained(
         .broker
         .retained_list(after.as_deref(), parameters.limit()?)
         .await;
-    let page = page.map_err(|why| Problem::new(Kind::NotOwner).with_detail(why.to_string()))?;
+    let page = page.map_err(|error| Problem::new(Kind::NotOwner).with_detail(error.to_string()))?;
+
     let items = page.messages.into_iter().map(|message| {
         MqttMessage::new(
             message.topic,

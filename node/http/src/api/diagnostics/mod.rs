@@ -44,10 +44,10 @@ struct Payload {
 
 impl Payload {
     /// If `is_cut` is set, the bytes may end in the middle of a character.
-    fn from_bytes(bytes: &[u8], is_cut: bool) -> Self {
+    fn from_bytes(bytes: &[u8], is_truncated: bool) -> Self {
         let text = match std::str::from_utf8(bytes) {
             Ok(text) => Some(text),
-            Err(error) if is_cut && error.error_len().is_none() => {
+            Err(error) if is_truncated && error.error_len().is_none() => {
                 bytes.utf8_chunks().next().map(|chunk| chunk.valid())
             },
             Err(_binary) => None,
@@ -101,10 +101,10 @@ async fn slow_consumers(
         .clients
         .diagnose(DiagnosticsRequest::Backlogs)
         .await?;
-    let mut all = Vec::new();
-    for (node, answer) in diagnosis.answers {
-        if let DiagnosticsResponse::Backlogs(backlogs) = answer {
-            all.extend(backlogs.into_iter().map(|backlog| SlowConsumer {
+    let mut consumers = Vec::new();
+    for (node, response) in diagnosis.answers {
+        if let DiagnosticsResponse::Backlogs(backlogs) = response {
+            consumers.extend(backlogs.into_iter().map(|backlog| SlowConsumer {
                 client: backlog.client.to_string(),
                 node: node.0,
                 connected: backlog.is_connected,
@@ -113,10 +113,11 @@ async fn slow_consumers(
             }));
         }
     }
+
     let mut items = scope
-        .filter_items(&context.services, all, |one| &one.client)
+        .filter_items(&context.services, consumers, |consumer| &consumer.client)
         .await;
-    items.sort_by_key(|one| Reverse(one.queued));
+    items.sort_by_key(|consumer| Reverse(consumer.queued));
     items.truncate(BACKLOGS_MAX);
     Ok(Json(SlowConsumers {
         items,

@@ -122,14 +122,14 @@ pub(super) async fn start(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     PathParams(DevicePath { id }): PathParams<DevicePath>,
-    JsonBody(said): JsonBody<NewTrace>,
+    JsonBody(body): JsonBody<NewTrace>,
 ) -> Result<(Extension<Change>, Json<Trace>), Problem> {
-    let span = said
+    let duration = body
         .duration
         .as_deref()
         .map_or(Some(DEFAULT_DURATION), parse_span);
-    let span = span
-        .filter(|span| !span.is_zero() && *span <= DURATION_MAX)
+    let duration = duration
+        .filter(|duration| !duration.is_zero() && *duration <= DURATION_MAX)
         .ok_or_else(|| {
             Problem::invalid(
                 "#/duration",
@@ -137,25 +137,27 @@ pub(super) async fn start(
                 "must be a duration like `30s` or `5m`, and at most one hour",
             )
         })?;
+
     let client = ClientId::from(id);
-    if said.payloads {
+    if body.payloads {
         may_see_payloads(&context, &principal, &client).await?;
     }
+
     let now = context.services.clock.shared();
-    let recording = TraceSettings {
+    let settings = TraceSettings {
         started_at: now,
-        until: now + span,
-        has_payloads: said.payloads,
+        until: now + duration,
+        has_payloads: body.payloads,
     };
     let diagnosis = context
         .services
         .clients
-        .diagnose(DiagnosticsRequest::StartTrace(client.clone(), recording))
+        .diagnose(DiagnosticsRequest::StartTrace(client.clone(), settings))
         .await?;
     if diagnosis
         .answers
         .values()
-        .any(|answer| *answer == DiagnosticsResponse::Full)
+        .any(|response| *response == DiagnosticsResponse::Full)
     {
         context
             .services
@@ -166,7 +168,8 @@ pub(super) async fn start(
             format!("{TRACES_MAX} traces are already running: stop one, or wait until one ends");
         return Err(Problem::new(Kind::Conflict).with_detail(detail));
     }
-    let change = Extension(Change::field("payloads", Value::Bool(said.payloads)));
+
+    let change = Extension(Change::field("payloads", Value::Bool(body.payloads)));
     Ok((change, Json(Trace::from_diagnosis(diagnosis, &[], now))))
 }
 
@@ -191,28 +194,34 @@ pub(super) async fn read(
     let after: Vec<(NodeId, u64)> = parameters
         .after(|key| serde_json::from_str(key).ok())?
         .unwrap_or_default();
-    let (client, now) = (ClientId::from(id), context.services.clock.shared());
+    let client = ClientId::from(id);
+    let now = context.services.clock.shared();
     let mut diagnosis = context
         .services
         .clients
         .diagnose(DiagnosticsRequest::ReadTrace(client.clone(), after.clone()))
         .await?;
-    if let Some(recording) = latest(&diagnosis) {
-        if recording.has_payloads {
+
+    if let Some(settings) = latest(&diagnosis) {
+        if settings.has_payloads {
             may_see_payloads(&context, &principal, &client).await?;
         }
-        let lacks_it = |answer: &DiagnosticsResponse| part(answer, recording).is_none();
+        let lacks_trace = |response: &DiagnosticsResponse| part(response, settings).is_none();
         // Start the trace on nodes that have started or joined since.
-        if now < recording.until && diagnosis.answers.values().any(lacks_it) {
-            let again = context
+        if now < settings.until && diagnosis.answers.values().any(lacks_trace) {
+            let restart = context
                 .services
                 .clients
-                .diagnose(DiagnosticsRequest::StartTrace(client, recording))
+                .diagnose(DiagnosticsRequest::StartTrace(client, settings))
                 .await?;
-            let refusing = again.answers.iter().filter(|(_, answer)| lacks_it(answer));
-            diagnosis.missing.extend(refusing.map(|(node, _)| *node));
+            let not_tracing = restart
+                .answers
+                .iter()
+                .filter(|(_, response)| lacks_trace(response));
+            diagnosis.missing.extend(not_tracing.map(|(node, _)| *node));
         }
     }
+
     Ok(Json(Trace::from_diagnosis(diagnosis, &after, now)))
 }
 
@@ -248,61 +257,64 @@ pub(super) async fn stop(
 /// Requires access to shadows, because payloads reveal them.
 async fn may_see_payloads(
     context: &Context,
-    who: &Principal,
+    principal: &Principal,
     client: &ClientId,
 ) -> Result<(), Problem> {
     let topics = format!("$aws/things/{client}/#");
-    Ok(authorize_topics(&context.services, who, &topics, Verb::Read).await?)
+    Ok(authorize_topics(&context.services, principal, &topics, Verb::Read).await?)
 }
 
 /// Returns the most recent trace. It counts as stopped if any node has stopped it.
 fn latest(diagnosis: &Diagnosis) -> Option<TraceSettings> {
-    let recordings = diagnosis
+    let all_settings = diagnosis
         .answers
         .values()
-        .filter_map(|answer| match answer {
-            DiagnosticsResponse::Trace(part) => part.as_ref().map(|part| part.recording),
+        .filter_map(|response| match response {
+            DiagnosticsResponse::Trace(trace) => trace.as_ref().map(|trace| trace.recording),
             DiagnosticsResponse::Full | DiagnosticsResponse::Backlogs(_) => None,
         });
-    recordings.max_by_key(|one| (one.started_at, std::cmp::Reverse(one.until)))
+    all_settings.max_by_key(|settings| (settings.started_at, std::cmp::Reverse(settings.until)))
 }
 
-fn part(answer: &DiagnosticsResponse, of: TraceSettings) -> Option<&broker::NodeTrace> {
-    match answer {
-        DiagnosticsResponse::Trace(part) => part
+fn part(response: &DiagnosticsResponse, settings: TraceSettings) -> Option<&broker::NodeTrace> {
+    match response {
+        DiagnosticsResponse::Trace(trace) => trace
             .as_ref()
-            .filter(|part| part.recording.started_at == of.started_at),
+            .filter(|trace| trace.recording.started_at == settings.started_at),
         DiagnosticsResponse::Full | DiagnosticsResponse::Backlogs(_) => None,
     }
 }
 
 impl Trace {
     fn from_diagnosis(diagnosis: Diagnosis, after: &[(NodeId, u64)], now: Timestamp) -> Self {
-        let recording = latest(&diagnosis);
-        let mut read: BTreeMap<_, _> = after.iter().copied().collect();
-        let (mut items, mut overwritten) = (Vec::new(), 0);
-        for (node, answer) in &diagnosis.answers {
-            let Some(part) = recording.and_then(|recording| part(answer, recording)) else {
+        let settings = latest(&diagnosis);
+        let mut positions: BTreeMap<_, _> = after.iter().copied().collect();
+        let mut items = Vec::new();
+        let mut overwritten = 0;
+
+        for (node, response) in &diagnosis.answers {
+            let Some(part) = settings.and_then(|settings| part(response, settings)) else {
                 continue;
             };
             overwritten += part.overwritten;
-            read.extend(part.entries.last().map(|last| (*node, last.number)));
+            positions.extend(part.entries.last().map(|last| (*node, last.number)));
             items.extend(
                 part.entries
                     .iter()
                     .map(|entry| TraceEntry::new(*node, entry)),
             );
         }
+
         // The sort is stable, so entries from the same node and millisecond keep their order.
         items.sort_by_key(|entry| entry.at);
-        let read: Vec<_> = read.into_iter().collect();
+        let positions: Vec<_> = positions.into_iter().collect();
         Self {
-            running: recording.is_some_and(|recording| now < recording.until),
-            started_at: recording.map(|recording| recording.started_at.into()),
-            until: recording.map(|recording| recording.until.into()),
+            running: settings.is_some_and(|settings| now < settings.until),
+            started_at: settings.map(|settings| settings.started_at.into()),
+            until: settings.map(|settings| settings.until.into()),
             items,
             overwritten,
-            cursor: cursor::encode(&serde_json::json!(read).to_string()),
+            cursor: cursor::encode(&serde_json::json!(positions).to_string()),
             missing_nodes: diagnosis.missing.into_iter().map(|node| node.0).collect(),
         }
     }
@@ -323,6 +335,7 @@ impl TraceEntry {
             broker::TraceEvent::Dropped => TraceEvent::Dropped,
             broker::TraceEvent::Disconnected => TraceEvent::Disconnected,
         };
+
         Self {
             at: entry.at.into(),
             node: node.0,

@@ -115,10 +115,13 @@ pub(super) async fn put(
 
 /// Returns the request's media type without parameters.
 pub(crate) fn content_type(headers: &HeaderMap) -> String {
-    let said = headers.get(header::CONTENT_TYPE);
-    let said = said.and_then(|value| value.to_str().ok()?.split(';').next());
-    let said = said.map(str::trim).filter(|said| !said.is_empty());
-    said.unwrap_or("application/octet-stream")
+    let declared = headers.get(header::CONTENT_TYPE);
+    let declared = declared.and_then(|value| value.to_str().ok()?.split(';').next());
+    let declared = declared
+        .map(str::trim)
+        .filter(|declared| !declared.is_empty());
+    declared
+        .unwrap_or("application/octet-stream")
         .to_ascii_lowercase()
 }
 
@@ -131,17 +134,19 @@ pub(crate) async fn attach(
 ) -> Result<String, Problem> {
     let events = events(context)?;
     check_length(headers, bytes_max.min(events.media().file_bytes_max()))?;
+
     let mut upload = events.media().upload(&id, bytes_max).await?;
     upload.begin(&name, &content_type(headers));
     let upload = upload.receive(body.into_data_stream()).await?;
     if upload.bytes() == 0 {
         return Err(Problem::invalid("#", "empty", "the file is empty"));
     }
+
     let url = url(id.as_str(), event.as_str(), &name);
     let part = (EventPart::new(event), Some(upload.finish().await?));
     let outcomes = events.write(&id, vec![part]).await?;
     for outcome in outcomes.ok_or_else(|| Problem::not_found("device", id.as_str()))? {
-        is_new(outcome)?.map_err(|why| Problem::invalid("path:name", "invalid", why))?;
+        is_new(outcome)?.map_err(|reason| Problem::invalid("path:name", "invalid", reason))?;
     }
     Ok(url)
 }

@@ -72,14 +72,14 @@ async fn delete(
     context: &Context,
     filter: Filter,
     is_dry_run: bool,
-    (enrollments, reach): (u64, AccessScope),
+    (enrollments, enrollment_scope): (u64, AccessScope),
 ) -> Result<Response, Problem> {
     let events = events(context)?;
     let deleted = events.store.delete(filter.clone(), is_dry_run).await?;
     let linked = if filter.person.is_some() {
         let deletion = PersonDeletion {
             events: filter,
-            enrollments: reach,
+            enrollments: enrollment_scope,
         };
         context
             .services
@@ -89,21 +89,23 @@ async fn delete(
     } else {
         PendingDeletion::default()
     };
-    let pending = if is_dry_run {
+
+    let pending_nodes = if is_dry_run {
         Vec::new()
     } else {
         events.collect().await
     };
-    let answer = EventsDeleted {
+
+    let response = EventsDeleted {
         events: deleted.events,
         attachments: deleted.files,
         enrollments,
-        pending_nodes: pending.into_iter().map(|node| node.0).collect(),
+        pending_nodes: pending_nodes.into_iter().map(|node| node.0).collect(),
         pending_sites: linked.sites,
         pending_cloud: linked.cloud,
     };
-    let audited = Extension(Change::deleted(&body::to_fields(&answer)));
-    Ok((audited, Json(answer)).into_response())
+    let change = Extension(Change::deleted(&body::to_fields(&response)));
+    Ok((change, Json(response)).into_response())
 }
 
 /// Delete an event and its attachments.
@@ -183,19 +185,20 @@ pub(super) async fn events_of_person(
 )]
 pub(super) async fn person(
     State(context): State<Context>,
-    Extension(asker): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
     scope: Scope,
     PathParams(PersonPath { person }): PathParams<PersonPath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     let is_dry_run = parameters.parse::<DryRunParams>()?.dry_run;
-    let reach = asker.reach(Area::Enrollments, Verb::Delete)?;
+    let enrollment_scope = auth.reach(Area::Enrollments, Verb::Delete)?;
+
     let lists = context.services.fleet.lists();
     let lists = lists.ok_or(umbel_actors::Refused::Unavailable)?;
-    let mut holding = lists.lists_with_entry(person.as_str()).await?;
-    holding.retain(|list| reach.covers_site(Verb::Write, &list.site));
-    for list in holding.iter().filter(|_| !is_dry_run) {
+    let mut enrolled_lists = lists.lists_with_entry(person.as_str()).await?;
+    enrolled_lists.retain(|list| enrollment_scope.covers_site(Verb::Write, &list.site));
+    for list in enrolled_lists.iter().filter(|_| !is_dry_run) {
         // A removal cannot exceed a limit of the list.
         drop(
             lists
@@ -203,11 +206,12 @@ pub(super) async fn person(
                 .await?,
         );
     }
+
     delete(
         &context,
         person_filter(person, &scope),
         is_dry_run,
-        (holding.len() as u64, reach),
+        (enrolled_lists.len() as u64, enrollment_scope),
     )
     .await
 }

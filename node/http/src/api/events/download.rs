@@ -55,13 +55,14 @@ pub(crate) async fn respond_with(
     request: &HeaderMap,
     read: impl FnOnce(Range<u64>) -> stream::BoxStream<'static, Result<bytes::Bytes, Problem>>,
 ) -> Result<Response, Problem> {
-    let asked = request.get(header::RANGE);
-    let asked = asked.and_then(|value| range(value.to_str().ok()?, size));
-    let Range { start, end } = asked.clone().unwrap_or(0..size);
-    if asked.is_some() && start >= end {
-        let whole = [(header::CONTENT_RANGE, format!("bytes */{size}"))];
-        return Ok((StatusCode::RANGE_NOT_SATISFIABLE, whole).into_response());
+    let requested_range = request.get(header::RANGE);
+    let requested_range = requested_range.and_then(|value| range(value.to_str().ok()?, size));
+    let Range { start, end } = requested_range.clone().unwrap_or(0..size);
+    if requested_range.is_some() && start >= end {
+        let size_header = [(header::CONTENT_RANGE, format!("bytes */{size}"))];
+        return Ok((StatusCode::RANGE_NOT_SATISFIABLE, size_header).into_response());
     }
+
     let chunks = read(start..end);
     let mut chunks = Box::pin(chunks.fuse());
     let first = chunks.try_next().await?;
@@ -71,23 +72,24 @@ pub(crate) async fn respond_with(
     headers.insert(header::CONTENT_LENGTH, (end - start).into());
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
 
-    let shown = INLINE_TYPES
+    let inline_type = INLINE_TYPES
         .iter()
-        .find(|shown| shown.eq_ignore_ascii_case(declared_type));
-    let content_type = shown.copied().unwrap_or("application/octet-stream");
+        .find(|inline_type| inline_type.eq_ignore_ascii_case(declared_type));
+    let content_type = inline_type.copied().unwrap_or("application/octet-stream");
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    if shown.is_none() {
-        let saved = HeaderValue::from_static("attachment");
-        headers.insert(header::CONTENT_DISPOSITION, saved);
+    if inline_type.is_none() {
+        let disposition = HeaderValue::from_static("attachment");
+        headers.insert(header::CONTENT_DISPOSITION, disposition);
     }
-    if asked.is_none() {
+
+    if requested_range.is_none() {
         return Ok(response);
     }
-    let part = [(
+    let range_header = [(
         header::CONTENT_RANGE,
         format!("bytes {start}-{}/{size}", end - 1),
     )];
-    Ok((StatusCode::PARTIAL_CONTENT, part, response).into_response())
+    Ok((StatusCode::PARTIAL_CONTENT, range_header, response).into_response())
 }
 
 /// Parses a `Range` header into a possibly empty range. Returns `None` unless it is one valid

@@ -22,45 +22,47 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 );
 
 /// Decodes base64, also with line breaks or as a `data:` URL.
-pub(crate) fn decode_base64(member: &str, text: &str) -> Result<Bytes, String> {
+pub(crate) fn decode_base64(field: &str, text: &str) -> Result<Bytes, String> {
     let url = text
         .strip_prefix("data:")
         .and_then(|url| url.split_once(','));
-    let mut digits = url.map_or(text, |(_, digits)| digits).as_bytes().to_vec();
-    digits.retain(|byte| !byte.is_ascii_whitespace());
-    let bytes = BASE64.decode(digits).map(Bytes::from);
-    bytes.map_err(|_malformed| format!("`{member}` is not base64"))
+    let mut encoded = url.map_or(text, |(_, encoded)| encoded).as_bytes().to_vec();
+    encoded.retain(|byte| !byte.is_ascii_whitespace());
+    let bytes = BASE64.decode(encoded).map(Bytes::from);
+    bytes.map_err(|_error| format!("`{field}` is not base64"))
 }
 
 /// Parses a device's timestamp leniently. The default time zone is UTC.
-pub(crate) fn time(member: &str, value: &Value) -> Result<Option<Timestamp>, String> {
-    let counted = |text: &str| {
+pub(crate) fn time(field: &str, value: &Value) -> Result<Option<Timestamp>, String> {
+    let parse_epoch = |text: &str| {
         let is_number = text
             .bytes()
             .all(|byte| byte.is_ascii_digit() || byte == b'.');
         time_range::time(text, &umbel_core::zone::Zone::UTC, Timestamp::default())
             .filter(|_| is_number)
     };
-    let read = match value {
+
+    let parsed = match value {
         Value::Null => return Ok(None),
         Value::String(text) => Timestamp::parse_lenient(text.trim())
             // Python's `isoformat() + "Z"` of a time that has a zone.
             .or_else(|| Timestamp::parse(text.strip_suffix('Z')?))
-            .or_else(|| counted(text)),
-        Value::Number(number) => counted(&number.to_string()),
+            .or_else(|| parse_epoch(text)),
+        Value::Number(number) => parse_epoch(&number.to_string()),
         Value::Bool(_) | Value::Array(_) | Value::Object(_) => None,
     };
-    let wrong = || format!("`{member}` must be a time like 2026-12-05T08:00:00Z");
-    read.map(Some).ok_or_else(wrong)
+
+    let invalid = || format!("`{field}` must be a time like 2026-12-05T08:00:00Z");
+    parsed.map(Some).ok_or_else(invalid)
 }
 
 pub(crate) fn confidence(value: &Value) -> Result<Option<Confidence>, String> {
     // A confidence computed as `1 - distance` may be slightly out of range.
-    let near = value
+    let in_range = value
         .as_f64()
         .filter(|number| (-0.01..=1.01).contains(number));
-    match near.and_then(|number| Confidence::new(number.clamp(0.0, 1.0))) {
+    match in_range.and_then(|number| Confidence::new(number.clamp(0.0, 1.0))) {
         None if !value.is_null() => Err("`confidence` must be a number from 0 to 1".to_owned()),
-        read => Ok(read),
+        confidence => Ok(confidence),
     }
 }

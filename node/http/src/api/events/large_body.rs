@@ -61,11 +61,11 @@ impl Budget {
         (headers, body): (&HeaderMap, Body),
         max: usize,
     ) -> Result<(Value, Vec<Permit>), Problem> {
-        let (whole, room) = self.read_bytes(principal, (headers, body), max).await?;
-        let value = spawn_blocking(move || parse(&whole)).await;
+        let (buffer, permits) = self.read_bytes(principal, (headers, body), max).await?;
+        let value = spawn_blocking(move || parse(&buffer)).await;
         Ok((
             value.map_err(|_stopped| Problem::new(Kind::Stopping))??,
-            room,
+            permits,
         ))
     }
 
@@ -78,7 +78,9 @@ impl Budget {
     ) -> Result<(Vec<u8>, Vec<Permit>), Problem> {
         check_length(headers, max as u64)?;
         let caller = Requester::for_principal(principal);
-        let (mut chunks, mut whole, mut room) = (body.into_data_stream(), Vec::new(), Vec::new());
+        let mut chunks = body.into_data_stream();
+        let mut whole = Vec::new();
+        let mut room = Vec::new();
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk.map_err(|_broken| MediaError::Incomplete)?;
             if whole.len() + chunk.len() > max {
@@ -101,8 +103,9 @@ fn parse(body: &[u8]) -> Result<Value, Problem> {
         repeated_keys: true,
         ..JsonLimits::default()
     };
-    let wrong = |why: String| Problem::invalid("#", "syntax", why);
-    let text = text::decode(body).map_err(|why| wrong(why.to_string()))?;
-    let read = json::read(text.as_bytes(), &limits).map_err(|why| wrong(why.to_string()))?;
-    Ok(read.into())
+    let invalid = |error: String| Problem::invalid("#", "syntax", error);
+    let text = text::decode(body).map_err(|error| invalid(error.to_string()))?;
+    let parsed =
+        json::read(text.as_bytes(), &limits).map_err(|error| invalid(error.to_string()))?;
+    Ok(parsed.into())
 }

@@ -82,7 +82,9 @@ pub(super) struct EventCount {
 
 fn id<T: FromStr<Err = IdError>>(name: &str, value: Option<&str>) -> Result<Option<T>, Problem> {
     let id = value.map(str::parse).transpose();
-    id.map_err(|why: IdError| Problem::invalid(format!("query:{name}"), "invalid", why.to_string()))
+    id.map_err(|error: IdError| {
+        Problem::invalid(format!("query:{name}"), "invalid", error.to_string())
+    })
 }
 
 fn parse_event_filter(parameters: &Parameters, now: Timestamp) -> Result<Filter, Problem> {
@@ -110,12 +112,10 @@ async fn latest(
     parameters: &Parameters,
     filter: Filter,
 ) -> Result<Response, Problem> {
-    let (before, limit) = (
-        parameters.after(|key| key.parse().ok())?,
-        parameters.limit()?,
-    );
-    let found = events(context)?.store.list(filter, before, limit).await?;
-    Ok(page(parameters, found.events, found.next))
+    let before = parameters.after(|key| key.parse().ok())?;
+    let limit = parameters.limit()?;
+    let result = events(context)?.store.list(filter, before, limit).await?;
+    Ok(page(parameters, result.events, result.next))
 }
 
 /// List the events of all devices.
@@ -160,30 +160,32 @@ pub(super) async fn of_device(
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     let filter = parse_event_filter(&parameters, context.services.clock.wall())?;
-    let wrong = |detail| Problem::invalid("query:order", "invalid", detail);
+    let invalid = |detail| Problem::invalid("query:order", "invalid", detail);
     let query: EventOrderParams = parameters.parse()?;
     let is_by_arrival = match query.order.as_deref() {
         None | Some("time") => false,
         Some("arrival") if filter == Filter::default() => true,
-        Some("arrival") => return Err(wrong("the order `arrival` does not support filters")),
-        Some(_) => return Err(wrong("the order must be `time` or `arrival`")),
+        Some("arrival") => return Err(invalid("the order `arrival` does not support filters")),
+        Some(_) => return Err(invalid("the order must be `time` or `arrival`")),
     };
+
     let device = context.services.devices.get(&id).await?;
     device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     if !is_by_arrival {
         let device = Some(id);
         return latest(&context, &parameters, Filter { device, ..filter }).await;
     }
+
     let after = parameters.after(|key| key.parse().ok())?.unwrap_or(0);
     let store = events(&context)?.store;
-    let found = store.arrivals(&id, after, parameters.limit()?).await?;
-    let mut next = found.last().map(|event| event.number);
+    let arrivals = store.arrivals(&id, after, parameters.limit()?).await?;
+    let mut next = arrivals.last().map(|event| event.number);
     if let Some(last) = next
         && store.arrivals(&id, last, 1).await?.is_empty()
     {
         next = None;
     }
-    Ok(page(&parameters, found, next))
+    Ok(page(&parameters, arrivals, next))
 }
 
 /// Get an event.
@@ -224,6 +226,7 @@ pub(super) async fn count(
     let yesterday = Timestamp::from_millis(now.millis().saturating_sub(DAY));
     let query: SinceParams = parameters.parse()?;
     let since = time(&parameters, ("from", query.from.as_deref()), now)?.unwrap_or(yesterday);
+
     let device = context.services.devices.get(&id).await?;
     device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     let counts = events(&context)?.store.counts(vec![id], since).await?;

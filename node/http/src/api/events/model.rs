@@ -64,26 +64,28 @@ pub(super) fn url(device: &str, event: &str, name: &str) -> String {
 
 impl From<Event> for DeviceEvent {
     fn from(event: Event) -> Self {
-        let (at, known) = (event.time().into(), event.known);
-        let attachments = known.attachments.into_iter();
-        let attachments = attachments.map(|(name, one)| EventAttachment {
-            url: url(event.device.as_str(), known.id.as_str(), &name),
+        let at = event.time().into();
+        let details = event.known;
+        let attachments = details.attachments.into_iter();
+        let attachments = attachments.map(|(name, attachment)| EventAttachment {
+            url: url(event.device.as_str(), details.id.as_str(), &name),
             name,
-            content_type: one.content_type,
-            size: one.size,
+            content_type: attachment.content_type,
+            size: attachment.size,
         });
+
         Self {
             attachments: attachments.collect(),
             device: event.device.into(),
-            id: known.id.into(),
+            id: details.id.into(),
             number: event.number,
-            kind: known.kind,
+            kind: details.kind,
             at,
             received_at: event.received_at.into(),
-            ended_at: known.ended_at.map(Into::into),
-            person: known.person.map(Into::into),
-            confidence: known.confidence.map(Confidence::get),
-            data: known.data.fields(),
+            ended_at: details.ended_at.map(Into::into),
+            person: details.person.map(Into::into),
+            confidence: details.confidence.map(Confidence::get),
+            data: details.data.fields(),
         }
     }
 }

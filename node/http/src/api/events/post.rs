@@ -107,24 +107,27 @@ struct EventRejected {
 }
 
 fn read(event: Value) -> ParsedEvent {
-    let event: NewEvent = serde_path_to_error::deserialize(event).map_err(|why| why.to_string())?;
+    let event: NewEvent =
+        serde_path_to_error::deserialize(event).map_err(|error| error.to_string())?;
     let part = EventPart {
         kind: event.kind,
         at: ingest::time("at", &event.at)?,
         ended_at: ingest::time("ended_at", &event.ended_at)?,
         person: event.person,
         confidence: ingest::confidence(&event.confidence)?,
-        data: Data::from_fields(&event.data.unwrap_or_default()).map_err(|why| why.to_string())?,
+        data: Data::from_fields(&event.data.unwrap_or_default())
+            .map_err(|error| error.to_string())?,
         ..EventPart::new(event.id)
     };
-    let inline = |one: NewAttachment| {
+
+    let to_inline = |attachment: NewAttachment| {
         Ok(InlineAttachment {
-            bytes: ingest::decode_base64("base64", &one.base64)?,
-            name: one.name,
-            content_type: one.content_type,
+            bytes: ingest::decode_base64("base64", &attachment.base64)?,
+            name: attachment.name,
+            content_type: attachment.content_type,
         })
     };
-    let files = event.attachments.into_iter().map(inline);
+    let files = event.attachments.into_iter().map(to_inline);
     Ok((part, files.collect::<Result<_, String>>()?))
 }
 
@@ -158,10 +161,11 @@ pub(super) async fn post(
     body::check_type(&headers, body::JSON)?;
     // `ingest` checks this too, but only after the body was parsed.
     context.event_rate.check(id.as_str())?;
-    let reading = context
+    let read_body = context
         .large
         .read(&principal, (&headers, body), BATCH_BYTES_MAX);
-    let (value, _room) = reading.await?;
+    let (value, _permits) = read_body.await?;
+
     if !value.is_object() {
         return Err(Problem::invalid(
             "#",
@@ -169,33 +173,36 @@ pub(super) async fn post(
             "the body must be a JSON object",
         ));
     }
-    let NewEvents { events: all } = body::deserialize_json(value)?;
-    if all.len() > EVENTS_MAX {
+    let NewEvents { events: batch } = body::deserialize_json(value)?;
+    if batch.len() > EVENTS_MAX {
         let detail = format!("a request can have at most {EVENTS_MAX} events");
         return Err(Problem::invalid("#/events", "too-many", detail));
     }
+
     let id_of = |event: &Value| Some(event.get("id")?.as_str()?.to_owned());
-    let ids: Vec<_> = all.iter().map(id_of).collect();
-    let all = all.into_iter().map(read).collect();
+    let ids: Vec<_> = batch.iter().map(id_of).collect();
+    let batch = batch.into_iter().map(read).collect();
     let results = super::events(&context)?
-        .ingest(&context.event_rate, &id, all)
+        .ingest(&context.event_rate, &id, batch)
         .await?;
-    let mut taken = EventsTaken::default();
+
+    let mut response = EventsTaken::default();
     for (index, (id, result)) in ids.into_iter().zip(results).enumerate() {
         match result {
             Ok(is_new) => {
-                taken.accepted += 1;
-                taken.created += usize::from(is_new);
+                response.accepted += 1;
+                response.created += usize::from(is_new);
             },
-            Err(error) => taken.errors.push(EventRejected { index, id, error }),
+            Err(error) => response.errors.push(EventRejected { index, id, error }),
         }
     }
-    taken.rejected = taken.errors.len();
-    let status = match taken.rejected {
+    response.rejected = response.errors.len();
+
+    let status = match response.rejected {
         0 => StatusCode::OK,
         _ => StatusCode::MULTI_STATUS,
     };
     // Not audited: the events are their own record, and an entry would add a second commit per
     // batch.
-    Ok((status, Extension(Change::Nothing), Json(taken)).into_response())
+    Ok((status, Extension(Change::Nothing), Json(response)).into_response())
 }

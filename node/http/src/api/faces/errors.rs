@@ -76,6 +76,7 @@ impl Dialect {
             (Kind::TooManyRequests | Kind::Overloaded, _) => "RATE_LIMITED",
             (other, _) => other.slug(),
         };
+
         let problem = problem.render(request_id);
         let error = FaceError {
             success: false,
@@ -103,8 +104,8 @@ pub(super) struct FaceEventErrors;
 
 impl IntoResponses for FaceEventErrors {
     fn responses() -> BTreeMap<String, RefOr<openapi::Response>> {
-        let mut all = ChangeErrors::responses();
-        for response in all.values_mut() {
+        let mut responses = ChangeErrors::responses();
+        for response in responses.values_mut() {
             if let RefOr::T(response) = response
                 && response.content.pop().is_some()
             {
@@ -114,6 +115,6 @@ impl IntoResponses for FaceEventErrors {
                     .insert("application/json".to_owned(), content);
             }
         }
-        all
+        responses
     }
 }

@@ -19,22 +19,15 @@ use crate::{
 
 pub(super) async fn send(
     State(context): State<Context>,
-    Extension(asker): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
     origin: Option<Extension<ClientAddress>>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
     let value: Value = serde_json::from_slice(&body).unwrap_or_default();
-    let speaker = DeviceCaller::new(&asker, Area::Devices, &headers)?;
-    let (id, _) = speaker.device(&context, wire::sender(&value)).await?;
+    let caller = DeviceCaller::new(&auth, Area::Devices, &headers)?;
+    let (id, _) = caller.device(&context, wire::sender(&value)).await?;
+
     let path = PathParams(DevicePath { id });
-    heartbeat::send(
-        State(context),
-        Extension(asker),
-        origin,
-        path,
-        headers,
-        body,
-    )
-    .await
+    heartbeat::send(State(context), Extension(auth), origin, path, headers, body).await
 }

@@ -29,16 +29,16 @@ use crate::{
 const DEVICE_ID: &str = "x-device-id";
 
 pub(super) fn routes() -> Vec<Route> {
-    let mut all = routes![post::batch, post::media];
+    let mut routes = routes![post::batch, post::media];
     // An alias of a documented route. A header or the body names the device.
     let policy = RoutePolicy::new(Permission::InHandler).audit(("device", "heartbeat"));
-    all.push(Route::undocumented(
+    routes.push(Route::undocumented(
         Method::POST,
         paths::HEARTBEAT,
         heartbeat::send,
         policy,
     ));
-    all
+    routes
 }
 
 /// A caller that acts for a device, by certificate or by permission.
@@ -50,21 +50,22 @@ struct DeviceCaller<'a> {
 }
 
 impl<'a> DeviceCaller<'a> {
-    fn new(asker: &'a AuthContext, area: Area, headers: &'a HeaderMap) -> Result<Self, Problem> {
-        let own = asker.device();
-        let reach = match own {
+    fn new(auth: &'a AuthContext, area: Area, headers: &'a HeaderMap) -> Result<Self, Problem> {
+        let own_device = auth.device();
+        let scope = match own_device {
             Some(_) => AccessScope::Everything,
-            None => asker.reach(area, Verb::Write)?,
+            None => auth.reach(area, Verb::Write)?,
         };
         let header = headers
             .get(DEVICE_ID)
             .map(|value| value.to_str())
             .transpose();
+
         Ok(Self {
-            principal: &asker.principal,
-            own,
-            scope: Scope(reach),
-            header: header.map_err(|_no_text| Problem::header("X-Device-ID"))?,
+            principal: &auth.principal,
+            own: own_device,
+            scope: Scope(scope),
+            header: header.map_err(|_error| Problem::header("X-Device-ID"))?,
         })
     }
 
@@ -73,16 +74,18 @@ impl<'a> DeviceCaller<'a> {
     async fn device(
         &self,
         context: &Context,
-        in_body: Option<&str>,
+        id_in_body: Option<&str>,
     ) -> Result<(DeviceId, DeviceView), Problem> {
-        let mut names = [self.own.map(DeviceId::as_str), self.header, in_body].into_iter();
+        let mut names = [self.own.map(DeviceId::as_str), self.header, id_in_body].into_iter();
         let missing = "the header `X-Device-ID` is required";
         let missing = || Problem::invalid("header:X-Device-ID", "required", missing);
         let name = names.find_map(|name| name).ok_or_else(missing)?;
+
         let unknown = || Problem::not_found("device", name);
-        let id = DeviceId::parse(name).map_err(|_no_id| unknown())?;
+        let id = DeviceId::parse(name).map_err(|_error| unknown())?;
         let device = context.services.devices.find(&self.scope, &id).await?;
         let device = device.ok_or_else(unknown)?;
+
         if names.flatten().any(|other| other != name) {
             let detail =
                 format!("the caller is the device `{name}`, but the request names another device");

@@ -34,9 +34,9 @@ fn unprefixed(method: &Method, path: &str) -> Option<(String, Dialect)> {
         _ => {
             let rest = path.strip_prefix("/api/v1/devices/");
             let rest = rest.or_else(|| path.strip_prefix("/data/devices/"))?;
-            let (_, what) = rest.split_once('/')?;
+            let (_, suffix) = rest.split_once('/')?;
             let route = || (format!("/api/v1/devices/{rest}"), Dialect::Device);
-            return ["heartbeat", "config"].contains(&what).then(route);
+            return ["heartbeat", "config"].contains(&suffix).then(route);
         },
     };
     Some((route.to_owned(), dialect))

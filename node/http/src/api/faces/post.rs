@@ -122,12 +122,12 @@ struct FaceFileTaken {
 )]
 pub(super) async fn batch(
     State(context): State<Context>,
-    Extension(asker): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let speaker = DeviceCaller::new(&asker, Area::Events, &headers)?;
-    ingest_messages(&context, &speaker, (&headers, body), false).await
+    let caller = DeviceCaller::new(&auth, Area::Events, &headers)?;
+    ingest_messages(&context, &caller, (&headers, body), false).await
 }
 
 /// Upload a picture or a clip for a face-recognition event.
@@ -153,46 +153,53 @@ pub(super) async fn batch(
 )]
 pub(super) async fn media(
     State(context): State<Context>,
-    Extension(asker): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
     parameters: Parameters,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let speaker = DeviceCaller::new(&asker, Area::Events, &headers)?;
+    let caller = DeviceCaller::new(&auth, Area::Events, &headers)?;
     let (name, bytes_max) = match content_type(&headers).split_once('/') {
         Some(("image", _)) => ("image", IMAGE_BYTES_MAX),
         Some(("video", _)) => ("video", VIDEO_BYTES_MAX),
         Some(("application", "json")) => {
-            return ingest_messages(&context, &speaker, (&headers, body), true).await;
+            return ingest_messages(&context, &caller, (&headers, body), true).await;
         },
         _ => {
             let detail = "the Content-Type must be image/jpeg, video/mp4 or application/json";
             return Err(Problem::new(Kind::UnsupportedMediaType).with_detail(detail));
         },
     };
+
     let query: MediaParams = parameters.parse()?;
-    let (id, _) = speaker.device(&context, query.device_id.as_deref()).await?;
+    let (id, _) = caller.device(&context, query.device_id.as_deref()).await?;
     let event = EventId::parse(query.event_id.as_deref().unwrap_or_default());
-    let event = event.map_err(|why| {
-        Problem::invalid("query:event_id", "invalid", format!("`event_id`: {why}"))
+    let event = event.map_err(|error| {
+        Problem::invalid("query:event_id", "invalid", format!("`event_id`: {error}"))
     })?;
+
     let path = AttachmentPath {
         id,
         event,
         name: name.to_owned(),
     };
     let url = attach(&context, path, (&headers, body), bytes_max as u64).await?;
-    let taken = FaceFileTaken {
+    let response = FaceFileTaken {
         success: true,
         image_ref: (name == "image").then(|| url.clone()),
         video_ref: (name == "video").then_some(url),
     };
-    Ok((StatusCode::CREATED, Extension(Change::Nothing), Json(taken)).into_response())
+    Ok((
+        StatusCode::CREATED,
+        Extension(Change::Nothing),
+        Json(response),
+    )
+        .into_response())
 }
 
 async fn ingest_messages(
     context: &Context,
-    speaker: &DeviceCaller<'_>,
+    caller: &DeviceCaller<'_>,
     (headers, body): (&HeaderMap, Body),
     is_media: bool,
 ) -> Result<Response, Problem> {
@@ -201,44 +208,52 @@ async fn ingest_messages(
     } else {
         BATCH_BYTES_MAX
     };
-    let reading = context
+    let read_body = context
         .large
-        .read(speaker.principal, (headers, body), bytes_max);
-    let (body, _room) = reading.await?;
-    let (id, device) = speaker.device(context, wire::sender(&body)).await?;
-    let messages = wire::messages(body).map_err(|why| Problem::invalid("#", "shape", why))?;
+        .read(caller.principal, (headers, body), bytes_max);
+    let (body, _permits) = read_body.await?;
+    let (id, device) = caller.device(context, wire::sender(&body)).await?;
+
+    let messages = wire::messages(body).map_err(|reason| Problem::invalid("#", "shape", reason))?;
     if messages.len() > EVENTS_MAX {
         let detail = format!("a request can have at most {EVENTS_MAX} events");
         return Err(Problem::new(Kind::TooLarge).with_detail(detail));
     }
+
     let ids: Vec<_> = messages.iter().map(wire::id_of).collect();
     let reader = Reader {
         device: &id,
         keeps_names: is_in_dev_mode(&device),
         is_media,
     };
-    let all = messages.into_iter().map(|one| reader.read(one)).collect();
+    let parsed = messages
+        .into_iter()
+        .map(|message| reader.read(message))
+        .collect();
     let results = events(context)?
-        .ingest(&context.event_rate, &id, all)
+        .ingest(&context.event_rate, &id, parsed)
         .await?;
-    let only = ids.first().filter(|_| ids.len() == 1).cloned().flatten();
-    let (count, both) = (ids.len(), ids.into_iter().zip(results));
+
+    let single_id = ids.first().filter(|_| ids.len() == 1).cloned().flatten();
+    let count = ids.len();
+    let results_by_id = ids.into_iter().zip(results);
     let rejected = |(event_id, result): (_, Result<bool, String>)| {
         result
             .err()
             .map(|error| FaceEventRejected { event_id, error })
     };
-    let errors: Vec<_> = both.filter_map(rejected).collect();
-    let taken = FaceEventsTaken {
+    let errors: Vec<_> = results_by_id.filter_map(rejected).collect();
+
+    let response = FaceEventsTaken {
         success: errors.len() < count.max(1),
         accepted: count - errors.len(),
         rejected: errors.len(),
         errors,
-        event_id: only,
+        event_id: single_id,
     };
-    let status = match taken.rejected {
+    let status = match response.rejected {
         0 => StatusCode::OK,
         _ => StatusCode::MULTI_STATUS,
     };
-    Ok((status, Extension(Change::Nothing), Json(taken)).into_response())
+    Ok((status, Extension(Change::Nothing), Json(response)).into_response())
 }

@@ -31,8 +31,8 @@ const PERSON_NAME_FIELDS: [&str; 7] = [
     "debug",
 ];
 
-fn in_envelope<'a>(message: &'a Value, member: &str) -> Option<&'a Value> {
-    message.as_array()?.iter().find_map(|part| part.get(member))
+fn in_envelope<'a>(message: &'a Value, field: &str) -> Option<&'a Value> {
+    message.as_array()?.iter().find_map(|part| part.get(field))
 }
 
 /// Returns the device ID that a body or message claims.
@@ -50,6 +50,7 @@ pub(crate) fn strip_envelope(body: Bytes) -> Bytes {
     if !body.trim_ascii_start().starts_with(b"[") {
         return body;
     }
+
     let message: Value = serde_json::from_slice(&body).unwrap_or_default();
     let Some(mut data) = in_envelope(&message, "data")
         .and_then(Value::as_object)
@@ -68,9 +69,9 @@ pub(super) fn messages(mut body: Value) -> Result<Vec<Value>, &'static str> {
     if in_envelope(&body, "data").is_some() || body.get("event_id").is_some() {
         return Ok(vec![body]);
     }
-    let mut list = |member: &str| body.get_mut(member).map(Value::take);
+    let mut list = |field: &str| body.get_mut(field).map(Value::take);
     match list("events").or_else(|| list("messages")) {
-        Some(Value::Array(all)) => Ok(all),
+        Some(Value::Array(messages)) => Ok(messages),
         _ => Err(
             r#"the body must have a list `events` or `messages`, or be [{"header": …}, {"data": …}]"#,
         ),
@@ -99,6 +100,7 @@ impl Reader<'_> {
                 self.device
             ));
         }
+
         let sent_at = in_envelope(&message, "header").and_then(|header| header.get("timestamp"));
         // A clip's send time is not the time of its event.
         let sent_at = sent_at.filter(|_| !self.is_media).cloned();
@@ -108,15 +110,18 @@ impl Reader<'_> {
         if kind.is_none() && !self.is_media {
             return Err("`event_type` is missing".to_owned());
         }
+
         let person = event.person()?;
         let at = event.take(&["timestamp"]).or(sent_at).unwrap_or_default();
-        let measured = event
+        let metadata_confidence = event
             .0
             .get("metadata")
-            .and_then(|all| all.get("confidence"));
+            .and_then(|metadata| metadata.get("confidence"));
         // The field stays in the data even if it is invalid.
-        let measured = measured.and_then(|value| ingest::confidence(value).ok()?);
+        let metadata_confidence =
+            metadata_confidence.and_then(|value| ingest::confidence(value).ok()?);
         let confidence = event.take(&["confidence"]).unwrap_or_default();
+
         let image = event.file(&["image"], ("image", "image/jpeg"), IMAGE_BYTES_MAX);
         let clip = event.file(
             &["video_clip", "video"],
@@ -127,6 +132,7 @@ impl Reader<'_> {
             clip.and(image)?;
             return Err("the event has neither `video_clip` nor `image`".to_owned());
         }
+
         let files = [
             event.or_note("image", image),
             event.or_note("video_clip", clip),
@@ -137,31 +143,33 @@ impl Reader<'_> {
             kind: kind.filter(|kind| !self.is_media || !is_media_type(kind)),
             at,
             person,
-            confidence: confidence.or(measured),
+            confidence: confidence.or(metadata_confidence),
             data: self.data(event.0)?,
-            ..EventPart::new(EventId::parse(&id).map_err(|why| why.to_string())?)
+            ..EventPart::new(EventId::parse(&id).map_err(|error| error.to_string())?)
         };
         Ok((part, files.into_iter().flatten().collect()))
     }
 
-    fn data(&self, mut rest: Map<String, Value>) -> Result<Data, String> {
-        rest.retain(|name, value| !value.is_null() && name != "device_id" && name != "auth_token");
+    fn data(&self, mut fields: Map<String, Value>) -> Result<Data, String> {
+        fields
+            .retain(|name, value| !value.is_null() && name != "device_id" && name != "auth_token");
         if !self.keeps_names {
-            drop_names(&mut rest);
+            drop_names(&mut fields);
         }
+
         // A box never resends a rejected event, so drop the largest fields and keep the event.
-        let mut by_size: Vec<_> = rest
+        let mut by_size: Vec<_> = fields
             .iter()
             .map(|(name, value)| (value.to_string().len(), name.clone()))
             .collect();
         by_size.sort_unstable();
         for (_, name) in by_size.into_iter().rev().take(DROPPED_FIELDS_MAX) {
-            if Data::from_fields(&rest).is_ok() {
+            if Data::from_fields(&fields).is_ok() {
                 break;
             }
-            rest.insert(name, "(too large to keep)".into());
+            fields.insert(name, "(too large to keep)".into());
         }
-        Data::from_fields(&rest).map_err(|why| why.to_string())
+        Data::from_fields(&fields).map_err(|error| error.to_string())
     }
 }
 
@@ -170,17 +178,18 @@ fn is_media_type(kind: &str) -> bool {
     ["video", "video_clip", "image", "media"].contains(&kind)
 }
 
-fn drop_names(members: &mut Map<String, Value>) {
-    members.retain(|name, _| {
+fn drop_names(fields: &mut Map<String, Value>) {
+    fields.retain(|name, _| {
         !PERSON_NAME_FIELDS
             .iter()
-            .any(|one| one.eq_ignore_ascii_case(name))
+            .any(|field| field.eq_ignore_ascii_case(name))
     });
-    let mut within: Vec<_> = members.values_mut().collect();
-    while let Some(value) = within.pop() {
+
+    let mut pending: Vec<_> = fields.values_mut().collect();
+    while let Some(value) = pending.pop() {
         match value {
-            Value::Object(members) => drop_names(members),
-            Value::Array(items) => within.extend(items),
+            Value::Object(fields) => drop_names(fields),
+            Value::Array(items) => pending.extend(items),
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {},
         }
     }
@@ -192,20 +201,21 @@ struct EventFields(Map<String, Value>);
 fn event_fields(mut message: Value) -> Result<EventFields, &'static str> {
     let mut parts = message.as_array_mut().into_iter().flatten();
     let data = parts.find_map(|part| part.get_mut("data").map(Value::take));
-    let Value::Object(members) = data.unwrap_or(message) else {
+    let Value::Object(fields) = data.unwrap_or(message) else {
         return Err("an event must be a JSON object");
     };
-    Ok(EventFields(members))
+    Ok(EventFields(fields))
 }
 
 impl EventFields {
     /// Removes all these fields and returns the first non-empty value.
     fn take(&mut self, names: &[&str]) -> Option<Value> {
-        let all: Vec<_> = names
+        let values: Vec<_> = names
             .iter()
             .filter_map(|name| self.0.remove(*name))
             .collect();
-        all.into_iter()
+        values
+            .into_iter()
             .find(|value| !value.is_null() && *value != "")
     }
 
@@ -221,11 +231,12 @@ impl EventFields {
     /// Extracts the person ID. Deleting the person would miss an ID that is overlooked or not
     /// trimmed.
     fn person(&mut self) -> Result<Option<PersonId>, String> {
-        let mut said = Vec::new();
+        let mut candidates = Vec::new();
         let names = ["user_id", "person_id", "employee_id"];
         for name in names {
-            said.extend(self.text(&[name])?);
+            candidates.extend(self.text(&[name])?);
         }
+
         // These stay in the data.
         for parent in ["recognition", "metadata"]
             .map(|parent| self.0.get(parent))
@@ -237,9 +248,10 @@ impl EventFields {
                 Value::Number(number) => Some(number.to_string()),
                 Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_) => None,
             });
-            said.extend(nested.filter(|id| PersonId::parse(id.trim()).is_ok()));
+            candidates.extend(nested.filter(|id| PersonId::parse(id.trim()).is_ok()));
         }
-        let ids = said
+
+        let ids = candidates
             .iter()
             .map(String::as_str)
             .map(str::trim)
@@ -247,32 +259,33 @@ impl EventFields {
         // Prefer the first ID other than `unknown`.
         let best = ids.min_by_key(|id| id.eq_ignore_ascii_case("unknown"));
         let person = best.map(PersonId::parse).transpose();
-        person.map_err(|why| why.to_string())
+        person.map_err(|error| error.to_string())
     }
 
     /// Replaces an invalid field with a note, because a box never resends a rejected event.
-    fn or_note<T>(&mut self, member: &str, read: Result<Option<T>, String>) -> Option<T> {
-        read.unwrap_or_else(|why| {
-            let note = format!("(left out: {why})");
-            self.0.insert(member.to_owned(), note.into());
+    fn or_note<T>(&mut self, field: &str, parsed: Result<Option<T>, String>) -> Option<T> {
+        parsed.unwrap_or_else(|reason| {
+            let note = format!("(left out: {reason})");
+            self.0.insert(field.to_owned(), note.into());
             None
         })
     }
 
     fn file(
         &mut self,
-        members: &[&str],
+        fields: &[&str],
         (name, content_type): (&str, &str),
         bytes_max: usize,
     ) -> Result<Option<InlineAttachment>, String> {
-        let member = members.first().unwrap_or(&name);
-        let Some(text) = self.take(members) else {
+        let field = fields.first().unwrap_or(&name);
+        let Some(text) = self.take(fields) else {
             return Ok(None);
         };
-        let bytes = ingest::decode_base64(member, text.as_str().unwrap_or("?"))?;
+        let bytes = ingest::decode_base64(field, text.as_str().unwrap_or("?"))?;
         if bytes.len() > bytes_max {
-            return Err(format!("`{member}` exceeds {bytes_max} bytes"));
+            return Err(format!("`{field}` exceeds {bytes_max} bytes"));
         }
+
         Ok(Some(InlineAttachment {
             name: name.to_owned(),
             content_type: content_type.to_owned(),
@@ -316,7 +329,7 @@ mod tests {
 
     #[test]
     fn invalid_event_error_names_the_field() {
-        for (member, value, said) in [
+        for (field, value, expected) in [
             ("event_id", json!(""), "`event_id` is missing"),
             ("event_id", json!("x".repeat(129)), "longer than 128"),
             ("event_type", json!(null), "`event_type` is missing"),
@@ -324,9 +337,9 @@ mod tests {
             ("device_id", json!("other"), "not from the device `box`"),
         ] {
             let mut event = json!({"event_id": "e", "event_type": "liveness_fail"});
-            event[member] = value;
-            let why = read(event, false).unwrap_err();
-            assert!(why.contains(said), "{why}");
+            event[field] = value;
+            let error = read(event, false).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
     }
 
@@ -346,16 +359,19 @@ mod tests {
 
     #[test]
     fn invalid_field_becomes_a_note_and_the_event_is_kept() {
-        for (member, value, said) in [
+        for (field, value, expected) in [
             ("timestamp", json!("-24h"), "`timestamp` must be a time"),
             ("confidence", json!(-0.02), "from 0 to 1"),
             ("image", json!("no base64!"), "`image` is not base64"),
             ("image", json!("A".repeat(400_000)), "exceeds 262144 bytes"),
         ] {
             let mut event = json!({"event_id": "e", "event_type": "liveness_fail"});
-            event[member] = value;
-            let kept = read(event, false).unwrap().data.fields();
-            assert!(kept[member].as_str().unwrap().contains(said), "{kept:?}");
+            event[field] = value;
+            let fields = read(event, false).unwrap().data.fields();
+            assert!(
+                fields[field].as_str().unwrap().contains(expected),
+                "{fields:?}"
+            );
         }
     }
 }

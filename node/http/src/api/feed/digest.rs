@@ -80,13 +80,15 @@ pub(crate) async fn stream(
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     let client = parameters.parse::<DigestParams>()?.client.text;
+
     let permit = context.stream_slot(&principal)?;
     let reader = StreamPrincipal::new(principal);
     let gatekeeper = Arc::clone(&context.gatekeeper);
-    let shut_out = reader
+    let unauthorized = reader
         .clone()
         .wait_until_unauthorized(gatekeeper, Area::Devices);
     let stop = context.stop.clone();
+
     let mut watcher = Watcher {
         followed: client.map(|client| (client, context.services.feed.events(None))),
         context,
@@ -98,6 +100,7 @@ pub(crate) async fn stream(
     // The first poll sets the baseline and is not a change.
     let mut first = watcher.poll_changes().await;
     first.changed.retain(|_| !first.events.is_empty());
+
     let later = stream::unfold(watcher, async |mut watcher| {
         Some((watcher.next().await, watcher))
     });
@@ -106,7 +109,7 @@ pub(crate) async fn stream(
         let frame = sse::Event::default().retry(RETRY).event("digest");
         Ok::<_, Infallible>(frame.data(data))
     });
-    let digests = until_stop(digests.take_until(Box::pin(shut_out)), stop);
+    let digests = until_stop(digests.take_until(Box::pin(unauthorized)), stop);
     Ok(Sse::new(digests).into_response())
 }
 
@@ -122,12 +125,12 @@ struct Watcher {
 
 impl Watcher {
     async fn next(&mut self) -> Digest {
-        let mut looks = 0;
+        let mut polls = 0;
         loop {
             sleep(POLL_INTERVAL).await;
-            looks += 1;
+            polls += 1;
             let digest = self.poll_changes().await;
-            if !digest.changed.is_empty() || looks == IDLE_POLLS_MAX {
+            if !digest.changed.is_empty() || polls == IDLE_POLLS_MAX {
                 return digest;
             }
         }
@@ -135,27 +138,28 @@ impl Watcher {
 
     async fn poll_changes(&mut self) -> Digest {
         let mut changed = BTreeSet::new();
-        let catalog = self.context.services.catalog.revision();
-        if std::mem::replace(&mut self.catalog, catalog) != catalog {
+        let revision = self.context.services.catalog.revision();
+        if std::mem::replace(&mut self.catalog, revision) != revision {
             changed.insert("catalog");
         }
+
         let services = Arc::clone(&self.context.services);
         let mut events = Vec::new();
         if let Some((client, feed)) = &mut self.followed {
-            let (found, is_whole) = drain_client_events(feed, client);
-            let found = stream::iter(found).map(|event| Frame {
+            let (client_events, is_complete) = drain_client_events(feed, client);
+            let client_events = stream::iter(client_events).map(|event| Frame {
                 id: String::new(),
                 item: Some(FeedItem::Event(event)),
                 is_replayed: false,
             });
-            let seen = filter_visible(found, self.reader.clone(), Arc::clone(&services));
-            for next in seen.collect::<Vec<_>>().await {
-                if let Some(FeedItem::Event(event)) = next.item {
+            let visible = filter_visible(client_events, self.reader.clone(), Arc::clone(&services));
+            for frame in visible.collect::<Vec<_>>().await {
+                if let Some(FeedItem::Event(event)) = frame.item {
                     changed.insert(event.change.name());
                     events.push(event);
                 }
             }
-            changed.extend(CHANGES.into_iter().filter(|_| !is_whole));
+            changed.extend(CHANGES.into_iter().filter(|_| !is_complete));
         } else {
             let scope = self.reader.read_scope(Area::Devices);
             let states = self.context.summaries.states(services.as_ref(), &scope);
@@ -166,6 +170,7 @@ impl Watcher {
             }
             self.states = states;
         }
+
         Digest {
             at: services.clock.wall().into(),
             changed: changed.into_iter().collect(),
@@ -176,17 +181,19 @@ impl Watcher {
 
 /// Drains the available events. Returns the client's latest ones, and `true` if none was missed.
 fn drain_client_events(feed: &mut EventStream, client: &str) -> (Vec<Event>, bool) {
-    let (mut found, mut is_whole) = (Vec::new(), true);
+    let mut events = Vec::new();
+    let mut is_complete = true;
     for scanned in 1..=SCANNED_MAX {
         // Tokio's cooperative yielding would look like an empty stream.
         match unconstrained(feed.next()).now_or_never().flatten() {
-            Some(FeedItem::Event(event)) if event.client == client => found.push(event),
+            Some(FeedItem::Event(event)) if event.client == client => events.push(event),
             Some(FeedItem::Event(_)) => {},
-            Some(FeedItem::Lagged { .. }) => is_whole = false,
+            Some(FeedItem::Lagged { .. }) => is_complete = false,
             None => break,
         }
-        is_whole &= scanned < SCANNED_MAX;
+        is_complete &= scanned < SCANNED_MAX;
     }
-    let older = found.len().saturating_sub(DIGEST_EVENTS_MAX);
-    (found.split_off(older), is_whole && older == 0)
+
+    let omitted = events.len().saturating_sub(DIGEST_EVENTS_MAX);
+    (events.split_off(omitted), is_complete && omitted == 0)
 }

@@ -85,23 +85,26 @@ pub(super) async fn stream(
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let wanted = parse_filter(&parameters)?;
+    let options = parse_filter(&parameters)?;
     let permit = context.stream_slot(&principal)?;
     let reader = StreamPrincipal::new(principal);
+
     let last_id = headers
         .get(LAST_EVENT_ID)
         .map(|id| id.to_str().unwrap_or_default().trim());
     let feed = context
         .services
         .feed
-        .resume(last_id, wanted.clone(), reader.clone())
+        .resume(last_id, options.clone(), reader.clone())
         .await;
-    let shut_out = reader
+
+    let unauthorized = reader
         .clone()
         .wait_until_unauthorized(context.gatekeeper, Area::Devices);
     let feed = filter_visible(feed, reader, context.services);
-    let events = frames(feed, wanted, permit).take_until(Box::pin(shut_out));
+    let events = frames(feed, options, permit).take_until(Box::pin(unauthorized));
     let events = until_stop(events, context.stop.clone());
+
     let heartbeat = KeepAlive::new()
         .interval(context.limits.heartbeat)
         .text("heartbeat");
@@ -116,6 +119,7 @@ fn parse_filter(parameters: &Parameters) -> Result<StreamOptions, Problem> {
         let detail = format!("the kind must be one of {}", CHANGES.join(", "));
         return Err(Problem::invalid("query:kind", "unknown-kind", detail));
     }
+
     let Ok(is_resumable) = query.resume.as_deref().unwrap_or("false").parse::<bool>() else {
         let detail = "`resume` must be `true` or `false`";
         return Err(Problem::invalid("query:resume", "malformed", detail));
@@ -129,16 +133,16 @@ fn parse_filter(parameters: &Parameters) -> Result<StreamOptions, Problem> {
 
 fn frames(
     feed: impl Stream<Item = Frame> + Send,
-    wanted: StreamOptions,
+    options: StreamOptions,
     permit: Permit,
 ) -> impl Stream<Item = Result<sse::Event, Infallible>> + Send {
-    let open = names::GaugeGuard::new(names::STREAMS, "api");
+    let gauge_guard = names::GaugeGuard::new(names::STREAMS, "api");
     // Send a frame immediately, to confirm the connection and set the reconnect delay.
     let hello = sse::Event::default().retry(RETRY).comment("umbel");
     let rest = feed.filter_map(move |next| {
         // Held for as long as the stream lives.
-        let _held = (&permit, &open);
-        future::ready(frame(next, &wanted))
+        let _guards = (&permit, &gauge_guard);
+        future::ready(frame(next, &options))
     });
     stream::once(future::ready(hello)).chain(rest).map(Ok)
 }
@@ -149,17 +153,17 @@ fn frame(
         item,
         is_replayed,
     }: Frame,
-    wanted: &StreamOptions,
+    options: &StreamOptions,
 ) -> Option<sse::Event> {
     match item {
         None => Some(sse::Event::default().id(id)),
-        Some(FeedItem::Event(event)) => wanted.includes(&event).then(|| {
+        Some(FeedItem::Event(event)) => options.includes(&event).then(|| {
             let frame = sse::Event::default().id(id).event(event.change.name());
             frame.json_data(&event).ok()
         })?,
         Some(FeedItem::Lagged { next }) => {
             metrics::counter!(names::STREAM_LAGS).increment(1);
-            let data = if wanted.is_resumable {
+            let data = if options.is_resumable {
                 json!({ "next": next, "replayed": is_replayed })
             } else {
                 json!({ "next": next })

@@ -28,10 +28,10 @@ impl<T: Clone> Cache<T> {
     pub(super) async fn get<E>(
         &self,
         scope: &Scope,
-        work: impl Future<Output = Result<T, E>>,
+        compute: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
         let cell = self.cell(scope);
-        cell.get_or_try_init(|| work).await.cloned()
+        cell.get_or_try_init(|| compute).await.cloned()
     }
 
     fn cell(&self, scope: &Scope) -> Arc<OnceCell<T>> {
@@ -40,9 +40,10 @@ impl<T: Clone> Cache<T> {
             AccessScope::Devices(devices) => Some(devices.to_string()),
             AccessScope::Everything => None,
         };
+
         let now = Instant::now();
         let mut slots = self.0.lock();
-        slots.retain(|_, (since, _)| now.duration_since(*since) < CACHE_TTL);
+        slots.retain(|_, (created_at, _)| now.duration_since(*created_at) < CACHE_TTL);
         if slots.len() >= SCOPES_MAX && !slots.contains_key(&key) {
             return Arc::default();
         }

@@ -66,11 +66,11 @@ impl Summaries {
         scope: &Scope,
     ) -> Result<Arc<ClusterTally>, Refused> {
         let count = async {
-            let counted = services
+            let tally = services
                 .devices
                 .count_devices(scope, Filter::default(), Some("state".to_owned()))
                 .await?;
-            Ok(Arc::new(counted))
+            Ok(Arc::new(tally))
         };
         self.states.get(scope, count).await
     }
@@ -94,29 +94,35 @@ pub(super) async fn get(State(context): State<Context>, scope: Scope) -> Result<
 }
 
 async fn summary(services: &Services, scope: &Scope) -> Result<Arc<FleetSummary>, Refused> {
-    let tally = |query: &str, by: &str| {
+    let tally = |query: &str, group_by: &str| {
         let filter = Filter {
             query: Some(Query::parse(query).expect("built-in queries are valid")),
             ..Filter::default()
         };
         services
             .devices
-            .count_devices(scope, filter, Some(by.to_owned()))
+            .count_devices(scope, filter, Some(group_by.to_owned()))
     };
-    let classes = |by| try_join_all(CLASSES.map(|(query, _)| tally(query, by)));
+    let classes = |group_by| try_join_all(CLASSES.map(|(query, _)| tally(query, group_by)));
     let places = try_join(classes("site"), classes("region"));
     let ((sites, regions), reasons) = try_join(places, tally(DOWN_QUERY, "reason")).await?;
 
     let mut devices = StateCounts::default();
-    for ((_, number), counted) in CLASSES.iter().zip(&sites) {
-        *number(&mut devices) = counted.tally.count;
+    for ((_, counter), class_tally) in CLASSES.iter().zip(&sites) {
+        *counter(&mut devices) = class_tally.tally.count;
     }
-    let missing = sites.iter().chain(&regions).flat_map(|one| &one.missing);
+    let missing = sites
+        .iter()
+        .chain(&regions)
+        .flat_map(|cluster_tally| &cluster_tally.missing);
     let missing: BTreeSet<u16> = missing.map(|shard| shard.0).collect();
-    let (mut sites, mut regions) = (worst_first(&sites), worst_first(&regions));
+
+    let mut sites = worst_first(&sites);
+    let mut regions = worst_first(&regions);
     let site_count = sites.len();
     sites.truncate(PLACES_MAX);
     regions.truncate(PLACES_MAX);
+
     Ok(Arc::new(FleetSummary {
         at: services.clock.wall().into(),
         devices,
@@ -132,11 +138,12 @@ async fn summary(services: &Services, scope: &Scope) -> Result<Arc<FleetSummary>
 /// that are down.
 fn worst_first(counts: &[ClusterTally]) -> Vec<PlaceCounts> {
     let mut places = BTreeMap::<&str, StateCounts>::new();
-    for ((_, number), counted) in CLASSES.iter().zip(counts) {
-        for (name, count) in &counted.tally.values {
-            *number(places.entry(name).or_default()) = *count;
+    for ((_, counter), class_tally) in CLASSES.iter().zip(counts) {
+        for (name, count) in &class_tally.tally.values {
+            *counter(places.entry(name).or_default()) = *count;
         }
     }
+
     let places = places.into_iter().map(|(name, devices)| PlaceCounts {
         name: name.to_owned(),
         devices,

@@ -88,6 +88,7 @@ pub(super) fn readiness(
     parameters.allow_only(&["verbose"], &[])?;
     let query: ReadinessParams = parameters.parse()?;
     let verbose = query.verbose.as_deref() == Some("") || parameters.flag("verbose")?;
+
     let mut checks = (services.health.checks)();
     if stopping {
         checks.push(Check {
@@ -96,6 +97,7 @@ pub(super) fn readiness(
             detail: "the node is stopping".to_owned(),
         });
     }
+
     let mut warnings = Vec::new();
     if verbose {
         warnings = (services.health.warnings)();
@@ -113,6 +115,7 @@ pub(super) fn readiness_response(checks: Vec<Check>, warnings: Vec<String>) -> R
         ok: check.ok,
         detail: check.detail,
     });
+
     let status = if ready {
         StatusCode::OK
     } else {

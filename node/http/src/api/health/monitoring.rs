@@ -18,12 +18,13 @@ pub fn monitoring_router(
     limits: &Limits,
     stop: watch::Receiver<bool>,
 ) -> Router {
-    let checked = Arc::clone(&services);
+    let readiness_services = Arc::clone(&services);
     let readyz = async move |parameters: Parameters| {
         let stopping = *stop.borrow();
-        super::readiness(checked.as_ref(), stopping, &parameters)
+        super::readiness(readiness_services.as_ref(), stopping, &parameters)
     };
     let metrics = async move || super::metrics_response((services.health.metrics)());
+
     let router = Router::new()
         .route("/livez", get(super::livez))
         .route("/readyz", get(readyz))

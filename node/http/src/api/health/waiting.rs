@@ -28,7 +28,7 @@ pub enum WaitingFor {
 /// Serves probes and metrics. All other requests fail with the text from `waits_for`.
 pub fn waiting_router(
     cause: WaitingFor,
-    waits_for: impl Fn() -> String + Send + Sync + 'static,
+    describe_wait: impl Fn() -> String + Send + Sync + 'static,
     metrics: impl Fn() -> String + Send + Sync + 'static,
     limits: &Limits,
 ) -> Router {
@@ -37,8 +37,9 @@ pub fn waiting_router(
         WaitingFor::Cluster => ("quorum", Kind::NoQuorum),
         WaitingFor::Maintenance => ("maintenance", Kind::NoQuorum),
     };
-    let waits_for = Arc::new(waits_for);
-    let readiness = Arc::clone(&waits_for);
+
+    let describe_wait = Arc::new(describe_wait);
+    let readiness = Arc::clone(&describe_wait);
     let readyz = async move || {
         let check = Check {
             name,
@@ -47,9 +48,10 @@ pub fn waiting_router(
         };
         super::readiness_response(vec![check], Vec::new())
     };
-    let refuse = async move || Problem::new(kind).with_detail(waits_for());
+    let refuse = async move || Problem::new(kind).with_detail(describe_wait());
     let metrics = Arc::new(metrics);
     let metrics = async move || super::metrics_response(metrics());
+
     let router = Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))

@@ -112,6 +112,7 @@ pub(in crate::api) fn authorize(auth: &AuthContext) -> Result<(), Problem> {
             "this listener has no TLS: to erase history from another machine, use HTTPS",
         );
     }
+
     for area in [Area::Devices, Area::Shadows] {
         if auth.principal.rights.scope(area, Verb::Delete) != AccessScope::Everything {
             return forbidden(

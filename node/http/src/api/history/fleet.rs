@@ -87,6 +87,7 @@ impl TargetPager {
         let mut page = Vec::new();
         while page.len() < PAGE_MAX {
             self.refill(services, scope, gaps).await?;
+
             let first = self.registered.front().map(|target| target.device.as_str());
             if let Some(id) = self
                 .unregistered
@@ -105,6 +106,7 @@ impl TargetPager {
                 break;
             }
         }
+
         Ok((!page.is_empty()).then_some(page))
     }
 
@@ -172,8 +174,8 @@ impl HistoryScan {
 }
 
 fn can_match_unregistered(filter: &Filter) -> bool {
-    let places = [&filter.device_type, &filter.site, &filter.region];
-    places.iter().all(|value| value.is_none())
+    let attributes = [&filter.device_type, &filter.site, &filter.region];
+    attributes.iter().all(|value| value.is_none())
         && filter.tags.is_empty()
         && (filter.presences.is_empty() || filter.presences.contains(&Presence::Never))
         && filter
@@ -190,7 +192,7 @@ fn is_selected(query: Option<&Query>, id: &DeviceId) -> bool {
 struct Unregistered<'a>(Option<&'a str>);
 
 impl FieldValues for Unregistered<'_> {
-    fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
+    fn any(&self, field: &Field, predicate: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
         let id = match self.0 {
             Some(id) => id,
             None if matches!(field, Field::Id | Field::Any) => return None,
@@ -202,6 +204,6 @@ impl FieldValues for Unregistered<'_> {
             record,
             flapping: false,
         };
-        device.any(field, passes)
+        device.any(field, predicate)
     }
 }

@@ -24,13 +24,14 @@ pub(super) struct Health {
 
 /// The health at each of these heartbeat times, which are in ascending order.
 pub(super) async fn at_heartbeats(
-    inquiry: &mut HistoryReader<'_>,
+    reader: &mut HistoryReader<'_>,
     device: &Target,
     times: &[Timestamp],
 ) -> Result<Vec<Health>, Problem> {
     let Some((first, last)) = times.first().copied().zip(times.last().copied()) else {
         return Ok(Vec::new());
     };
+
     let mut changes: Vec<(Timestamp, Health)> = Vec::new();
     let mut limit = ENTRIES_PER_QUERY;
     let mut until = last.millis().saturating_add(SKEW_MILLIS);
@@ -45,18 +46,20 @@ pub(super) async fn at_heartbeats(
             until: None,
             limit,
         };
-        let Some(answer) = inquiry.try_query(query).await? else {
+        let Some(result) = reader.try_query(query).await? else {
             limit = limit.div_ceil(4);
             continue;
         };
-        changes.extend(answer.entries.iter().filter_map(change));
-        let is_complete = answer.entries.len() < limit as usize
+
+        changes.extend(result.entries.iter().filter_map(change));
+        let is_complete = result.entries.len() < limit as usize
             || changes.last().is_some_and(|(at, _)| *at <= first);
-        match answer.entries.last() {
+        match result.entries.last() {
             Some(oldest) if !is_complete => until = oldest.at.millis(),
             Some(_) | None => break,
         }
     }
+
     Ok(assign(&changes, times))
 }
 

@@ -58,16 +58,18 @@ pub(super) async fn list(
         after: parameters.after(input::position)?,
         limit: SAMPLES_MAX,
     };
-    let mut inquiry = HistoryReader::new(services);
-    let answer = inquiry.query(query).await?;
-    let has_history = !answer.samples.is_empty() || parameters.one("cursor").is_some();
+    let mut reader = HistoryReader::new(services);
+    let result = reader.query(query).await?;
+
+    let has_history = !result.samples.is_empty() || parameters.one("cursor").is_some();
     subject
-        .ensure_exists(services, has_history, &inquiry.gaps)
+        .ensure_exists(services, has_history, &reader.gaps)
         .await?;
-    let samples = &answer.samples;
-    let reports = samples.chunk_by(|one, other| one.position == other.position);
+
+    let samples = &result.samples;
+    let reports = samples.chunk_by(|a, b| a.position == b.position);
     let (times, metrics): (Vec<_>, Vec<_>) = reports.filter_map(heartbeat).unzip();
-    let health = health::at_heartbeats(&mut inquiry, &subject.target, &times).await?;
+    let health = health::at_heartbeats(&mut reader, &subject.target, &times).await?;
     let items = times.into_iter().zip(metrics).zip(health);
     let items = items.map(|((at, metrics), health)| PastHeartbeat {
         at: at.into(),
@@ -75,11 +77,12 @@ pub(super) async fn list(
         status: health.status,
         errors: health.errors,
     });
-    let next = answer.cut.map(input::key);
+
+    let next = result.cut.map(input::key);
     Ok(parameters.page(next.as_deref(), |next| PastHeartbeats {
         items: items.collect(),
         next,
-        gaps: inquiry.gaps,
+        gaps: reader.gaps,
     }))
 }
 
@@ -109,23 +112,28 @@ pub(super) async fn daily(
         Some(_) => input::split_into_steps(&parameters, range, DAY)?.1,
         None => vec![(input::aligned(range, DAY), DAY)],
     };
-    let (mut inquiry, mut all) = (HistoryReader::new(services), QueryResult::default());
+
+    let mut reader = HistoryReader::new(services);
+    let mut result = QueryResult::default();
     add_runs(
-        &mut inquiry,
-        &mut all,
+        &mut reader,
+        &mut result,
         (std::slice::from_ref(&subject.target), &[]),
         &runs,
     )
     .await?;
-    let (buckets, zone) = (all.buckets, zone.unwrap_or_default());
+    let buckets = result.buckets;
+    let zone = zone.unwrap_or_default();
+
     let has_history = !buckets.is_empty();
     subject
-        .ensure_exists(services, has_history, &inquiry.gaps)
+        .ensure_exists(services, has_history, &reader.gaps)
         .await?;
-    let days = buckets.chunk_by(|one, other| one.at == other.at);
+
+    let days = buckets.chunk_by(|a, b| a.at == b.at);
     let days = HeartbeatDays {
         items: days.filter_map(|buckets| day(buckets, &zone)).collect(),
-        gaps: inquiry.gaps,
+        gaps: reader.gaps,
     };
     Ok(Json(days).into_response())
 }
@@ -141,7 +149,7 @@ fn heartbeat(report: &[Sample]) -> Option<(Timestamp, BTreeMap<String, f64>)> {
 }
 
 fn day(buckets: &[Bucket], zone: &Zone) -> Option<HeartbeatDay> {
-    let named = |bucket: &Bucket| (bucket.metric.as_ref().to_owned(), bucket.summary.into());
+    let to_entry = |bucket: &Bucket| (bucket.metric.as_ref().to_owned(), bucket.summary.into());
     let mut day = HeartbeatDay {
         date: zone
             .local(buckets.first()?.at)
@@ -150,7 +158,7 @@ fn day(buckets: &[Bucket], zone: &Zone) -> Option<HeartbeatDay> {
             .next()?
             .to_owned(),
         heartbeats: 0,
-        metrics: buckets.iter().map(named).collect(),
+        metrics: buckets.iter().map(to_entry).collect(),
     };
     day.heartbeats = day.metrics.remove(HEARTBEAT)?.count;
     Some(day)

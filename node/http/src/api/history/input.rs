@@ -85,31 +85,33 @@ pub(crate) fn time(
     now: Timestamp,
 ) -> Result<Option<Timestamp>, Problem> {
     let zone = zone(parameters)?.unwrap_or_default();
-    let read = value.map(|text| {
+    let parsed = value.map(|text| {
         time_range::time(text, &zone, now).ok_or_else(|| {
             let detail = format!("`{name}` must be {TIME_FORMATS_HINT}");
             Problem::invalid(format!("query:{name}"), "malformed", detail)
         })
     });
-    read.transpose()
+    parsed.transpose()
 }
 
 /// Parses `from` and `to`. `length` is the default range in milliseconds.
 pub(super) fn range(
     parameters: &Parameters,
     now: Timestamp,
-    length: u64,
+    default_length: u64,
 ) -> Result<TimeRange, Problem> {
     let query: TimeRangeParams = parameters.parse()?;
     let to = time(parameters, ("to", query.to.as_deref()), now)?;
     let end = to.unwrap_or(now).millis();
     let range = TimeRange {
         from: time(parameters, ("from", query.from.as_deref()), now)?
-            .unwrap_or_else(|| Timestamp::from_millis(end.saturating_sub(length))),
+            .unwrap_or_else(|| Timestamp::from_millis(end.saturating_sub(default_length))),
         to: to.unwrap_or_else(|| Timestamp::from_millis(end + CLOCK_SKEW_MILLIS)),
     };
+
     if range.from >= range.to {
-        let (from, to) = (range.from.rfc3339(), range.to.rfc3339());
+        let from = range.from.rfc3339();
+        let to = range.to.rfc3339();
         let detail = format!(
             "`from` ({from}) must be before `to` ({to}), which is not included; a date means its beginning"
         );
@@ -122,18 +124,19 @@ pub(super) fn range(
 pub(super) fn step(
     parameters: &Parameters,
     range: TimeRange,
-    absent: &str,
+    default: &str,
 ) -> Result<Option<u64>, Problem> {
     let query: StepParams = parameters.parse()?;
-    let text = query.step.as_deref().unwrap_or(absent).trim();
+    let text = query.step.as_deref().unwrap_or(default).trim();
     if text.eq_ignore_ascii_case("raw") {
         return Ok(None);
     }
     if text.eq_ignore_ascii_case("auto") {
-        let least = length(range).div_ceil(AUTO_STEPS_MAX);
-        let step = AUTO_STEPS.into_iter().find(|step| *step >= least);
-        return Ok(Some(step.unwrap_or_else(|| least.next_multiple_of(DAY))));
+        let min_step = length(range).div_ceil(AUTO_STEPS_MAX);
+        let step = AUTO_STEPS.into_iter().find(|step| *step >= min_step);
+        return Ok(Some(step.unwrap_or_else(|| min_step.next_multiple_of(DAY))));
     }
+
     let step = time_range::span(text).or_else(|| time_range::span(&format!("{text}s")));
     let step = step.filter(|step| *step > 0 && step % SECOND == 0);
     step.map(Some).ok_or_else(|| {
@@ -177,20 +180,21 @@ pub(super) fn split_into_steps(
         );
         return Err(Problem::invalid("query:step", "out-of-range", detail));
     }
+
     let runs = match zone(parameters)? {
         Some(zone) => steps::local(&zone, range, step),
         None => vec![(aligned(range, step), step)],
     };
-    let whole = TimeRange {
+    let full_range = TimeRange {
         from: runs.first().map_or(range.from, |(first, _)| first.from),
         to: runs.last().map_or(range.to, |(last, _)| last.to),
     };
-    Ok((whole, runs))
+    Ok((full_range, runs))
 }
 
 /// Parses all `metric` parameters.
 pub(super) fn metrics(parameters: &Parameters) -> Result<Vec<String>, Problem> {
-    let named = parameters.all("metric").map(|name| {
+    let names = parameters.all("metric").map(|name| {
         is_metric_name(name).then(|| name.to_owned()).ok_or_else(|| {
             let detail = format!(
                 "a metric name must have 1 to {METRIC_BYTES_MAX} bytes and no control characters"
@@ -198,7 +202,7 @@ pub(super) fn metrics(parameters: &Parameters) -> Result<Vec<String>, Problem> {
             Problem::invalid("query:metric", "malformed", detail)
         })
     });
-    named.collect()
+    names.collect()
 }
 
 /// Parses the required `metric` parameter.

@@ -188,12 +188,12 @@ pub(crate) struct PastState {
 }
 
 impl PastState {
-    pub(crate) fn new(id: &str, standing: Option<PresenceSnapshot>) -> Self {
+    pub(crate) fn new(id: &str, snapshot: Option<PresenceSnapshot>) -> Self {
         Self {
             id: id.to_owned(),
-            state: standing.as_ref().map(|standing| standing.state.into()),
-            since: standing.as_ref().map(|standing| standing.since.into()),
-            reason: standing.map(|standing| standing.reason),
+            state: snapshot.as_ref().map(|snapshot| snapshot.state.into()),
+            since: snapshot.as_ref().map(|snapshot| snapshot.since.into()),
+            reason: snapshot.map(|snapshot| snapshot.reason),
         }
     }
 }

@@ -72,25 +72,28 @@ pub(super) async fn of_device(
     let services = &context.services;
     let at = moment(&parameters, services.clock.shared())?;
     let view = services.devices.get(&subject.id).await?;
+
     let query = Query::FirstChanges {
         devices: Devices::Named(vec![subject.target.clone()]),
         after: at,
     };
-    let mut inquiry = HistoryReader::new(services);
-    let change = inquiry
+    let mut reader = HistoryReader::new(services);
+    let change = reader
         .query(query)
         .await?
         .first_changes
         .into_values()
         .next();
+
     let has_history = change.is_some() || view.is_some();
     subject
-        .ensure_exists(services, has_history, &inquiry.gaps)
+        .ensure_exists(services, has_history, &reader.gaps)
         .await?;
+
     let past = PastDevice {
         at: at.into(),
         device: PastState::new(subject.id.as_str(), state_at(view.as_ref(), change, at)),
-        gaps: inquiry.gaps,
+        gaps: reader.gaps,
     };
     Ok(Json(past).into_response())
 }
@@ -119,48 +122,54 @@ pub(super) async fn of_fleet(
 ) -> Result<Response, Problem> {
     let services = &context.services;
     let filter = parse_device_filter(&parameters, &services.catalog)?;
-    let (at, limit) = (
-        moment(&parameters, services.clock.shared())?,
-        parameters.limit()?,
-    );
+    let at = moment(&parameters, services.clock.shared())?;
+    let limit = parameters.limit()?;
+
     let options: PastStateParams = parameters.parse()?;
-    let was = options.was.as_deref().map(|word| {
+    let state_filter = options.was.as_deref().map(|text| {
         let detail = "the state must be one of never, online, stale, offline";
-        devices::presence(word)
+        devices::presence(text)
             .ok_or_else(|| Problem::invalid("query:was", "unknown-state", detail))
     });
-    let was = was.transpose()?;
-    let mut fleet = DevicePager::new(filter, parameters.after(|key| DeviceId::parse(key).ok())?);
-    let (mut inquiry, mut found) = (HistoryReader::new(services), Vec::new());
+    let state_filter = state_filter.transpose()?;
+
+    let mut pager = DevicePager::new(filter, parameters.after(|key| DeviceId::parse(key).ok())?);
+    let mut reader = HistoryReader::new(services);
+    let mut matches = Vec::new();
     for _ in 0..SCANNED_PAGES_MAX {
-        let Some(devices) = fleet.next(services, &scope).await? else {
+        let Some(devices) = pager.next(services, &scope).await? else {
             break;
         };
         let query = Query::FirstChanges {
             devices: Devices::Named(targets(&devices, &scope)),
             after: at,
         };
-        let mut changes = inquiry.query(query).await?.first_changes;
+        let mut changes = reader.query(query).await?.first_changes;
+
         let existed = devices.iter().filter(|view| view.record.created_at <= at);
-        found.extend(existed.filter_map(|view| {
-            let then = state_at(Some(view), changes.remove(view.id.as_str()), at);
-            let state = then.as_ref().map(|then| then.state);
-            (was.is_none() || was == state).then(|| (view.id.as_str().to_owned(), then))
+        matches.extend(existed.filter_map(|view| {
+            let snapshot = state_at(Some(view), changes.remove(view.id.as_str()), at);
+            let state = snapshot.as_ref().map(|snapshot| snapshot.state);
+            (state_filter.is_none() || state_filter == state)
+                .then(|| (view.id.as_str().to_owned(), snapshot))
         }));
-        if found.len() >= limit {
+        if matches.len() >= limit {
             break;
         }
     }
-    let next = match found.get(limit - 1..) {
+
+    let next = match matches.get(limit - 1..) {
         Some([(last, _), _, ..]) => Some(last.clone()),
-        Some(_) | None => fleet.cursor().map(|id| id.as_str().to_owned()),
+        Some(_) | None => pager.cursor().map(|id| id.as_str().to_owned()),
     };
-    let items = found.into_iter().take(limit);
+    let items = matches.into_iter().take(limit);
     Ok(parameters.page(next.as_deref(), |next| PastDevices {
         at: at.into(),
-        items: items.map(|(id, then)| PastState::new(&id, then)).collect(),
+        items: items
+            .map(|(id, snapshot)| PastState::new(&id, snapshot))
+            .collect(),
         next,
-        gaps: inquiry.gaps,
+        gaps: reader.gaps,
     }))
 }
 
@@ -187,58 +196,62 @@ pub(super) async fn outages(
     let range = input::range(&parameters, now, DAY)?;
     let step = input::aggregate_step(&parameters, range)?;
     let (range, runs) = input::split_into_steps(&parameters, range, step)?;
-    let mut all: Vec<_> = runs
+
+    let mut results: Vec<_> = runs
         .into_iter()
         .map(|run| (run, QueryResult::default()))
         .collect();
-    let (mut inquiry, mut offline) = (HistoryReader::new(services), 0);
+    let mut reader = HistoryReader::new(services);
+    let mut offline = 0;
     if scope.is_unrestricted() && selects_all(&filter) {
         let filter = Filter {
             presences: vec![Presence::Offline],
             ..Filter::default()
         };
-        let counted = services.devices.count_devices(&scope, filter, None).await?;
-        if !counted.missing.is_empty() {
+        let response = services.devices.count_devices(&scope, filter, None).await?;
+        if !response.missing.is_empty() {
             return Err(umbel_actors::Refused::Unavailable.into());
         }
-        offline = counted.tally.count;
-        add_outages(&mut inquiry, &mut all, Devices::Share(KeyRange::ALL)).await?;
+        offline = response.tally.count;
+        add_outages(&mut reader, &mut results, Devices::Share(KeyRange::ALL)).await?;
     } else {
-        let mut fleet = DevicePager::bounded(services, filter, &scope).await?;
-        while let Some(devices) = fleet.next(services, &scope).await? {
+        let mut pager = DevicePager::bounded(services, filter, &scope).await?;
+        while let Some(devices) = pager.next(services, &scope).await? {
             let is_offline = |view: &&DeviceView| view.record.presence == Presence::Offline;
             offline += devices.iter().filter(is_offline).count() as u64;
             let devices = Devices::Named(targets(&devices, &scope));
-            add_outages(&mut inquiry, &mut all, devices).await?;
+            add_outages(&mut reader, &mut results, devices).await?;
         }
     }
-    let runs = all.iter();
+
+    let runs = results.iter();
     let points = runs
         .flat_map(|((range, step), changes)| reconstruct_outages(changes, offline, *range, *step));
     let mut points: Vec<_> = points.collect();
     points.retain(|point| point.at.0 <= now);
+
     let outages = Outages {
         from: range.from.into(),
         to: range.to.into(),
         step_seconds: step / SECOND,
         points,
-        gaps: inquiry.gaps,
+        gaps: reader.gaps,
     };
     Ok(Json(outages).into_response())
 }
 
 async fn add_outages(
-    inquiry: &mut HistoryReader<'_>,
-    all: &mut [(Run, QueryResult)],
+    reader: &mut HistoryReader<'_>,
+    results: &mut [(Run, QueryResult)],
     devices: Devices,
 ) -> Result<(), Problem> {
-    for ((range, step), changes) in all {
+    for ((range, step), changes) in results {
         let query = Query::Outages {
             devices: devices.clone(),
             range: *range,
             step: *step,
         };
-        changes.merge(inquiry.query(query.clone()).await?, &query);
+        changes.merge(reader.query(query.clone()).await?, &query);
     }
     Ok(())
 }
@@ -259,17 +272,18 @@ fn reconstruct_outages(
     range: TimeRange,
     step: u64,
 ) -> Vec<OutagePoint> {
-    let of = |at: Timestamp| changes.outages.get(&at).copied().unwrap_or_default();
-    let before = |after: u64, change: Outage| {
+    let change_at = |at: Timestamp| changes.outages.get(&at).copied().unwrap_or_default();
+    let offline_before = |offline_after: u64, change: Outage| {
         // Could underflow if a node that saw the reconnects is missing.
-        (after + change.came + change.deleted).saturating_sub(change.went)
+        (offline_after + change.came + change.deleted).saturating_sub(change.went)
     };
-    let mut offline = before(offline, of(range.to));
+
+    let mut offline = offline_before(offline, change_at(range.to));
     let steps = (0..input::length(range) / step).rev();
     let points = steps.map(|number| {
         let at = Timestamp::from_millis(range.from.millis() + number * step);
-        let change = of(at);
-        offline = before(offline, change);
+        let change = change_at(at);
+        offline = offline_before(offline, change);
         OutagePoint {
             at: at.into(),
             offline,
@@ -277,6 +291,7 @@ fn reconstruct_outages(
             came_back: change.came,
         }
     });
+
     let mut points: Vec<_> = points.collect();
     points.reverse();
     points
@@ -292,13 +307,13 @@ fn moment(parameters: &Parameters, now: Timestamp) -> Result<Timestamp, Problem>
 /// Returns a device's state at `at`: the state before its next change, or else the current one.
 /// Returns `None` if that state began later, which means that changes are missing.
 fn state_at(
-    now: Option<&DeviceView>,
+    current: Option<&DeviceView>,
     change: Option<FirstChange>,
     at: Timestamp,
 ) -> Option<PresenceSnapshot> {
-    let standing = match change {
+    let snapshot = match change {
         Some(change) => change.before,
-        None => now.map(|view| PresenceSnapshot::from(view.record.as_ref())),
+        None => current.map(|view| PresenceSnapshot::from(view.record.as_ref())),
     };
-    standing.filter(|standing| standing.since <= at)
+    snapshot.filter(|snapshot| snapshot.since <= at)
 }

@@ -67,11 +67,14 @@ pub(super) async fn of_device(
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::step(&parameters, range, "raw")?;
     let after = parameters.after(input::position)?;
-    let (devices, metrics) = (vec![subject.target.clone()], vec![metric.clone()]);
-    let (mut inquiry, mut answer) = (HistoryReader::new(services), QueryResult::default());
+
+    let devices = vec![subject.target.clone()];
+    let metrics = vec![metric.clone()];
+    let mut reader = HistoryReader::new(services);
+    let mut result = QueryResult::default();
     let range = if let Some(step) = step {
         let (range, runs) = input::split_into_steps(&parameters, range, step)?;
-        add_runs(&mut inquiry, &mut answer, (&devices, &metrics), &runs).await?;
+        add_runs(&mut reader, &mut result, (&devices, &metrics), &runs).await?;
         range
     } else {
         let query = Query::Samples {
@@ -81,16 +84,18 @@ pub(super) async fn of_device(
             after,
             limit: SAMPLES_MAX,
         };
-        answer = inquiry.query(query).await?;
+        result = reader.query(query).await?;
         range
     };
-    let samples = answer.samples.iter().map(Point::from);
-    let points: Vec<_> = samples.chain(answer.buckets.iter().map(point)).collect();
+
+    let samples = result.samples.iter().map(Point::from);
+    let points: Vec<_> = samples.chain(result.buckets.iter().map(point)).collect();
     let has_history = !points.is_empty() || after.is_some();
     subject
-        .ensure_exists(services, has_history, &inquiry.gaps)
+        .ensure_exists(services, has_history, &reader.gaps)
         .await?;
-    let next = answer.cut.map(input::key);
+
+    let next = result.cut.map(input::key);
     Ok(parameters.page(next.as_deref(), |next| Series {
         metric,
         from: range.from.into(),
@@ -99,7 +104,7 @@ pub(super) async fn of_device(
         devices: None,
         points,
         next,
-        gaps: inquiry.gaps,
+        gaps: reader.gaps,
     }))
 }
 
@@ -127,26 +132,29 @@ pub(super) async fn of_fleet(
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::aggregate_step(&parameters, range)?;
     let (range, runs) = input::split_into_steps(&parameters, range, step)?;
+
     let registry = DevicePager::bounded(services, filter, &scope).await?;
-    let mut fleet =
+    let mut pager =
         TargetPager::new(registry, &scope).with_deleted(services, &parameters, range)?;
-    let (mut inquiry, mut all, mut count) =
-        (HistoryReader::new(services), QueryResult::default(), 0);
-    while let Some(devices) = fleet.next(services, &scope, &mut inquiry.gaps).await? {
+    let mut reader = HistoryReader::new(services);
+    let mut result = QueryResult::default();
+    let mut count = 0;
+    while let Some(devices) = pager.next(services, &scope, &mut reader.gaps).await? {
         count += devices.len();
-        check_count(fleet.counted)?;
+        check_count(pager.counted)?;
         let metrics = [metric.clone()];
-        add_runs(&mut inquiry, &mut all, (&devices, &metrics), &runs).await?;
+        add_runs(&mut reader, &mut result, (&devices, &metrics), &runs).await?;
     }
+
     let series = Series {
         metric,
         from: range.from.into(),
         to: range.to.into(),
         step_seconds: Some(step / SECOND),
         devices: Some(count),
-        points: all.buckets.iter().map(point).collect(),
+        points: result.buckets.iter().map(point).collect(),
         next: None,
-        gaps: inquiry.gaps,
+        gaps: reader.gaps,
     };
     Ok(Json(series).into_response())
 }
@@ -200,27 +208,27 @@ pub(super) async fn metrics_of_fleet(
     let filter = parse_device_filter(&parameters, &services.catalog)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
 
-    let first = DevicePager::new(filter.clone(), None)
+    let first_page = DevicePager::new(filter.clone(), None)
         .next(services, &scope)
         .await?;
-    let mut devices = targets(&first.unwrap_or_default(), &scope);
+    let mut devices = targets(&first_page.unwrap_or_default(), &scope);
     let mut gaps = Gaps::default();
     // Unregistered IDs must not displace registered devices.
     if devices.len() < PAGE_MAX {
-        let mut fleet = TargetPager::new(DevicePager::new(filter, None), &scope);
+        let mut pager = TargetPager::new(DevicePager::new(filter, None), &scope);
         devices.extend(
-            fleet
+            pager
                 .next(services, &scope, &mut gaps)
                 .await?
                 .unwrap_or_default(),
         );
-        devices.sort_by(|one, other| one.device.cmp(&other.device));
-        devices.dedup_by(|one, other| one.device == other.device);
+        devices.sort_by(|a, b| a.device.cmp(&b.device));
+        devices.dedup_by(|a, b| a.device == b.device);
     }
 
-    let mut listed = metrics(&context, devices, range).await?;
-    listed.gaps.missing_nodes.extend(gaps.missing_nodes);
-    Ok(Json(listed).into_response())
+    let mut response = metrics(&context, devices, range).await?;
+    response.gaps.missing_nodes.extend(gaps.missing_nodes);
+    Ok(Json(response).into_response())
 }
 
 async fn metrics(
@@ -228,11 +236,12 @@ async fn metrics(
     devices: Vec<Target>,
     range: TimeRange,
 ) -> Result<Metrics, Problem> {
-    let mut inquiry = HistoryReader::new(&context.services);
+    let mut reader = HistoryReader::new(&context.services);
     let mut units = crate::api::catalog::read(context, umbel_core::catalog::Catalog::units);
     let range = input::aligned(range, HOUR);
     let query = aggregate_query(devices, Vec::new(), range, input::length(range));
-    let buckets = inquiry.query(query).await?.buckets.into_iter();
+    let buckets = reader.query(query).await?.buckets.into_iter();
+
     let items = buckets.map(|bucket| Metric {
         name: bucket.metric.as_ref().to_owned(),
         unit: units.remove(bucket.metric.as_ref()).flatten(),
@@ -240,20 +249,20 @@ async fn metrics(
     });
     Ok(Metrics {
         items: items.collect(),
-        gaps: inquiry.gaps,
+        gaps: reader.gaps,
     })
 }
 
 /// Adds the buckets of all devices together to `all`.
 pub(super) async fn add_runs(
-    inquiry: &mut HistoryReader<'_>,
-    all: &mut QueryResult,
+    reader: &mut HistoryReader<'_>,
+    result: &mut QueryResult,
     (devices, metrics): (&[Target], &[String]),
     runs: &[Run],
 ) -> Result<(), Problem> {
     for (range, step) in runs {
         let query = aggregate_query(devices.to_vec(), metrics.to_vec(), *range, *step);
-        all.merge(inquiry.query(query.clone()).await?, &query);
+        result.merge(reader.query(query.clone()).await?, &query);
     }
     Ok(())
 }

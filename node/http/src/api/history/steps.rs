@@ -26,7 +26,9 @@ pub(super) fn local(zone: &Zone, range: TimeRange, step: u64) -> Vec<Run> {
         let [from, to] = [from, to].map(Timestamp::from_millis);
         return vec![(TimeRange { from, to }, step)];
     }
-    let (mut local, mut runs) = (local - elapsed, Vec::<Run>::new());
+
+    let mut local = local - elapsed;
+    let mut runs = Vec::<Run>::new();
     let mut from = zone.instant(Timestamp::from_millis(local));
     while from < range.to {
         local += step;

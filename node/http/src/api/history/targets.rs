@@ -35,9 +35,9 @@ impl FromRequestParts<Context> for Subject {
     async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, Problem> {
         let PathParams(DevicePath { id }) = PathParams::from_request_parts(parts, context).await?;
         let scope = Scope::from_request_parts(parts, context).await?;
-        let asker = parts.extensions.get::<AuthContext>();
-        let is_itself = asker.is_some_and(|asker| asker.caller().is_some());
-        Self::new(&context.services, id, &scope, is_itself).await
+        let auth = parts.extensions.get::<AuthContext>();
+        let is_own_device = auth.is_some_and(|auth| auth.caller().is_some());
+        Self::new(&context.services, id, &scope, is_own_device).await
     }
 }
 
@@ -46,9 +46,9 @@ impl Subject {
         services: &Services,
         id: DeviceId,
         scope: &Scope,
-        is_itself: bool,
+        is_own_device: bool,
     ) -> Result<Self, Problem> {
-        let since = if scope.is_unrestricted() && !is_itself {
+        let since = if scope.is_unrestricted() && !is_own_device {
             Timestamp::default()
         } else {
             let view = services.devices.find(scope, &id).await?;
@@ -101,11 +101,11 @@ impl DevicePager {
         filter: Filter,
         scope: &Scope,
     ) -> Result<Self, Problem> {
-        let counted = services
+        let response = services
             .devices
             .count_devices(scope, filter.clone(), None)
             .await?;
-        check_count(counted.tally.count)?;
+        check_count(response.tally.count)?;
         Ok(Self::new(filter, None))
     }
 

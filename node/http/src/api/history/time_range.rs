@@ -42,9 +42,11 @@ pub(crate) fn time(text: &str, zone: &Zone, now: Timestamp) -> Option<Timestamp>
         let day = (zone.local(now).millis() / DAY).saturating_sub(days_ago);
         zone.instant(Timestamp::from_millis(day * DAY)).millis()
     };
-    let (text, now) = (text.trim(), now.millis());
+
+    let text = text.trim();
+    let now = now.millis();
     let after_now = text.split_at_checked(3);
-    let after_now = after_now.filter(|(word, _)| word.eq_ignore_ascii_case("now"));
+    let after_now = after_now.filter(|(prefix, _)| prefix.eq_ignore_ascii_case("now"));
     let millis = if let Some((_, rest)) = after_now {
         match rest.split_at_checked(1) {
             None if rest.is_empty() => now,
@@ -66,17 +68,21 @@ pub(crate) fn time(text: &str, zone: &Zone, now: Timestamp) -> Option<Timestamp>
     } else {
         Timestamp::parse_lenient(text)?.millis()
     };
+
     (millis <= MILLIS_MAX).then_some(Timestamp::from_millis(millis))
 }
 
 fn parse_unix_time(text: &str) -> Option<u64> {
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
+    let (integer, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    if !is_number(whole) || !is_number(fraction) || (whole.len() < EPOCH_DIGITS_MIN && text != "0")
+    if !is_number(integer)
+        || !is_number(fraction)
+        || (integer.len() < EPOCH_DIGITS_MIN && text != "0")
     {
         return None;
     }
-    let number: u64 = whole.parse().ok()?;
+
+    let number: u64 = integer.parse().ok()?;
     let millis: u64 = format!("{fraction:0<3}").get(..3)?.parse().ok()?;
     Some(if number < MILLIS_FROM {
         number * SECOND + millis

@@ -37,11 +37,11 @@ struct TimelineCursor {
 
 impl TimelineCursor {
     fn parse(key: &str) -> Option<Self> {
-        let (position, shown) = key.split_once('/')?;
+        let (position, skip) = key.split_once('/')?;
         let position = input::position(position)?;
         Some(Self {
             times: (position.at, position.received),
-            shown: shown.parse().ok()?,
+            shown: skip.parse().ok()?,
         })
     }
 
@@ -49,8 +49,10 @@ impl TimelineCursor {
     fn encode_after(entries: &[Entry]) -> Option<String> {
         let times = |entry: &Entry| (entry.at.millis(), entry.received.millis());
         let (at, received) = times(entries.last()?);
-        let same = entries.iter().filter(|one| times(one) == (at, received));
-        Some(format!("{at}-{received}/{}", same.count()))
+        let ties = entries
+            .iter()
+            .filter(|entry| times(entry) == (at, received));
+        Some(format!("{at}-{received}/{}", ties.count()))
     }
 }
 
@@ -83,48 +85,53 @@ pub(super) async fn list(
         // Include the events of a device whose clock is ahead.
         range.to = Timestamp::from_millis(u64::MAX);
     }
-    let (kinds, place) = (
-        kinds(&parameters)?,
-        parameters.after(TimelineCursor::parse)?,
-    );
-    let shown = place.map_or(0, |place| usize::from(place.shown));
-    let (mut inquiry, mut limit) = (HistoryReader::new(services), parameters.limit()?);
+
+    let kinds = kinds(&parameters)?;
+    let cursor = parameters.after(TimelineCursor::parse)?;
+    let skip = cursor.map_or(0, |cursor| usize::from(cursor.shown));
+
+    let mut reader = HistoryReader::new(services);
+    let mut limit = parameters.limit()?;
     let mut entries = loop {
         let query = Query::Timeline {
             device: subject.target.clone(),
             kinds: kinds.clone(),
             range,
-            until: place.map(|place| place.times),
-            limit: u32::try_from(shown + limit + 1).unwrap_or(u32::MAX),
+            until: cursor.map(|cursor| cursor.times),
+            limit: u32::try_from(skip + limit + 1).unwrap_or(u32::MAX),
         };
-        match inquiry.try_query(query).await? {
-            Some(answer) => break answer.entries,
+        match reader.try_query(query).await? {
+            Some(result) => break result.entries,
             None if limit > 1 => limit = limit.div_ceil(4),
             None => return Err(too_large().into()),
         }
     };
-    let has_history = !entries.is_empty() || place.is_some();
+
+    let has_history = !entries.is_empty() || cursor.is_some();
     subject
-        .ensure_exists(services, has_history, &inquiry.gaps)
+        .ensure_exists(services, has_history, &reader.gaps)
         .await?;
-    let is_shown = |entry: &&Entry| place.is_some_and(|at| at.times == (entry.at, entry.received));
-    let shown = entries.iter().take(shown).take_while(is_shown).count();
-    let has_more = entries.len() > shown + limit;
-    entries.truncate(shown + limit);
+
+    let is_at_cursor =
+        |entry: &&Entry| cursor.is_some_and(|cursor| cursor.times == (entry.at, entry.received));
+    let skip = entries.iter().take(skip).take_while(is_at_cursor).count();
+    let has_more = entries.len() > skip + limit;
+    entries.truncate(skip + limit);
+
     let next = TimelineCursor::encode_after(&entries).filter(|_| has_more);
     Ok(parameters.page(next.as_deref(), |next| Timeline {
-        items: entries.into_iter().skip(shown).map(Into::into).collect(),
+        items: entries.into_iter().skip(skip).map(Into::into).collect(),
         next,
-        gaps: inquiry.gaps,
+        gaps: reader.gaps,
     }))
 }
 
 fn kinds(parameters: &Parameters) -> Result<Vec<Kind>, Problem> {
     let query: Kinds = parameters.parse()?;
-    let words = query.kind.iter().flat_map(|words| words.split(','));
-    let kinds = words.map(|word| {
+    let names = query.kind.iter().flat_map(|names| names.split(','));
+    let kinds = names.map(|name| {
         let mut all = Kind::ALL.into_iter();
-        let kind = all.find(|kind| kind.as_str().eq_ignore_ascii_case(word.trim()));
+        let kind = all.find(|kind| kind.as_str().eq_ignore_ascii_case(name.trim()));
         kind.ok_or_else(|| {
             let detail = format!(
                 "the kind must be one of {}",

@@ -107,6 +107,7 @@ pub(super) async fn list(list: SiteList, parameters: Parameters) -> Result<Respo
         .get(limit - 1)
         .filter(|_| page.len() > limit)
         .map(|(id, _)| id.clone());
+
     let items = page
         .into_iter()
         .take(limit)
@@ -142,7 +143,7 @@ pub(super) async fn list(list: SiteList, parameters: Parameters) -> Result<Respo
 )]
 pub(super) async fn change(
     list: SiteList,
-    Extension(asker): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
@@ -150,9 +151,10 @@ pub(super) async fn change(
         additions,
         removals,
     } = body::parse_body_exact(&headers, &body)?;
+
     if !removals.is_empty() {
         check_site_scope(
-            &Scope(asker.reach(Area::Enrollments, Verb::Delete)?),
+            &Scope(auth.reach(Area::Enrollments, Verb::Delete)?),
             &list.id.site,
         )?;
     }
@@ -163,28 +165,30 @@ pub(super) async fn change(
             format!("at most {CHANGES_MAX} changes at once"),
         ));
     }
+
     let mut entries = BTreeMap::new();
-    let mut add = |at: &str, id: String, entry| match entries.insert(id.clone(), entry) {
+    let mut add = |pointer: &str, id: String, entry| match entries.insert(id.clone(), entry) {
         Some(_) => Err(Problem::invalid(
-            at,
+            pointer,
             "repeated",
             format!("{id} appears twice in this request"),
         )),
         None => Ok(()),
     };
-    for (index, one) in additions.into_iter().enumerate() {
-        let at = format!("#/additions/{index}");
+    for (index, enrollment) in additions.into_iter().enumerate() {
+        let pointer = format!("#/additions/{index}");
         add(
-            &at,
-            one.user_id.clone(),
-            Some(one.into_entry(&list.id.name, &at)?),
+            &pointer,
+            enrollment.user_id.clone(),
+            Some(enrollment.into_entry(&list.id.name, &pointer)?),
         )?;
     }
     for (index, id) in removals.into_iter().enumerate() {
         add(&format!("#/removals/{index}"), id, None)?;
     }
-    let (audited, changed) = commit(list, &headers, entries).await?;
-    Ok((audited, Json(changed)).into_response())
+
+    let (audit_change, result) = commit(list, &headers, entries).await?;
+    Ok((audit_change, Json(result)).into_response())
 }
 
 /// Get an enrollment entry with its content.
@@ -238,23 +242,25 @@ pub(super) async fn put(
     body: Bytes,
 ) -> Result<Response, Problem> {
     validate_id("path:user_id", &user_id)?;
-    let mut one: Enrollment = body::parse_body_exact(&headers, &body)?;
-    if !one.user_id.is_empty() && one.user_id != user_id {
+    let mut enrollment: Enrollment = body::parse_body_exact(&headers, &body)?;
+    if !enrollment.user_id.is_empty() && enrollment.user_id != user_id {
         return Err(Problem::invalid(
             "#/user_id",
             "invalid",
             "`user_id` differs from the ID in the path",
         ));
     }
-    one.user_id.clone_from(&user_id);
-    let entry = one.into_entry(&list.id.name, "#")?;
-    let (audited, changed) = commit(list, &headers, [(user_id, Some(entry))].into()).await?;
-    let status = if changed.added.is_empty() {
+
+    enrollment.user_id.clone_from(&user_id);
+    let entry = enrollment.into_entry(&list.id.name, "#")?;
+    let (audit_change, result) = commit(list, &headers, [(user_id, Some(entry))].into()).await?;
+
+    let status = if result.added.is_empty() {
         StatusCode::OK
     } else {
         StatusCode::CREATED
     };
-    Ok((status, audited, Json(changed)).into_response())
+    Ok((status, audit_change, Json(result)).into_response())
 }
 
 /// Remove an enrollment entry.
@@ -278,11 +284,11 @@ pub(super) async fn delete(
     PathParams(EntryPath { user_id }): PathParams<EntryPath>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let (audited, changed) = commit(list, &headers, [(user_id.clone(), None)].into()).await?;
-    if changed.removed.is_empty() {
+    let (audit_change, result) = commit(list, &headers, [(user_id.clone(), None)].into()).await?;
+    if result.removed.is_empty() {
         return Err(Problem::not_found("enrollment", &user_id));
     }
-    Ok((audited, StatusCode::NO_CONTENT).into_response())
+    Ok((audit_change, StatusCode::NO_CONTENT).into_response())
 }
 
 /// Applies the changes. The audit log gets only the IDs, never the contents.
@@ -296,25 +302,27 @@ async fn commit(
             Problem::new(Kind::PreconditionFailed).with_detail("list entries have no ETags")
         );
     }
-    let changed = list.lists.change(&list.id, entries).await?;
+
+    let result = list.lists.change(&list.id, entries).await?;
     let Changed {
         version,
         added,
         replaced,
         removed,
-    } = changed.map_err(|full| Problem::new(Kind::Conflict).with_detail(full))?;
-    let is_same = added.is_empty() && replaced.is_empty() && removed.is_empty();
-    let changed = EnrollmentsChanged {
+    } = result.map_err(|error| Problem::new(Kind::Conflict).with_detail(error))?;
+
+    let is_unchanged = added.is_empty() && replaced.is_empty() && removed.is_empty();
+    let result = EnrollmentsChanged {
         list: list.id.name,
         sync_version: version,
         added,
         replaced,
         removed,
     };
-    let audited = if is_same {
+    let audit_change = if is_unchanged {
         Change::Nothing
     } else {
-        Change::created(&body::to_fields(&changed))
+        Change::created(&body::to_fields(&result))
     };
-    Ok((Extension(audited), changed))
+    Ok((Extension(audit_change), result))
 }

@@ -73,9 +73,10 @@ impl Embedding {
                 let text: String = text.split_ascii_whitespace().collect();
                 STANDARD_NO_PAD
                     .decode(text.trim_end_matches('='))
-                    .map_err(|why| format!("is not base64: {why}"))?
+                    .map_err(|error| format!("is not base64: {error}"))?
             },
         };
+
         let (numbers, rest) = bytes.as_chunks::<4>();
         if !rest.is_empty() {
             return Err(format!(
@@ -87,8 +88,8 @@ impl Embedding {
             .iter()
             .position(|number| !f32::from_le_bytes(*number).is_finite())
         {
-            Some(at) => Err(format!(
-                "has no finite float32 (little-endian) at index {at}"
+            Some(index) => Err(format!(
+                "has no finite float32 (little-endian) at index {index}"
             )),
             None => Ok(bytes),
         }
@@ -104,41 +105,44 @@ impl Enrollment {
     }
 
     /// Validates the entry and converts it for storage. `at` is its JSON pointer in the request.
-    pub(super) fn into_entry(mut self, list: &str, at: &str) -> Result<Entry, Problem> {
-        validate_id(&format!("{at}/user_id"), &self.user_id)?;
-        let wrong = |member: &str, why: &str| {
+    pub(super) fn into_entry(mut self, list: &str, pointer: &str) -> Result<Entry, Problem> {
+        validate_id(&format!("{pointer}/user_id"), &self.user_id)?;
+        let invalid = |field: &str, reason: &str| {
             Problem::invalid(
-                format!("{at}/{member}"),
+                format!("{pointer}/{field}"),
                 "invalid",
-                format!("`{member}` of {} {why}", self.user_id),
+                format!("`{field}` of {} {reason}", self.user_id),
             )
         };
+
         let bytes = self.embedding.as_ref().map(Embedding::bytes).transpose();
-        let bytes = bytes.map_err(|why| wrong("embedding", &why))?;
+        let bytes = bytes.map_err(|reason| invalid("embedding", &reason))?;
         let dim = bytes.as_ref().map_or(0, |bytes| bytes.len() / 4);
         if list == FACES && !FACE_DIMENSIONS.contains(&dim) {
-            let (least, most) = FACE_DIMENSIONS.into_inner();
-            return Err(wrong(
+            let (min, max) = FACE_DIMENSIONS.into_inner();
+            return Err(invalid(
                 "embedding",
-                &format!("has {dim} numbers, but a face embedding must have {least} to {most}"),
+                &format!("has {dim} numbers, but a face embedding must have {min} to {max}"),
             ));
         }
-        if self.dim.is_some_and(|said| said != dim) {
-            return Err(wrong(
+        if self.dim.is_some_and(|declared| declared != dim) {
+            return Err(invalid(
                 "dim",
                 &format!("is not {dim}, the number of float32 in its embedding"),
             ));
         }
+
         match &self.model {
-            Some(model) => validate_id(&format!("{at}/model"), model)?,
+            Some(model) => validate_id(&format!("{pointer}/model"), model)?,
             None if list == FACES => {
-                return Err(wrong(
+                return Err(invalid(
                     "model",
                     "is missing: name the model that produced the embedding, such as ArcFace",
                 ));
             },
             None => {},
         }
+
         self.embedding = bytes
             .as_ref()
             .map(|bytes| Embedding::Base64(STANDARD.encode(bytes)));
@@ -152,6 +156,7 @@ impl Enrollment {
             );
             return Err(Problem::new(Kind::TooLarge).with_detail(detail));
         }
+
         let data = self.data.as_deref().map_or("", RawValue::get).as_bytes();
         let digest = digest(&SHA256, bytes.as_deref().unwrap_or(data));
         let digest = digest.as_ref().try_into().expect("SHA-256 has 32 bytes");

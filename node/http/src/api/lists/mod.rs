@@ -51,7 +51,7 @@ fn list_name(parameters: &Parameters) -> Result<String, Problem> {
     parameters.reject_repeats()?;
     let query: ListNameParams = parameters.parse()?;
     let name = query.list.as_deref().unwrap_or(FACES);
-    check_name(name).map_err(|why| Problem::invalid("query:list", "invalid", why))?;
+    check_name(name).map_err(|reason| Problem::invalid("query:list", "invalid", reason))?;
     Ok(name.to_owned())
 }
 
@@ -66,8 +66,9 @@ fn lists(context: &Context) -> Result<Lists, Problem> {
 
 /// Validates the ID of an entry, a site or a model.
 fn validate_id(pointer: &str, id: &str) -> Result<(), Problem> {
-    let member = pointer.rsplit(['/', ':']).next().unwrap_or_default();
-    check_id(id).map_err(|why| Problem::invalid(pointer, "invalid", format!("`{member}` {why}")))
+    let field = pointer.rsplit(['/', ':']).next().unwrap_or_default();
+    check_id(id)
+        .map_err(|reason| Problem::invalid(pointer, "invalid", format!("`{field}` {reason}")))
 }
 
 /// Requires a scope that covers every possible device of the site, even for reads. Otherwise

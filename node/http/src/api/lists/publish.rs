@@ -37,8 +37,8 @@ pub(super) struct EnrollmentToPublish {
     employee_id: String,
 }
 
-fn text_or_number<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
-    match Value::deserialize(from)? {
+fn text_or_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    match Value::deserialize(deserializer)? {
         Value::String(text) => Ok(text),
         Value::Number(number) => Ok(number.to_string()),
         Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_) => {
@@ -86,26 +86,30 @@ pub(super) async fn publish(
     JsonBody(EnrollmentToPublish { employee_id }): JsonBody<EnrollmentToPublish>,
 ) -> Result<Response, Problem> {
     super::validate_id("#/employee_id", &employee_id)?;
-    let (lists, name) = (lists(&context)?, list_name(&parameters)?);
-    let mut holding = lists.lists_with_entry(&employee_id).await?;
-    holding.retain(|list| list.name == name && check_site_scope(&scope, &list.site).is_ok());
-    if holding.is_empty() {
+    let lists = lists(&context)?;
+    let name = list_name(&parameters)?;
+    let mut list_ids = lists.lists_with_entry(&employee_id).await?;
+    list_ids.retain(|list| list.name == name && check_site_scope(&scope, &list.site).is_ok());
+    if list_ids.is_empty() {
         return Err(Problem::not_found("enrollment", &employee_id));
     }
-    let (mut budget, mut devices_notified) = (DEVICES_MAX, 0);
-    for list in &holding {
+
+    let mut budget = DEVICES_MAX;
+    let mut devices_notified = 0;
+    for list in &list_ids {
         let version = lists.touch(list, employee_id.clone()).await?;
         devices_notified += notify(&context, list, version, &mut budget).await;
     }
-    let sites: Vec<_> = holding.into_iter().map(|list| list.site).collect();
+
+    let sites: Vec<_> = list_ids.into_iter().map(|list| list.site).collect();
     let message = format!("{employee_id} is published at {}", sites.join(", "));
     let data = Notified {
         employee_id,
         devices_notified,
     };
-    let audited = Extension(Change::created(&body::to_fields(&data)));
+    let audit_change = Extension(Change::created(&body::to_fields(&data)));
     Ok((
-        audited,
+        audit_change,
         Json(EnrollmentPublished {
             success: true,
             message,
@@ -118,7 +122,8 @@ pub(super) async fn publish(
 /// Returns the number of notified devices. The entry already has its new version, so a failure only
 /// delays the sync.
 async fn notify(context: &Context, list: &ListId, version: u64, budget: &mut usize) -> usize {
-    let (mut after, mut notified) = (None, 0);
+    let mut after = None;
+    let mut notified = 0;
     while *budget > 0 {
         let page = context.services.devices.list(
             &Scope::UNRESTRICTED,
@@ -128,6 +133,7 @@ async fn notify(context: &Context, list: &ListId, version: u64, budget: &mut usi
         );
         let Ok(page) = page.await else { break };
         *budget = budget.saturating_sub(page.devices.len());
+
         let ids = page
             .devices
             .iter()
@@ -136,9 +142,10 @@ async fn notify(context: &Context, list: &ListId, version: u64, budget: &mut usi
             .map(|id| status::prompt(context, id, &list.name, version))
             .collect();
         let mut prompts = stream::iter(prompts).buffer_unordered(status::SHADOW_CONCURRENCY);
-        while let Some(prompted) = prompts.next().await {
-            notified += usize::from(matches!(prompted, Ok(true)));
+        while let Some(result) = prompts.next().await {
+            notified += usize::from(matches!(result, Ok(true)));
         }
+
         after = page.next;
         if after.is_none() {
             break;

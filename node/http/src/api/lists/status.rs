@@ -70,9 +70,9 @@ struct SyncStates {
 }
 
 impl SyncState {
-    fn new(id: &DeviceId, told: &Status, is_current: bool) -> Self {
-        let has_asked = !told.sync_history.is_empty();
-        let status = match (has_asked, is_current) {
+    fn new(id: &DeviceId, reported: &Status, is_current: bool) -> Self {
+        let has_synced = !reported.sync_history.is_empty();
+        let status = match (has_synced, is_current) {
             (false, _) => "never",
             (true, true) => "synced",
             (true, false) => "pending",
@@ -80,9 +80,9 @@ impl SyncState {
         Self {
             device_id: id.to_string(),
             status,
-            sync_version: told.sync_version,
-            since_version: told.since_version,
-            last_sync_at: has_asked.then(|| told.last_sync_at.clone()),
+            sync_version: reported.sync_version,
+            since_version: reported.since_version,
+            last_sync_at: has_synced.then(|| reported.last_sync_at.clone()),
         }
     }
 }
@@ -92,17 +92,17 @@ impl SyncState {
 async fn own_version(
     lists: &Lists,
     list: &ListId,
-    told: &Status,
+    reported: &Status,
     issuer: &str,
 ) -> Result<Option<u64>, Problem> {
-    if !told.is_foreign(Some(issuer)) {
-        return Ok(Some(told.sync_version));
+    if !reported.is_foreign(Some(issuer)) {
+        return Ok(Some(reported.sync_version));
     }
     let version = lists.page(list, String::new(), 0).await?.1.version;
     let (diff, summary) = lists
-        .diff(list, Some(version), told.source.model.clone())
+        .diff(list, Some(version), reported.source.model.clone())
         .await?;
-    Ok((told.checksum == Some(summary.checksum)).then_some(diff.version))
+    Ok((reported.checksum == Some(summary.checksum)).then_some(diff.version))
 }
 
 /// Get the enrollment sync status of a device.
@@ -128,28 +128,31 @@ pub(super) async fn of_device(
     let name = list_name(&parameters)?;
     let device = context.services.devices.get(&id).await?;
     let device = device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
-    let told = read(&context, &id, &name).await?;
-    let source = source(&device, told.source.model.clone())?;
+
+    let reported = read(&context, &id, &name).await?;
+    let source = source(&device, reported.source.model.clone())?;
     let list = ListId {
         site: source.site.clone(),
         name,
     };
+
     let lists = lists(&context)?;
-    let own = own_version(&lists, &list, &told, &lists.issuer().await?).await?;
-    let since = own.filter(|version| told.source == source || *version == 0);
+    let synced_version = own_version(&lists, &list, &reported, &lists.issuer().await?).await?;
+    let since = synced_version.filter(|version| reported.source == source || *version == 0);
     let (diff, summary) = lists.diff(&list, since, source.model.clone()).await?;
+
     Ok(Json(DeviceSyncState {
         state: SyncState::new(
             &id,
-            &told,
-            told.source == source && own == Some(diff.version),
+            &reported,
+            reported.source == source && synced_version == Some(diff.version),
         ),
         enrolled_count: summary.total,
         checksum: summary.checksum,
         full_sync_required: diff.is_full,
         pending_additions: diff.additions,
         pending_removals: diff.removals,
-        sync_history: told.sync_history,
+        sync_history: reported.sync_history,
     }))
 }
 
@@ -184,20 +187,28 @@ pub(super) async fn of_site(
         .await?;
     let version = list.lists.page(&list.id, String::new(), 0).await?.1.version;
     let issuer = list.lists.issuer().await?;
-    let (context, list, issuer) = (&context, &list, issuer.as_str());
+
+    let context = &context;
+    let list = &list;
+    let issuer = issuer.as_str();
     let mut states = Vec::new();
     for device in page.devices {
         let Some(id) = device.id.as_device() else {
             continue;
         };
         states.push(async move {
-            let told = read(context, &id, &list.id.name).await?;
-            let own = own_version(&list.lists, &list.id, &told, issuer).await?;
-            source(&device, told.source.model.clone()).map(|source| {
-                SyncState::new(&id, &told, told.source == source && own == Some(version))
+            let reported = read(context, &id, &list.id.name).await?;
+            let synced_version = own_version(&list.lists, &list.id, &reported, issuer).await?;
+            source(&device, reported.source.model.clone()).map(|source| {
+                SyncState::new(
+                    &id,
+                    &reported,
+                    reported.source == source && synced_version == Some(version),
+                )
             })
         });
     }
+
     let items = stream::iter(states)
         .buffered(SHADOW_CONCURRENCY)
         .try_collect()
@@ -219,8 +230,8 @@ pub(super) fn devices_of(list: &ListId) -> Filter {
 
 /// Identifies the list contents that a device should hold.
 pub(super) fn source(device: &DeviceView, model: Option<String>) -> Result<Source, Problem> {
-    let said = &device.record.attributes;
-    let site = said.site.clone().ok_or_else(|| {
+    let attributes = &device.record.attributes;
+    let site = attributes.site.clone().ok_or_else(|| {
         Problem::new(Kind::Conflict).with_detail(format!(
             "lists belong to sites, and the device `{}` has no `site`",
             device.id
@@ -241,7 +252,7 @@ pub(crate) fn is_in_dev_mode(device: &DeviceView) -> bool {
 
 /// Reads the status of the last sync, or the default if the shadow has none.
 pub(super) async fn read(context: &Context, id: &DeviceId, list: &str) -> Result<Status, Problem> {
-    let Reply::Accepted(answer) = context
+    let Reply::Accepted(document) = context
         .services
         .devices
         .shadow(id, request(list, Verb::Get, Bytes::new()))
@@ -249,8 +260,8 @@ pub(super) async fn read(context: &Context, id: &DeviceId, list: &str) -> Result
     else {
         return Ok(Status::default());
     };
-    let mut answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
-    let reported = answer
+    let mut document: Value = serde_json::from_slice(&document).unwrap_or_default();
+    let reported = document
         .pointer_mut("/state/reported")
         .map(Value::take)
         .unwrap_or_default();
@@ -281,8 +292,8 @@ pub(super) async fn prompt(
     list: &str,
     version: u64,
 ) -> Result<bool, Problem> {
-    let holds_it = !read(context, &id, list).await?.sync_history.is_empty();
-    if holds_it {
+    let has_synced = !read(context, &id, list).await?.sync_history.is_empty();
+    if has_synced {
         update(
             context,
             &id,
@@ -291,16 +302,16 @@ pub(super) async fn prompt(
         )
         .await?;
     }
-    Ok(holds_it)
+    Ok(has_synced)
 }
 
 async fn update(context: &Context, id: &DeviceId, list: &str, state: Value) -> Result<(), Problem> {
     let request = request(list, Verb::Update, body::bytes(&json!({ "state": state })));
     match context.services.devices.shadow(id, request).await? {
         Reply::Accepted(_) => Ok(()),
-        Reply::Rejected(why) => Err(Problem::new(Kind::Conflict).with_detail(format!(
+        Reply::Rejected(rejection) => Err(Problem::new(Kind::Conflict).with_detail(format!(
             "the shadow `enrollment-{list}` of {id}: {}",
-            why.error
+            rejection.error
         ))),
     }
 }

@@ -93,12 +93,13 @@ struct EnrollmentSync {
 )]
 pub(super) async fn sync(
     State(context): State<Context>,
-    Extension(asker): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let (id, device) = resolve_device(&context, &asker, &parameters, &headers).await?;
-    let (lists, name) = (lists(&context)?, list_name(&parameters)?);
+    let (id, device) = resolve_device(&context, &auth, &parameters, &headers).await?;
+    let lists = lists(&context)?;
+    let name = list_name(&parameters)?;
     let query: SyncParams = parameters.parse()?;
     let since = query.since_version.as_deref().unwrap_or("0");
     let since: u64 = since.parse().map_err(|_no_number| {
@@ -108,6 +109,7 @@ pub(super) async fn sync(
             "`since_version` must be a non-negative integer",
         )
     })?;
+
     let source = status::source(&device, query.model.text)?;
     let list = ListId {
         site: source.site.clone(),
@@ -115,20 +117,23 @@ pub(super) async fn sync(
     };
     let before = status::read(&context, &id, &list.name).await?;
     let before = before.issued_by(lists.issuer().await.ok());
+
     let is_forced = match query.force_full.as_deref() {
         // Python's spelling of booleans.
         Some("True") => true,
         Some("False") => false,
         _ => parameters.flag("force_full")?,
     };
-    let continues = !is_forced && before.continues(&source, since);
+    let is_incremental = !is_forced && before.continues(&source, since);
     let (diff, summary) = lists
-        .diff(&list, continues.then_some(since), source.model.clone())
+        .diff(&list, is_incremental.then_some(since), source.model.clone())
         .await?;
+
     let now = context.services.clock.wall();
     let mut after = before.after(source.clone(), since, &diff, now);
     after.checksum = Some(summary.checksum.clone());
-    let answer = body::bytes(&EnrollmentSync {
+
+    let envelope = body::bytes(&EnrollmentSync {
         sync_version: diff.version,
         full_sync_required: diff.is_full,
         total_enrolled: summary.total,
@@ -145,14 +150,15 @@ pub(super) async fn sync(
         is_begun: false,
     };
     let first = [
-        answer.strip_suffix(END).unwrap_or_default(),
+        envelope.strip_suffix(END).unwrap_or_default(),
         &additions.next_chunk().await?,
     ]
     .concat();
+
     // Requests for nonexistent lists must not create shadows.
-    let is_made =
+    let list_exists =
         additions.list.name == FACES || summary.total > 0 || !before.sync_history.is_empty();
-    let noted = if is_made {
+    let write_result = if list_exists {
         status::write(&context, &id, &additions.list.name, &after).await
     } else {
         Ok(())
@@ -160,8 +166,9 @@ pub(super) async fn sync(
     // Deliver removals even if the write fails, unless the next sync depends on the recorded
     // status.
     if after.source != before.source || after.reset {
-        noted?;
+        write_result?;
     }
+
     let headers = [
         (header::CONTENT_TYPE, "application/json"),
         (header::CACHE_CONTROL, "no-store"),
@@ -172,33 +179,34 @@ pub(super) async fn sync(
 /// Resolves the device to sync and authorizes the caller.
 async fn resolve_device(
     context: &Context,
-    asker: &AuthContext,
+    auth: &AuthContext,
     parameters: &Parameters,
     headers: &HeaderMap,
 ) -> Result<(DeviceId, DeviceView), Problem> {
-    let own = asker.device();
-    let reach = if own.is_some() {
+    let own_id = auth.device();
+    let scope = if own_id.is_some() {
         AccessScope::Everything
     } else {
-        asker.reach(Area::Enrollments, Verb::Read)?
+        auth.reach(Area::Enrollments, Verb::Read)?
     };
-    let named = parameters
+
+    let requested_id = parameters
         .one("device_id")
         .or_else(|| headers.get("x-device-id")?.to_str().ok());
-    let named = named.or_else(|| own.map(DeviceId::as_str));
-    let named = named.ok_or_else(|| {
+    let requested_id = requested_id.or_else(|| own_id.map(DeviceId::as_str));
+    let requested_id = requested_id.ok_or_else(|| {
         Problem::invalid("query:device_id", "required", "`device_id` is required")
     })?;
-    let id = DeviceId::parse(named)
-        .map_err(|why| Problem::invalid("query:device_id", "invalid", why.to_string()))?;
-    if own.is_some_and(|own| *own != id) {
+    let id = DeviceId::parse(requested_id)
+        .map_err(|error| Problem::invalid("query:device_id", "invalid", error.to_string()))?;
+    if own_id.is_some_and(|own_id| *own_id != id) {
         return Err(Problem::new(Kind::Forbidden)
             .with_detail("`device_id` does not match the device of the certificate"));
     }
-    let device = context.services.devices.find(&Scope(reach), &id).await?;
+    let device = context.services.devices.find(&Scope(scope), &id).await?;
     Ok((
         id,
-        device.ok_or_else(|| Problem::not_found("device", named))?,
+        device.ok_or_else(|| Problem::not_found("device", requested_id))?,
     ))
 }
 
@@ -216,7 +224,7 @@ struct Additions {
 impl Additions {
     async fn next_chunk(&mut self) -> Result<Vec<u8>, Problem> {
         let ids = self.ids.by_ref().take(Lists::READ_MAX).collect();
-        let mut part = Vec::new();
+        let mut chunk = Vec::new();
         for stored in self.lists.read(&self.list, ids).await? {
             let mut entry = Enrollment::from_stored(&stored)?;
             if !matches_model(entry.model.as_deref(), self.source.model.as_deref()) {
@@ -224,14 +232,15 @@ impl Additions {
             }
             entry.display_name = entry.display_name.filter(|_| self.source.dev_mode);
             if std::mem::replace(&mut self.is_begun, true) {
-                part.push(b',');
+                chunk.push(b',');
             }
-            part.extend_from_slice(&body::bytes(&entry));
+            chunk.extend_from_slice(&body::bytes(&entry));
         }
+
         if self.ids.len() == 0 {
-            part.extend_from_slice(END);
+            chunk.extend_from_slice(END);
         }
-        Ok(part)
+        Ok(chunk)
     }
 
     /// Builds the response body. If a later chunk fails, the connection aborts and the JSON is
@@ -245,7 +254,7 @@ impl Additions {
                 return Ok(None);
             }
             match this.next_chunk().await {
-                Ok(part) => Ok(Some((part, this))),
+                Ok(chunk) => Ok(Some((chunk, this))),
                 Err(problem) => Err(io::Error::other(problem.kind.title())),
             }
         });

@@ -115,12 +115,14 @@ fn describe(
     operation.tags.get_or_insert_default().extend(tags);
     let mut schemas = Vec::new();
     (route.schemas)(&mut schemas);
+
     let mut description = json(&(operation, schemas));
     if let Some(kind) = kind {
         description = catalog::kinds::specialize(&description, kind);
     }
     let (operation, mut schemas): (Value, Vec<_>) =
         serde_json::from_value(description).expect("the pair that was just serialized");
+
     let spec = kind.into_iter().flat_map(catalog::kinds::spec);
     schemas.extend(spec.map(|(name, schema)| (name, json(&schema))));
     schemas.extend(
@@ -130,8 +132,8 @@ fn describe(
     (operation, schemas)
 }
 
-fn json(part: &impl Serialize) -> Value {
-    serde_json::to_value(part).expect("an OpenAPI document is JSON")
+fn json(value: &impl Serialize) -> Value {
+    serde_json::to_value(value).expect("an OpenAPI document is JSON")
 }
 
 /// Returns the nested object at `keys`, and creates it if it is missing.

@@ -132,6 +132,7 @@ fn declared(kind: Kind) -> (String, RefOr<utoipa::openapi::Response>) {
     if !matches!(kind, Kind::HeadersTooLarge) {
         response = response.content("application/problem+json", content);
     }
+
     if matches!(status.as_u16(), 429 | 503) {
         let seconds = ObjectBuilder::new()
             .schema_type(Type::Integer)
@@ -143,6 +144,7 @@ fn declared(kind: Kind) -> (String, RefOr<utoipa::openapi::Response>) {
             .build();
         response = response.header("Retry-After", header);
     }
+
     (status.as_u16().to_string(), response.build().into())
 }
 
@@ -152,6 +154,8 @@ pub(crate) async fn explain(Path(slug): Path<String>) -> Result<Response, Proble
         .into_iter()
         .find(|kind| kind.slug() == slug)
         .ok_or_else(|| Problem::not_found("problem", &slug))?;
-    let (title, status, advice) = (kind.title(), kind.status(), kind.advice());
+    let title = kind.title();
+    let status = kind.status();
+    let advice = kind.advice();
     Ok(format!("{title} ({status})\n\n{advice}\n").into_response())
 }

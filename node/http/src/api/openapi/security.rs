@@ -26,6 +26,7 @@ impl Modify for SecuritySchemes {
             "X-CSRF-Token",
             "The `csrf` value from GET /api/v1/me. Required with a session, except for reads",
         );
+
         for (name, scheme) in [
             ("token", SecurityScheme::Http(token.build())),
             ("session", SecurityScheme::ApiKey(ApiKey::Cookie(session))),

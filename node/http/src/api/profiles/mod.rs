@@ -107,35 +107,39 @@ async fn attempt(
     let profile = read(&context, |catalog| catalog.profile(&name));
     let profile = profile.or_else(|| Profile::shipped(name.as_str()));
     let profile = profile.ok_or_else(|| Problem::not_found("profile", name.as_str()))?;
-    let tried = trial_payload(trial.payload, trial.payload_base64).and_then(|payload| {
+
+    let dry_run = trial_payload(trial.payload, trial.payload_base64).and_then(|payload| {
         let client = trial.client.as_deref().map(ClientId::parse).transpose();
         let client = client.map_err(|error| error.to_string())?;
-        let (payload, now) = (Bytes::from(payload), context.services.clock.wall());
-        let tried = profile.dry_run(&trial.topic, payload.clone(), client, now);
+        let payload = Bytes::from(payload);
+        let now = context.services.clock.wall();
+        let dry_run = profile.dry_run(&trial.topic, payload.clone(), client, now);
         Ok((
-            tried,
+            dry_run,
             Message::from_cluster(trial.topic, payload, Qos::AtMostOnce, now),
         ))
     });
-    let tried = match tried {
-        Ok((tried, message)) => with_sensor(&context, &principal, tried, &message).await?,
-        Err(why) => DryRun::failed(why),
+
+    let dry_run = match dry_run {
+        Ok((dry_run, message)) => with_sensor(&context, &principal, dry_run, &message).await?,
+        Err(reason) => DryRun::failed(reason),
     };
-    Ok((Extension(Change::Nothing), Json(tried)))
+    Ok((Extension(Change::Nothing), Json(dry_run)))
 }
 
 /// Decodes a controller's sensor frame with the metadata, and attributes the values to the sensor.
 async fn with_sensor(
     context: &Context,
     principal: &Principal,
-    mut tried: DryRun,
+    mut dry_run: DryRun,
     message: &Message,
 ) -> Result<DryRun, Problem> {
-    let is_frame = tried.error.is_none() && SensorTopic::parse(&message.topic).is_some();
+    let is_frame = dry_run.error.is_none() && SensorTopic::parse(&message.topic).is_some();
     let name = Name::parse(F2_SENSORS).ok().filter(|_| is_frame);
     let Some(stream) = name.and_then(|name| read(context, |catalog| catalog.stream(&name))) else {
-        return Ok(tried);
+        return Ok(dry_run);
     };
+
     let decoded = decode_frame(context, principal, &stream, message)
         .await?
         .unwrap_or_default();
@@ -143,12 +147,12 @@ async fn with_sensor(
         .reports
         .iter()
         .flat_map(|report| report.readings.iter());
-    tried
+    dry_run
         .metrics
         .extend(readings.map(|(name, value)| (name.to_owned(), value)));
-    tried.device = decoded.device.or(tried.device);
-    tried.error = decoded.error.map(|error| error.to_string());
-    Ok(tried)
+    dry_run.device = decoded.device.or(dry_run.device);
+    dry_run.error = decoded.error.map(|error| error.to_string());
+    Ok(dry_run)
 }
 
 /// The profile of a device.
@@ -216,6 +220,7 @@ async fn of_device(
 ) -> Result<Json<DeviceProfile>, Problem> {
     let view = context.services.devices.get(&id).await?;
     let view = view.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
+
     let profiles = read(&context, umbel_core::catalog::Catalog::profiles);
     let profile = profiles.for_device(&view.record.attributes);
     let commands = profile.iter().flat_map(|profile| profile.commands());

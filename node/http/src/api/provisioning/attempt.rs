@@ -48,21 +48,20 @@ impl FromRequestParts<Context> for EnrolmentContext {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, Problem> {
-        let asker = parts.extensions.get::<AuthContext>();
-        let asker = asker.ok_or_else(|| Problem::new(Kind::Internal))?;
-        let (peer, origin) = (
-            parts.extensions.get::<Peer>(),
-            parts.extensions.get::<ClientAddress>(),
-        );
+        let auth = parts.extensions.get::<AuthContext>();
+        let auth = auth.ok_or_else(|| Problem::new(Kind::Internal))?;
+        let peer = parts.extensions.get::<Peer>();
+        let client_address = parts.extensions.get::<ClientAddress>();
+
         Ok(Self {
             context: context.clone(),
-            principal: asker.principal.clone(),
+            principal: auth.principal.clone(),
             device: None,
-            own: asker.device().cloned(),
+            own: auth.device().cloned(),
             chain: peer
                 .map(|peer| peer.certificates.to_vec())
                 .unwrap_or_default(),
-            address: origin
+            address: client_address
                 .map(|ClientAddress(ip)| address_key(*ip))
                 .unwrap_or_default(),
             account: None,
@@ -82,45 +81,55 @@ impl EnrolmentContext {
                 &self.principal.rights,
             )));
         }
-        let refused = |kind, why: String| Problem::new(kind).with_detail(why);
-        let Some(bearer) = leaf
+
+        let problem = |kind, reason: String| Problem::new(kind).with_detail(reason);
+        let Some(identity) = leaf
             .as_ref()
             .and_then(|leaf| CertificateIdentity::from_certificate(leaf).ok())
         else {
             if let umbel_services::access::AuthMethod::Token(name) = &self.principal.by {
-                return Err(refused(
+                return Err(problem(
                     Kind::Forbidden,
                     format!("token:{name} has no permission to write devices"),
                 ));
             }
-            let why = "authentication required: present the device's client certificate or a bootstrap certificate, or send a token";
-            return Err(refused(Kind::Unauthorized, why.to_owned()));
+            let reason = "authentication required: present the device's client certificate or a bootstrap certificate, or send a token";
+            return Err(problem(Kind::Unauthorized, reason.to_owned()));
         };
-        self.principal = Principal::with_certificate(&bearer.common_name);
-        let account = format!("{} {}", bearer.certificate_id, self.address);
-        if let Some(wait) = self.context.refusals.retry_after(&account, Instant::now()) {
-            let why = format!(
+        self.principal = Principal::with_certificate(&identity.common_name);
+
+        let rate_limit_key = format!("{} {}", identity.certificate_id, self.address);
+        if let Some(wait) = self
+            .context
+            .refusals
+            .retry_after(&rate_limit_key, Instant::now())
+        {
+            let reason = format!(
                 "the certificate {} was refused too often from this address: fix its request, or revoke it",
-                bearer.certificate_id
+                identity.certificate_id
             );
-            return Err(refused(Kind::TooManyRequests, why).retry_after(wait));
+            return Err(problem(Kind::TooManyRequests, reason).retry_after(wait));
         }
-        self.account = Some(account);
-        let judged = self
+        self.account = Some(rate_limit_key);
+
+        let verification = self
             .context
             .services
             .issuer
             .verify_bootstrap_chain(&self.chain);
-        judged.map_err(|why| refused(Kind::Unauthorized, why))?;
+        verification.map_err(|reason| problem(Kind::Unauthorized, reason))?;
         Ok(EnrolmentCredential::Bootstrap(leaf))
     }
 
     /// Builds the response and attaches the data for the audit log.
     pub(super) fn finish(self, outcome: Result<Response, Problem>) -> Response {
         let mut response = outcome.into_response();
-        if let Some(account) = self.account.filter(|_| response.status().is_client_error()) {
+        if let Some(rate_limit_key) = self.account.filter(|_| response.status().is_client_error()) {
             // The limit applies to the next request.
-            let _left = self.context.refusals.try_acquire(&account, Instant::now());
+            let _remaining = self
+                .context
+                .refusals
+                .try_acquire(&rate_limit_key, Instant::now());
         }
         response.extensions_mut().insert(self.principal);
         if let Some(device) = self.device {

@@ -48,14 +48,15 @@ struct CsvRow {
 pub(crate) async fn preview(body: Bytes) -> Result<(Extension<Change>, Json<CsvPreview>), Problem> {
     let rows = spawn_blocking(move || rows(&body)).await;
     let rows = rows.map_err(|_panic| Problem::new(Kind::Internal))?;
-    let rows = rows.map_err(|why| Problem::invalid("#", "syntax", why))?;
+    let rows = rows.map_err(|reason| Problem::invalid("#", "syntax", reason))?;
     Ok((Extension(Change::Nothing), Json(CsvPreview { rows })))
 }
 
 fn rows(file: &[u8]) -> Result<Vec<CsvRow>, String> {
     let text =
-        text::decode(file).or_else(|why| text::windows_1252(file).map(Into::into).ok_or(why));
-    let sheet = Sheet::new(&text.map_err(|why| why.to_string())?)?;
+        text::decode(file).or_else(|error| text::windows_1252(file).map(Into::into).ok_or(error));
+    let sheet = Sheet::new(&text.map_err(|error| error.to_string())?)?;
+
     let row = |record: Record| CsvRow {
         line: record.line,
         fields: record

@@ -123,7 +123,7 @@ pub(crate) struct TemplateTestDevice {
 pub(crate) async fn attempt(
     State(context): State<Context>,
     PathParams(TemplatePath { name }): PathParams<TemplatePath>,
-    Extension(asker): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<(Extension<Change>, Json<TemplateTestResult>), Problem> {
@@ -134,60 +134,65 @@ pub(crate) async fn attempt(
         found = template.and_then(|template| Template::from_resource(template));
     });
     let template = found.ok_or_else(|| Problem::not_found("template", name.as_str()))?;
-    let signers = &context.services.issuer;
+
+    let issuer = &context.services.issuer;
     // The route checks only the permission on templates.
-    let scope = Scope(asker.principal.rights.scope(Area::Devices, Verb::Read));
+    let scope = Scope(auth.principal.rights.scope(Area::Devices, Verb::Read));
     let chain = attempt
         .certificate
         .as_deref()
         .map(chain)
         .transpose()?
         .unwrap_or_default();
-    let judged = chain
+
+    let verification = chain
         .first()
-        .map(|_| signers.try_proof(&chain, &name))
+        .map(|_| issuer.try_proof(&chain, &name))
         .transpose();
-    let is_first_connect = judged == Ok(Some(EnrolmentMethod::FirstConnect));
-    let mut refusals = Vec::from_iter(check_template_usable(&template, &name, is_first_connect));
-    refusals.extend(
-        judged
+    let is_first_connect = verification == Ok(Some(EnrolmentMethod::FirstConnect));
+    let mut rejections = Vec::from_iter(check_template_usable(&template, &name, is_first_connect));
+    rejections.extend(
+        verification
             .err()
-            .map(|why| ProvisioningRejection::new("AccessDenied", why)),
+            .map(|error| ProvisioningRejection::new("AccessDenied", error)),
     );
+
     let (certificate, parameters) = if let Some(leaf) = chain.first().filter(|_| is_first_connect) {
         (certificate_id(leaf), template_parameters(leaf))
     } else {
-        refusals.extend(check_hook_configured(signers, &template));
+        rejections.extend(check_hook_configured(issuer, &template));
         // The certificate ID is not known yet.
         (CertificateId::new([0; 32]), attempt.parameters)
     };
+
     let device = match template.resolve_claim(&certificate.to_string(), parameters) {
-        Ok(described) => {
-            let (device, refusal) = preview_device(&context, &scope, described).await?;
-            refusals.extend(refusal);
+        Ok(resolved) => {
+            let (device, rejection) = preview_device(&context, &scope, resolved).await?;
+            rejections.extend(rejection);
             Some(device)
         },
-        Err(why) => {
-            refusals.push(ProvisioningRejection::new(
+        Err(error) => {
+            rejections.push(ProvisioningRejection::new(
                 "InvalidParameters",
-                why.to_string(),
+                error.to_string(),
             ));
             None
         },
     };
-    let tried = TemplateTestResult {
-        allowed: refusals.is_empty(),
-        refusals,
+
+    let result = TemplateTestResult {
+        allowed: rejections.is_empty(),
+        refusals: rejections,
         device,
         hook: template.hook.filter(|_| !is_first_connect),
     };
-    Ok((Extension(Change::Nothing), Json(tried)))
+    Ok((Extension(Change::Nothing), Json(result)))
 }
 
 impl ProvisioningRejection {
-    fn new(code: &'static str, why: impl Into<String>) -> Self {
-        let why = why.into();
-        Self { code, why }
+    fn new(code: &'static str, reason: impl Into<String>) -> Self {
+        let reason = reason.into();
+        Self { code, why: reason }
     }
 }
 
@@ -197,7 +202,7 @@ fn check_template_usable(
     name: &Name,
     is_first_connect: bool,
 ) -> Option<ProvisioningRejection> {
-    let why = if !template.is_enabled {
+    let reason = if !template.is_enabled {
         format!("the template `{name}` is not enabled: set `enabled: true`")
     } else if template.is_for_first_connect && !is_first_connect {
         format!(
@@ -206,7 +211,7 @@ fn check_template_usable(
     } else {
         return None;
     };
-    Some(ProvisioningRejection::new("ResourceNotFound", why))
+    Some(ProvisioningRejection::new("ResourceNotFound", reason))
 }
 
 fn chain(pem: &str) -> Result<Vec<CertificateDer<'static>>, Problem> {
@@ -223,21 +228,22 @@ fn chain(pem: &str) -> Result<Vec<CertificateDer<'static>>, Problem> {
 
 /// Returns a rejection if the template's hook is not configured on this node.
 fn check_hook_configured(
-    signers: &CertificateIssuer,
+    issuer: &CertificateIssuer,
     template: &Template,
 ) -> Option<ProvisioningRejection> {
     let hook = template.hook.as_deref()?;
-    let why = format!("`[provisioning] hooks` in this node's configuration does not list `{hook}`");
-    (!signers.has_hook(hook)).then(|| ProvisioningRejection::new("InvocationError", why))
+    let reason =
+        format!("`[provisioning] hooks` in this node's configuration does not list `{hook}`");
+    (!issuer.has_hook(hook)).then(|| ProvisioningRejection::new("InvocationError", reason))
 }
 
 /// Previews the resulting device, with the rejection if there is one.
 async fn preview_device(
     context: &Context,
     scope: &Scope,
-    described: ResolvedTemplate,
+    resolved: ResolvedTemplate,
 ) -> Result<(TemplateTestDevice, Option<ProvisioningRejection>), Problem> {
-    let thing = described.thing;
+    let thing = resolved.thing;
     let current = context.services.devices.get(&thing.name).await?;
     if current
         .as_ref()
@@ -246,39 +252,40 @@ async fn preview_device(
         let detail = "the resulting device is outside your device scope";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
-    let (device, said) = (
-        (&thing.name, current.as_ref()),
-        EnrollmentAttributes::from(&thing),
-    );
-    let decided = plan_enrolment(
+
+    let device = (&thing.name, current.as_ref());
+    let attributes = EnrollmentAttributes::from(&thing);
+    let plan = plan_enrolment(
         &context.services,
         &EnrolmentCredential::Bootstrap(None),
         device,
-        &said,
+        &attributes,
         false,
     );
     let unprovisioned = Box::pin(check_unprovisioned(&context.services, device)).await;
-    let (changes, refusal) = match unprovisioned.and(decided) {
+
+    let (changes, rejection) = match unprovisioned.and(plan) {
         Ok((patch, _)) => {
             let patch = String::from_utf8(patch.to_vec()).unwrap_or_default();
             (RawValue::from_string(patch).ok(), None)
         },
-        Err(why) => {
-            let declined = EnrolmentError::from(why);
+        Err(cause) => {
+            let error = EnrolmentError::from(cause);
             (
                 None,
-                Some(ProvisioningRejection::new(declined.code(), declined.why)),
+                Some(ProvisioningRejection::new(error.code(), error.why)),
             )
         },
     };
-    let outlook = TemplateTestDevice {
+
+    let preview = TemplateTestDevice {
         id: thing.name.as_str().to_owned(),
         exists: current.is_some(),
         changes,
         groups: thing.groups,
-        policies: names(&described.policies),
-        certificate: described.status.as_str(),
-        configuration: described.configuration,
+        policies: names(&resolved.policies),
+        certificate: resolved.status.as_str(),
+        configuration: resolved.configuration,
     };
-    Ok((outlook, refusal))
+    Ok((preview, rejection))
 }

@@ -48,6 +48,7 @@ pub(crate) fn routes() -> Vec<Route> {
             Route::undocumented(Method::POST, &path("simplereenroll"), sign, write),
         ]
     };
+
     let prefixes = ["/.well-known/est", "/.well-known/est/{label}"];
     prefixes.into_iter().flat_map(routes).collect()
 }
@@ -57,92 +58,98 @@ async fn authorities(
     State(context): State<Context>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let authorities = context.services.issuer.authorities();
-    Ok(bundle(&headers, &authorities, "application/pkcs7-mime"))
+    let cas = context.services.issuer.authorities();
+    Ok(bundle(&headers, &cas, "application/pkcs7-mime"))
 }
 
 /// Issues a certificate for the device that the CSR names.
 async fn sign(
-    mut visit: EnrolmentContext,
+    mut enrolment: EnrolmentContext,
     label: Option<Path<String>>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
-    let outcome = try_sign(&mut visit, label, &headers, body).await;
-    visit.finish(outcome)
+    let outcome = try_sign(&mut enrolment, label, &headers, body).await;
+    enrolment.finish(outcome)
 }
 
 async fn try_sign(
-    visit: &mut EnrolmentContext,
+    enrolment: &mut EnrolmentContext,
     label: Option<Path<String>>,
     headers: &HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
     if let Some(token) = password(headers) {
-        visit.principal = visit.context.gatekeeper.token(&token)?;
+        enrolment.principal = enrolment.context.gatekeeper.token(&token)?;
     }
     // Accept only tokens. A browser sends a session cookie automatically, even for another site's
     // page.
-    let reach = if matches!(visit.principal.by, AuthMethod::Token(_)) {
-        visit.principal.rights.scope(Area::Devices, Verb::Write)
+    let scope = if matches!(enrolment.principal.by, AuthMethod::Token(_)) {
+        enrolment.principal.rights.scope(Area::Devices, Verb::Write)
     } else {
         AccessScope::Nothing
     };
-    let proof = visit.authenticate(&Scope(reach))?;
-    let request = SigningRequest::read(&body).map_err(|error| bad(error.to_string()))?;
-    let device = request.common_name().unwrap_or_default();
+    let credential = enrolment.authenticate(&Scope(scope))?;
+
+    let csr = SigningRequest::read(&body).map_err(|error| bad(error.to_string()))?;
+    let device = csr.common_name().unwrap_or_default();
     let device = DeviceId::parse(device).map_err(|error| {
         bad(format!(
             "the common name of the CSR must be the device ID: {error}"
         ))
     })?;
-    visit.device = Some(device.clone());
-    let authority = label.map(|Path(label)| Name::parse(&label));
-    let authority = authority
-        .transpose()
-        .map_err(|error| bad(error.to_string()))?;
+    enrolment.device = Some(device.clone());
+
+    let ca = label.map(|Path(label)| Name::parse(&label));
+    let ca = ca.transpose().map_err(|error| bad(error.to_string()))?;
     // A bootstrap client requests an ID other than its own, and may select only a device CA.
-    let wish = EnrolmentRequest {
+    let request = EnrolmentRequest {
         device,
         paper: CertificateSource::New {
-            request,
-            authority,
+            request: csr,
+            authority: ca,
             validity: None,
         },
         said: EnrollmentAttributes::default(),
         door: "est",
     };
-    let enrolled = enrol(&visit.context.services, &proof, wish).await?;
+    let enrolled = enrol(&enrolment.context.services, &credential, request).await?;
+
     let certificate = [enrolled.certificate.der];
-    let kind = "application/pkcs7-mime; smime-type=certs-only";
-    Ok(bundle(headers, &certificate, kind))
+    let media_type = "application/pkcs7-mime; smime-type=certs-only";
+    Ok(bundle(headers, &certificate, media_type))
 }
 
 /// Returns the HTTP Basic password, which is an API token. The user name is ignored.
 fn password(headers: &HeaderMap) -> Option<String> {
-    let given = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
-    let (_, digits) = given
+    let authorization = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (_, encoded) = authorization
         .split_once(' ')
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
-    let text = String::from_utf8(BASE64.decode(digits.trim()).ok()?).ok()?;
+    let text = String::from_utf8(BASE64.decode(encoded.trim()).ok()?).ok()?;
     text.split_once(':').map(|(_, token)| token.to_owned())
 }
 
 /// Encodes certificates as an EST response.
-fn bundle(asked: &HeaderMap, certificates: &[CertificateDer<'_>], kind: &'static str) -> Response {
-    let digits = BASE64.encode(certificates_only(certificates));
+fn bundle(
+    request_headers: &HeaderMap,
+    certificates: &[CertificateDer<'_>],
+    media_type: &'static str,
+) -> Response {
+    let encoded = BASE64.encode(certificates_only(certificates));
     // OpenSSL-based clients need line breaks. strongSwan, which sends no user agent, misreads them
     // as data.
-    let body = if asked.contains_key(header::USER_AGENT) {
-        let lines = digits.as_bytes().chunks(BASE64_LINE_LENGTH);
+    let body = if request_headers.contains_key(header::USER_AGENT) {
+        let lines = encoded.as_bytes().chunks(BASE64_LINE_LENGTH);
         lines.fold(String::new(), |body, line| {
             body + &String::from_utf8_lossy(line) + "\n"
         })
     } else {
-        digits
+        encoded
     };
+
     let headers = [
-        (header::CONTENT_TYPE, HeaderValue::from_static(kind)),
+        (header::CONTENT_TYPE, HeaderValue::from_static(media_type)),
         (
             header::HeaderName::from_static("content-transfer-encoding"),
             HeaderValue::from_static("base64"),
@@ -163,8 +170,8 @@ pub(crate) async fn render_plain_error(mut response: Response) -> Response {
     let (mut head, _) = response.into_parts();
     head.headers.remove(header::CONTENT_LENGTH);
     if problem.kind == Kind::Unauthorized {
-        let how = HeaderValue::from_static(r#"Basic realm="est""#);
-        head.headers.insert(header::WWW_AUTHENTICATE, how);
+        let challenge = HeaderValue::from_static(r#"Basic realm="est""#);
+        head.headers.insert(header::WWW_AUTHENTICATE, challenge);
     }
     (head, format!("{}\n", EnrolmentError::from(problem).why)).into_response()
 }

@@ -86,22 +86,24 @@ impl MqttEndpoint {
         cas: &[CertificateDer<'_>],
     ) -> Option<Self> {
         let leaf = chain.first()?;
-        let (names, parsed) = (server_names(leaf), ParsedCertificate::try_from(leaf).ok());
+        let names = server_names(leaf);
+        let parsed = ParsedCertificate::try_from(leaf).ok();
         let is_covered = |name: &&str| {
-            let both = parsed.as_ref().zip(ServerName::try_from(*name).ok());
-            both.is_some_and(|(leaf, name)| verify_server_name(leaf, &name).is_ok())
+            let leaf_and_name = parsed.as_ref().zip(ServerName::try_from(*name).ok());
+            leaf_and_name.is_some_and(|(leaf, name)| verify_server_name(leaf, &name).is_ok())
         };
-        let covered = [host]
+        let covered_name = [host]
             .into_iter()
             .chain(names.iter().map(String::as_str))
             .find(is_covered);
+
         Some(Self {
-            host: covered.unwrap_or(host).to_owned(),
+            host: covered_name.unwrap_or(host).to_owned(),
             port,
             names,
             verified_by_ca: chain
                 .iter()
-                .any(|one| cas.iter().any(|ca| has_signed(ca, one))),
+                .any(|certificate| cas.iter().any(|ca| has_signed(ca, certificate))),
         })
     }
 }
@@ -129,35 +131,41 @@ pub(crate) async fn issue(
     JsonBody(CertificateRequest { csr, valid_for }): JsonBody<CertificateRequest>,
 ) -> Result<Response, Problem> {
     let validity = validity("#/valid_for", valid_for.as_deref())?;
-    let signers = &context.services.issuer;
+    let issuer = &context.services.issuer;
     let device = context.services.devices.get(&id).await?;
     let device = device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
-    let (request, private_key) = if let Some(csr) = csr {
-        let request = SigningRequest::read(csr.as_bytes());
-        (request.map_err(|error| invalid_csr(&error))?, None)
+
+    let (signing_request, private_key) = if let Some(csr) = csr {
+        let signing_request = SigningRequest::read(csr.as_bytes());
+        (signing_request.map_err(|error| invalid_csr(&error))?, None)
     } else {
-        let key = signers
+        let key = issuer
             .new_key(device.record.attributes.site.as_deref())
             .await?;
-        let request = key
+        let signing_request = key
             .signing_request()
             .map_err(|error| IssuanceError::Failed(error.to_string()))?;
-        (request, Some(key.pem()))
+        (signing_request, Some(key.pem()))
     };
+
     // Before signing: a later failure would lose the key of a valid certificate.
-    let (chain, cas) = (signers.server_chain().await?, signers.authorities());
-    let wish = EnrolmentRequest {
+    let chain = issuer.server_chain().await?;
+    let cas = issuer.authorities();
+    let request = EnrolmentRequest {
         device: id,
         paper: CertificateSource::New {
-            request,
+            request: signing_request,
             authority: None,
             validity,
         },
         said: EnrollmentAttributes::default(),
         door: EnrolmentMethod::Register.as_str(),
     };
-    let proof = EnrolmentCredential::User(principal.rights);
-    let certificate = enrol(&context.services, &proof, wish).await?.certificate;
+    let credential = EnrolmentCredential::User(principal.rights);
+    let certificate = enrol(&context.services, &credential, request)
+        .await?
+        .certificate;
+
     let endpoint = |port| MqttEndpoint::new((host(&uri, &headers), port), &chain, &cas);
     let issued = IssuedCertificate {
         id: certificate_id(&certificate.der).to_string(),
@@ -165,8 +173,8 @@ pub(crate) async fn issue(
         private_key,
         ca: cas.iter().map(pem).collect(),
         expires_at: certificate.ends_at.into(),
-        mqtt: signers.mqtt_port().and_then(endpoint),
-        api_port: signers.api_port(),
+        mqtt: issuer.mqtt_port().and_then(endpoint),
+        api_port: issuer.api_port(),
     };
     Ok((
         StatusCode::CREATED,

@@ -39,12 +39,14 @@ pub(crate) async fn list(
 ) -> Result<Response, Problem> {
     let filter = Filter {
         verbs: [EnrolmentMethod::Claim, EnrolmentMethod::Register]
-            .map(|door| door.verb().to_owned())
+            .map(|method| method.verb().to_owned())
             .into(),
         ..audit::filter(&parameters)?
     };
-    let (before, limit) = (parameters.after(AuditId::parse)?, parameters.limit()?);
+    let before = parameters.after(AuditId::parse)?;
+    let limit = parameters.limit()?;
     let page = audit::page(&context, &filter, before, limit).await?;
+
     let entries = scope.filter_items(&context.services, page.entries, |entry| {
         entry.device.as_deref().unwrap_or_default()
     });
@@ -53,7 +55,8 @@ pub(crate) async fn list(
         .into_iter()
         .map(ProvisioningEntry::from)
         .collect();
-    let (next, missing_shards) = (page.next.map(AuditId::text), audit::numbers(&page.missing));
+    let next = page.next.map(AuditId::text);
+    let missing_shards = audit::numbers(&page.missing);
     Ok(parameters.page(next.as_deref(), |next| ProvisioningLog {
         items,
         missing_shards,

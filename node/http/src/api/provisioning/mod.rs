@@ -28,9 +28,9 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 /// Uses the public key from the TLS handshake for a device that sends no CSR.
-fn csr_from_handshake(proof: &EnrolmentCredential) -> Result<SigningRequest, Problem> {
+fn csr_from_handshake(credential: &EnrolmentCredential) -> Result<SigningRequest, Problem> {
     if let EnrolmentCredential::Renewal(_, Some(leaf))
-    | EnrolmentCredential::Bootstrap(Some(leaf)) = proof
+    | EnrolmentCredential::Bootstrap(Some(leaf)) = credential
     {
         return SigningRequest::from_certificate(leaf).map_err(|error| invalid_csr(&error));
     }

@@ -44,28 +44,29 @@ pub(crate) struct ProvisioningEntry {
 
 impl From<Entry> for ProvisioningEntry {
     fn from(entry: Entry) -> Self {
-        let said = entry
+        let details = entry
             .after
-            .and_then(|said| serde_json::from_str::<Value>(&said).ok());
-        let text = |member: &str| Some(said.as_ref()?.get(member)?.as_str()?.to_owned());
-        let otherwise = if entry.status < 400 {
+            .and_then(|details| serde_json::from_str::<Value>(&details).ok());
+        let text = |field: &str| Some(details.as_ref()?.get(field)?.as_str()?.to_owned());
+        let default_outcome = if entry.status < 400 {
             "accepted"
         } else {
             "refused"
         };
         let outcome = text("code").or_else(|| text("outcome"));
+
         Self {
             at: entry.stamp.at.into(),
             door: text("door"),
             by: entry.by,
-            certificate: if let AuditCredential::Certificate(shown) = entry.proof {
-                Some(shown)
+            certificate: if let AuditCredential::Certificate(certificate) = entry.proof {
+                Some(certificate)
             } else {
                 None
             },
             address: entry.address.map(|address| address.to_string()),
             device: entry.device,
-            outcome: outcome.unwrap_or_else(|| otherwise.to_owned()),
+            outcome: outcome.unwrap_or_else(|| default_outcome.to_owned()),
             why: text("why"),
             count: entry.count,
         }

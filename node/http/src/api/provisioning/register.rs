@@ -139,117 +139,122 @@ pub(crate) struct Endpoints {
     )
 )]
 pub(crate) async fn register(
-    mut visit: EnrolmentContext,
+    mut enrolment: EnrolmentContext,
     scope: Scope,
     parameters: Parameters,
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
     let body = crate::api::faces::wire::strip_envelope(body);
-    let outcome = provision(&mut visit, scope, &parameters, headers, body).await;
-    visit.finish(outcome)
+    let outcome = provision(&mut enrolment, scope, &parameters, headers, body).await;
+    enrolment.finish(outcome)
 }
 
 async fn provision(
-    visit: &mut EnrolmentContext,
+    enrolment: &mut EnrolmentContext,
     scope: Scope,
     parameters: &Parameters,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let proof = visit.authenticate(&scope)?;
-    let context = &visit.context;
+    let credential = enrolment.authenticate(&scope)?;
+    let context = &enrolment.context;
     parameters.reject_repeats()?;
     let query: RegisterParams = parameters.parse()?;
-    let newcomer: RegistrationRequest = body::parse_body(&headers, &body)?;
-    let device = DeviceId::parse(&newcomer.device_id)
+    let registration: RegistrationRequest = body::parse_body(&headers, &body)?;
+    let device = DeviceId::parse(&registration.device_id)
         .map_err(|error| Problem::invalid("#/device_id", "invalid", error.to_string()))?;
-    visit.device = Some(device.clone());
-    let request = match &newcomer.csr {
+    enrolment.device = Some(device.clone());
+
+    let signing_request = match &registration.csr {
         Some(csr) => SigningRequest::read(csr.as_bytes()).map_err(|error| invalid_csr(&error))?,
-        None => csr_from_handshake(&proof)?,
+        None => csr_from_handshake(&credential)?,
     };
-    let wish = EnrolmentRequest {
+    let request = EnrolmentRequest {
         device: device.clone(),
         paper: CertificateSource::New {
-            request,
+            request: signing_request,
             authority: None,
             validity: validity("query:valid_for", query.valid_for.as_deref())?,
         },
-        said: requested_attributes(&newcomer)?,
+        said: requested_attributes(&registration)?,
         door: "register",
     };
     let Enrolled {
         certificate,
         is_renewal,
-    } = enrol(&context.services, &proof, wish).await?;
+    } = enrol(&context.services, &credential, request).await?;
     report(context, &device, &body).await?;
+
     let config = configurations::initial_configuration(&context.services, &device).await;
-    let signers = &context.services.issuer;
-    let trusted: String = signers.authorities().iter().map(pem).collect();
+    let issuer = &context.services.issuer;
+    let ca_chain: String = issuer.authorities().iter().map(pem).collect();
     let path = format!("/api/v1/devices/{device}");
     let host = headers
         .get(header::HOST)
         .and_then(|host| host.to_str().ok());
     let host = host.unwrap_or("localhost");
-    let name = without_port(host);
-    let mqtt = signers.mqtt_port();
-    let answer = Provisioned {
+    let hostname = without_port(host);
+    let mqtt_port = issuer.mqtt_port();
+
+    let response = Provisioned {
         device_id: device.as_str().to_owned(),
         status: "provisioned",
         certificate: DeviceCertificateBundle {
             device_cert: BASE64.encode(&certificate.pem),
-            ca_chain: BASE64.encode(trusted),
+            ca_chain: BASE64.encode(ca_chain),
             expires_at: certificate.ends_at.into(),
         },
         config: RawValue::from_string(body::text(config))
             .unwrap_or_else(|_never| RawValue::NULL.to_owned()),
         broker_endpoints: Endpoints {
-            mqtt: mqtt.map(|port| format!("mqtts://{name}:{port}")),
+            mqtt: mqtt_port.map(|port| format!("mqtts://{hostname}:{port}")),
             heartbeat: format!("https://{host}{path}/heartbeat"),
             config: format!("https://{host}{path}/config"),
             device: format!("https://{host}{path}"),
         },
     };
+
     let status = if is_renewal {
         StatusCode::OK
     } else {
         StatusCode::CREATED
     };
-    Ok((status, [(header::LOCATION, path)], Json(answer)).into_response())
+    Ok((status, [(header::LOCATION, path)], Json(response)).into_response())
 }
 
 /// Converts a device's self-description to registry attributes.
-fn requested_attributes(newcomer: &RegistrationRequest) -> Result<EnrollmentAttributes, Problem> {
-    let zone = newcomer.location.zone.clone();
+fn requested_attributes(request: &RegistrationRequest) -> Result<EnrollmentAttributes, Problem> {
+    let zone = request.location.zone.clone();
     let zone = zone.map(|zone| ("zone".to_owned(), zone));
-    let said = Registration {
-        r#type: newcomer.device_type.clone(),
-        site: newcomer.location.site_id.clone(),
+    let registration = Registration {
+        r#type: request.device_type.clone(),
+        site: request.location.site_id.clone(),
         attributes: zone.into_iter().collect(),
         ..Registration::default()
     };
-    devices::validate_fields(&body::to_fields(&said))?;
+    devices::validate_fields(&body::to_fields(&registration))?;
+
     Ok(EnrollmentAttributes {
-        r#type: said.r#type,
-        site: said.site,
-        attributes: said.attributes,
+        r#type: registration.r#type,
+        site: registration.site,
+        attributes: registration.attributes,
         ..EnrollmentAttributes::default()
     })
 }
 
 /// Stores the request's remaining fields in the registration shadow, with full numeric precision.
 async fn report(context: &Context, device: &DeviceId, body: &[u8]) -> Result<(), Problem> {
-    let Exact::Object(mut facts) = body::read(body)? else {
+    let Exact::Object(mut fields) = body::read(body)? else {
         return Ok(());
     };
-    for known in ["device_id", "csr"] {
-        drop(facts.remove(known));
+    for field in ["device_id", "csr"] {
+        drop(fields.remove(field));
     }
-    if facts.is_empty() {
+    if fields.is_empty() {
         return Ok(());
     }
-    shadows::report(context, device, shadow(REGISTRATION), facts).await
+    shadows::report(context, device, shadow(REGISTRATION), fields).await
 }
 
 fn shadow(name: &str) -> ShadowName {

@@ -86,16 +86,17 @@ pub(super) async fn send(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let said: NewCommand = body::parse_body(&headers, &body)?;
-    let mut members = body::object(&headers, &body, body::JSON)?;
+    let request: NewCommand = body::parse_body(&headers, &body)?;
+    let mut fields = body::object(&headers, &body, body::JSON)?;
     // The payload may hold a secret. The other fields go into the audit log.
-    let payload = members
+    let payload = fields
         .remove("payload")
         .filter(|payload| *payload != Value::Null);
-    let name = parse_name("#/name", &said.name)?;
+
+    let name = parse_name("#/name", &request.name)?;
     let id = parse_name(
         "#/id",
-        &said
+        &request
             .id
             .map_or_else(|| new_id(context.services.clock.wall()), Ok)?,
     )?;
@@ -104,25 +105,27 @@ pub(super) async fn send(
             Problem::new(Kind::Conflict).with_detail(format!("the command `{name}` is deprecated"))
         );
     }
+
     let invocation = Invocation {
         command: Command {
-            is_serial: said.serial,
+            is_serial: request.serial,
             ..read(&context, |catalog| catalog.command(&name, payload.as_ref()))
         },
         delivery: Delivery::UntilAnswered,
-        expires: parse_time_limit("expires", said.expires.as_deref())?,
-        timeout: Some(parse_time_limit("timeout", said.timeout.as_deref())?),
+        expires: parse_time_limit("expires", request.expires.as_deref())?,
+        timeout: Some(parse_time_limit("timeout", request.timeout.as_deref())?),
         by: principal.name.to_string(),
         annotations: String::new(),
     };
+
     let location = [(
         header::LOCATION,
         format!("/api/v1/devices/{device}/commands/{id}"),
     )];
-    members.insert("id", Value::Text(id.as_str().into()));
+    fields.insert("id", Value::Text(id.as_str().into()));
     let execution =
         request_execution(&context, device, Request::Invoke(id, Box::new(invocation))).await?;
-    let change = Extension(Change::created(&members));
+    let change = Extension(Change::created(&fields));
     Ok((StatusCode::CREATED, location, change, execution).into_response())
 }
 
@@ -140,14 +143,15 @@ fn new_id(now: Timestamp) -> Result<String, Problem> {
     ))
 }
 
-fn parse_time_limit(member: &str, text: Option<&str>) -> Result<Duration, Problem> {
-    let span = text.map_or(Some(DEFAULT_TIME_LIMIT), parse_span);
-    let span = span.filter(|span| !span.is_zero() && *span <= COMMAND_RETENTION);
-    span.ok_or_else(|| {
+fn parse_time_limit(field: &str, text: Option<&str>) -> Result<Duration, Problem> {
+    let duration = text.map_or(Some(DEFAULT_TIME_LIMIT), parse_span);
+    let duration =
+        duration.filter(|duration| !duration.is_zero() && *duration <= COMMAND_RETENTION);
+    duration.ok_or_else(|| {
         Problem::invalid(
-            format!("#/{member}"),
+            format!("#/{field}"),
             "malformed",
-            format!("`{member}` must be like `30s`, `10m` or `2h`, and `7d` at most"),
+            format!("`{field}` must be like `30s`, `10m` or `2h`, and `7d` at most"),
         )
     })
 }
@@ -271,8 +275,8 @@ async fn request_execution(
 pub(crate) async fn page(
     context: &Context,
     parameters: &Parameters,
-    of: ExecutionScope,
-    sight: AccessScope,
+    scope: ExecutionScope,
+    device_scope: AccessScope,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats_except(&["status"])?;
     let query: StatusFilterParams = parameters.parse()?;
@@ -282,8 +286,9 @@ pub(crate) async fn page(
         .map(String::as_str)
         .map(Status::parse)
         .collect();
+
     let listing = Listing {
-        of,
+        of: scope,
         statuses: statuses.ok_or_else(|| {
             let detail = format!(
                 "the status must be one of {}",
@@ -292,7 +297,7 @@ pub(crate) async fn page(
             Problem::invalid("query:status", "malformed", detail)
         })?,
         command: None,
-        among: match sight {
+        among: match device_scope {
             AccessScope::Everything => None,
             AccessScope::Devices(devices) => Some(devices),
             AccessScope::Nothing => {
@@ -303,6 +308,7 @@ pub(crate) async fn page(
         after: parameters.after(|key| Some(key.to_owned()))?,
         limit: parameters.limit()?,
     };
+
     let page = context.services.fleet.executions()?.list(listing).await?;
     let items = page.executions.into_iter().map(Into::into).collect();
     Ok(parameters.page(page.next.as_deref(), |next| Executions { items, next }))

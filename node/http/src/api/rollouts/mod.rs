@@ -77,6 +77,7 @@ async fn status(
         let progress = executions.progress(&[&rollout]).await.unwrap_or_default();
         observed = progress.first().map(|progress| progress.observed);
     }
+
     Ok(Json(RolloutStatus::new(
         &rollout,
         observed,
@@ -103,8 +104,15 @@ async fn list(
     PathParams(ResourcePath { name }): PathParams<ResourcePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let of = ExecutionScope::Rollout(find_visible(&context, &scope, &name).await?.id());
-    executions::page(&context, &parameters, of, readable_devices(&principal)).await
+    let execution_scope =
+        ExecutionScope::Rollout(find_visible(&context, &scope, &name).await?.id());
+    executions::page(
+        &context,
+        &parameters,
+        execution_scope,
+        readable_devices(&principal),
+    )
+    .await
 }
 
 /// Defines the handler for a rollout control action.
@@ -172,17 +180,18 @@ async fn control_rollout(
     context: &Context,
     principal: &Principal,
     name: Name,
-    order: RolloutOperation,
-    said: RolloutOrder,
+    operation: RolloutOperation,
+    request: RolloutOrder,
 ) -> Result<Json<RolloutStatus>, Problem> {
-    if said.skip_absent {
-        if order != RolloutOperation::Resume {
+    if request.skip_absent {
+        if operation != RolloutOperation::Resume {
             return Err(Problem::invalid(
                 "#/skip_absent",
                 "invalid",
                 "only `resume` can skip absent devices",
             ));
         }
+
         let rollout = find(context, &name)?;
         if rollout.status.state.is_live() {
             skip::cancel_absent(context, &rollout).await?;
@@ -195,7 +204,8 @@ async fn control_rollout(
             )));
         }
     }
-    let order = match (order, said.force) {
+
+    let operation = match (operation, request.force) {
         (RolloutOperation::Abort(_), true) => RolloutOperation::Abort(Cancel::All),
         (_, true) => {
             return Err(Problem::invalid(
@@ -204,20 +214,22 @@ async fn control_rollout(
                 "only an abort can be forced",
             ));
         },
-        (order, false) => order,
+        (operation, false) => operation,
     };
+
     let change = Change {
         kind: Kind::Rollout,
         name: name.clone(),
         verb: Verb::Steer(RolloutControl {
-            reason: said.reason,
-            ..order.into()
+            reason: request.reason,
+            ..operation.into()
         }),
         conditions: Conditions::default(),
         by: principal.name.to_string(),
     };
-    let changed = context.services.catalog.change(change).await;
-    changed.map_err(|refused| problem(refused, &Conditions::default()))?;
+    let result = context.services.catalog.change(change).await;
+    result.map_err(|error| problem(error, &Conditions::default()))?;
+
     Ok(Json(RolloutStatus::new(
         &find(context, &name)?,
         None,
@@ -261,7 +273,7 @@ pub(super) async fn count_targets(context: &Context, rollout: &Rollout) -> Optio
 
     let mut count = 0;
     if let Some(selector) = selector {
-        let counted = services
+        let response = services
             .devices
             .count_devices(
                 &Scope::UNRESTRICTED,
@@ -270,23 +282,27 @@ pub(super) async fn count_targets(context: &Context, rollout: &Rollout) -> Optio
             )
             .await
             .ok()?;
-        count = counted.missing.is_empty().then_some(counted.tally.count)?;
+        count = response
+            .missing
+            .is_empty()
+            .then_some(response.tally.count)?;
     }
-    let named: Vec<_> = rollout
+
+    let device_ids: Vec<_> = rollout
         .definition
         .targets
         .devices
         .iter()
         .filter_map(ClientId::as_device)
         .collect();
-    for some in named.chunks(LOOKUP_CONCURRENCY) {
-        let asked: Vec<_> = some
+    for batch in device_ids.chunks(LOOKUP_CONCURRENCY) {
+        let lookups: Vec<_> = batch
             .iter()
             .map(|device| services.devices.get(device))
             .collect();
-        let found = try_join_all(asked).await.ok()?.into_iter().flatten();
-        count += found
-            .filter(|one| selector.is_none_or(|query| !query.matches(one)))
+        let devices = try_join_all(lookups).await.ok()?.into_iter().flatten();
+        count += devices
+            .filter(|device| selector.is_none_or(|query| !query.matches(device)))
             .filter(|device| types.as_ref().is_none_or(|types| types.matches(device)))
             .count() as u64;
     }

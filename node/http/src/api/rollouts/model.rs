@@ -104,12 +104,12 @@ pub(crate) struct RolloutTransition {
 impl RolloutStatus {
     pub(crate) fn new(rollout: &Rollout, observed: Option<Observed>, now: Timestamp) -> Self {
         let status = &rollout.status;
-        let history = status.history.iter().map(|one| RolloutTransition {
-            at: one.at.into(),
-            by: one.by.clone(),
-            state: one.state.as_str(),
-            stage: one.stage,
-            reason: one.reason.clone(),
+        let history = status.history.iter().map(|item| RolloutTransition {
+            at: item.at.into(),
+            by: item.by.clone(),
+            state: item.state.as_str(),
+            stage: item.stage,
+            reason: item.reason.clone(),
         });
         let artifacts = status.artifacts.iter().map(|(name, pin)| RolloutArtifact {
             name: name.to_string(),
@@ -117,8 +117,9 @@ impl RolloutStatus {
             sha256: pin.sha256.clone(),
         });
         let count = |observed: Observed| {
-            Status::ALL.map(|one| (one.as_str().to_owned(), observed.counts.get(one)))
+            Status::ALL.map(|item| (item.as_str().to_owned(), observed.counts.get(item)))
         };
+
         Self {
             name: rollout.name.to_string(),
             action: rollout.definition.action.field_name(),
@@ -128,7 +129,7 @@ impl RolloutStatus {
                 .map(Outcome::as_str),
             reason: status.cause().and_then(|cause| cause.reason.clone()),
             waits_for: match observed.map(|observed| next_step(rollout, &observed, now)) {
-                Some(Step::Wait(what)) => Some(what),
+                Some(Step::Wait(reason)) => Some(reason),
                 _ => None,
             },
             stage: status.stage,
@@ -227,22 +228,26 @@ pub(crate) struct Execution {
 }
 
 impl From<execution::Execution> for Execution {
-    fn from(one: execution::Execution) -> Self {
+    fn from(execution: execution::Execution) -> Self {
         Self {
-            device: one.key.device.to_string(),
-            rollout: one.key.rollout().map(|_| one.name.to_string()),
-            id: one.invocation().map(|_| one.name.to_string()),
-            command: one.invocation().map(|sent| sent.command.name.to_string()),
-            status: one.status.as_str(),
-            reason: one.reason,
-            code: one.code,
-            details: one.details,
-            result: one.result.and_then(|text| serde_json::from_str(&text).ok()),
-            attempts: one.number,
-            queued_at: (one.number > 0).then(|| one.queued_at.into()),
-            started_at: one.started_at.map(Into::into),
-            deadline: one.deadline.map(Into::into),
-            updated_at: one.updated_at.into(),
+            device: execution.key.device.to_string(),
+            rollout: execution.key.rollout().map(|_| execution.name.to_string()),
+            id: execution.invocation().map(|_| execution.name.to_string()),
+            command: execution
+                .invocation()
+                .map(|invocation| invocation.command.name.to_string()),
+            status: execution.status.as_str(),
+            reason: execution.reason,
+            code: execution.code,
+            details: execution.details,
+            result: execution
+                .result
+                .and_then(|text| serde_json::from_str(&text).ok()),
+            attempts: execution.number,
+            queued_at: (execution.number > 0).then(|| execution.queued_at.into()),
+            started_at: execution.started_at.map(Into::into),
+            deadline: execution.deadline.map(Into::into),
+            updated_at: execution.updated_at.into(),
         }
     }
 }

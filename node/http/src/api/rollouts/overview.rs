@@ -67,24 +67,32 @@ pub(super) async fn statuses(
     parameters: Parameters,
 ) -> Result<Json<RolloutStatuses>, Problem> {
     let query: StatusListParams = parameters.parse()?;
-    let (with_ended, limit) = (query.ended, page_size(query.limit.as_deref())?);
+    let with_ended = query.ended;
+    let limit = page_size(query.limit.as_deref())?;
+
     let mut rollouts = current(&context);
     let hidden = visibility::hidden(&context.services, &scope, Kind::Rollout).await?;
     rollouts.retain(|rollout| !hidden.contains(&rollout.name));
     rollouts.retain(|rollout| with_ended || !rollout.status.state.has_ended());
     rollouts.sort_by_key(|rollout| (rollout.status.state.has_ended(), Reverse(rollout.revision)));
-    let shown: Vec<&Rollout> = rollouts.iter().take(limit).map(Arc::as_ref).collect();
+    let page: Vec<&Rollout> = rollouts.iter().take(limit).map(Arc::as_ref).collect();
+
     let mut progress = Vec::new();
     if let (AccessScope::Everything, Ok(executions)) = (
         readable_devices(&principal),
         context.services.fleet.executions(),
-    ) && !shown.is_empty()
+    ) && !page.is_empty()
     {
-        progress = executions.progress(&shown).await.unwrap_or_default();
+        progress = executions.progress(&page).await.unwrap_or_default();
     }
+
     let now = context.services.clock.shared();
-    let items = shown.iter().enumerate().map(|(at, rollout)| {
-        RolloutStatus::new(rollout, progress.get(at).map(|one| one.observed), now)
+    let items = page.iter().enumerate().map(|(index, rollout)| {
+        RolloutStatus::new(
+            rollout,
+            progress.get(index).map(|entry| entry.observed),
+            now,
+        )
     });
     Ok(Json(RolloutStatuses {
         items: items.collect(),
@@ -93,8 +101,8 @@ pub(super) async fn statuses(
 }
 
 fn current(context: &Context) -> Vec<Arc<Rollout>> {
-    let mut parsed = context.rollouts.lock();
-    *parsed = read(context, |catalog| parsed.updated(catalog, 0))
+    let mut cache = context.rollouts.lock();
+    *cache = read(context, |catalog| cache.updated(catalog, 0))
         .with_availability(&context.services.cluster.0.artifacts.availability());
-    parsed.iter().cloned().collect()
+    cache.iter().cloned().collect()
 }

@@ -21,24 +21,26 @@ pub(super) async fn cancel_absent(context: &Context, rollout: &Rollout) -> Resul
         after: None,
         limit: 8 * LOOKUP_CONCURRENCY,
     };
+
     loop {
         let page = executions.list(listing.clone()).await?;
         let absent = page
             .executions
             .iter()
-            .filter(|one| one.code.as_deref() == Some(ABSENT));
-        let canceled = absent.map(|one| {
+            .filter(|execution| execution.code.as_deref() == Some(ABSENT));
+        let cancellations = absent.map(|execution| {
             let request = Request::Cancel {
-                source: one.key.source.clone(),
+                source: execution.key.source.clone(),
                 force: false,
-                expected_version: Some(one.version),
+                expected_version: Some(execution.version),
                 details: None,
             };
-            executions.request(&one.key.device, request)
+            executions.request(&execution.key.device, request)
         });
-        let canceled: Vec<_> = canceled.collect();
+        let cancellations: Vec<_> = cancellations.collect();
         // The shard owner correctly rejects the cancellation if the device has started since.
-        drop(try_join_all(canceled).await?);
+        drop(try_join_all(cancellations).await?);
+
         listing.after = page.next;
         if listing.after.is_none() {
             return Ok(());

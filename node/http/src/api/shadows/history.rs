@@ -249,7 +249,7 @@ pub(super) async fn revert(
     reject_device(&auth)?;
     let conditions = Preconditions::read(&headers)?;
     let ShadowRevert { version } = body::parse_body(&headers, &body)?;
-    let wanted = find_state(load(&context, &path, &scope).await?, version)?;
+    let target_state = find_state(load(&context, &path, &scope).await?, version)?;
     let current = read(&context, &path).await?;
     let current_version = current.as_ref().map(|current| current.version);
     conditions.check(current_version)?;
@@ -260,8 +260,11 @@ pub(super) async fn revert(
         .and_then(|before| before.get("desired")?.as_object());
     let desired = desired.cloned().unwrap_or_default();
     reject_configuration(&context, &path, &desired).await?;
-    let audit = Change::patched(before.as_ref(), &as_state(difference(&desired, &wanted)));
-    let removed = field_changes(&desired, &wanted)
+    let audit = Change::patched(
+        before.as_ref(),
+        &as_state(difference(&desired, &target_state)),
+    );
+    let removed = field_changes(&desired, &target_state)
         .into_iter()
         .filter(|change| change.after.is_none())
         .map(|change| change.pointer)
@@ -271,7 +274,7 @@ pub(super) async fn revert(
         shadow: path.shadow(),
         verb: Verb::Update,
         payload: update_payload(
-            as_state(wanted),
+            as_state(target_state),
             current_version.filter(|_| !conditions.is_empty()),
         ),
         origin: Origin::Revert { version },
@@ -336,6 +339,7 @@ fn find_state(history: History, version: u64) -> Result<JsonObject, Problem> {
     if version == 0 && !revisions.is_empty() {
         return Ok(JsonObject::default());
     }
+
     let found = revisions
         .into_iter()
         .find(|revision| revision.version == version);

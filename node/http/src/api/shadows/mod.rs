@@ -86,8 +86,9 @@ struct Sections {
 }
 
 /// The shadow service omits an empty section, but the API returns `{}`.
-fn section_or_empty(part: Option<Box<RawValue>>) -> Box<RawValue> {
-    part.unwrap_or_else(|| RawValue::from_string("{}".to_owned()).expect("an empty object is JSON"))
+fn section_or_empty(section: Option<Box<RawValue>>) -> Box<RawValue> {
+    section
+        .unwrap_or_else(|| RawValue::from_string("{}".to_owned()).expect("an empty object is JSON"))
 }
 
 /// List the shadow names of a device.
@@ -115,25 +116,28 @@ pub(super) async fn list(
     parameters.reject_repeats()?;
     let limit = parameters.limit()?;
     let after = parameters.after(|key| ShadowName::parse(key).ok())?;
+
     let classic = classic_of(id);
-    let shows_classic = after.is_none() && read(&context, &classic).await?.is_some();
+    let includes_classic = after.is_none() && read(&context, &classic).await?.is_some();
     // After a page that ended with the classic shadow, continue with the first named one.
     let after = after.filter(|name| *name != classic.name);
-    let room = limit - usize::from(shows_classic);
+    let named_limit = limit - usize::from(includes_classic);
     let page = context
         .services
         .devices
-        .named_shadows(&classic.id, after, room.max(1))
+        .named_shadows(&classic.id, after, named_limit.max(1))
         .await?;
-    let (mut items, next) = if room == 0 {
-        let is_more = !page.names.is_empty();
-        (Vec::new(), is_more.then(|| classic.name.clone()))
+
+    let (mut items, next) = if named_limit == 0 {
+        let has_more = !page.names.is_empty();
+        (Vec::new(), has_more.then(|| classic.name.clone()))
     } else {
         (page.names, page.next)
     };
-    if shows_classic {
+    if includes_classic {
         items.insert(0, classic.name);
     }
+
     let next = next.as_ref().map(ShadowName::as_str);
     Ok(parameters.page(next, |next| Shadows {
         items: items.into_iter().map(String::from).collect(),
@@ -167,29 +171,31 @@ pub(super) async fn get(
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let any_copy = parameters.may_be_stale()?;
+    let allow_stale = parameters.may_be_stale()?;
     let conditions = Preconditions::read(&headers)?;
-    let accepted = if any_copy {
+    let reply = if allow_stale {
         read_stale(&context, &path).await?
     } else {
         read(&context, &path).await?
     };
-    let accepted = accepted.ok_or_else(|| unknown(&path))?;
-    let tag = (header::ETAG, etag::for_version(accepted.version));
+    let reply = reply.ok_or_else(|| unknown(&path))?;
+
+    let tag = (header::ETAG, etag::for_version(reply.version));
     if conditions
         .if_none_match
-        .is_some_and(|condition| condition.holds(Some(accepted.version)))
+        .is_some_and(|condition| condition.holds(Some(reply.version)))
     {
         return Ok((StatusCode::NOT_MODIFIED, [tag]).into_response());
     }
+
     let shadow = Shadow {
         device: path.id.into(),
         name: path.name.into(),
-        version: accepted.version,
-        desired: section_or_empty(accepted.state.desired),
-        reported: section_or_empty(accepted.state.reported),
-        delta: section_or_empty(accepted.state.delta),
-        metadata: section_or_empty(accepted.metadata),
+        version: reply.version,
+        desired: section_or_empty(reply.state.desired),
+        reported: section_or_empty(reply.state.reported),
+        delta: section_or_empty(reply.state.delta),
+        metadata: section_or_empty(reply.metadata),
     };
     Ok(([tag], Json(shadow)).into_response())
 }
@@ -224,16 +230,18 @@ pub(super) async fn patch(
 ) -> Result<Response, Problem> {
     let conditions = Preconditions::read(&headers)?;
     let state = body::object(&headers, &body, body::MERGE_PATCH)?;
+
     let current = read(&context, &path).await?;
     let version = current.as_ref().map(|current| current.version);
     conditions.check(version)?;
     let version = version.filter(|_| !conditions.is_empty());
+
     let before = current.map(sections).transpose()?;
     let change = Change::patched(before.as_ref(), &state);
-    let done = write(&context, &path, state, version).await?;
+    let reply = write(&context, &path, state, version).await?;
     Ok((
         Extension(change),
-        write_response(StatusCode::OK, path, done),
+        write_response(StatusCode::OK, path, reply),
     )
         .into_response())
 }
@@ -270,11 +278,13 @@ pub(super) async fn put(
     body: Bytes,
 ) -> Result<Response, Problem> {
     let conditions = Preconditions::read(&headers)?;
-    let wanted = body::object(&headers, &body, body::JSON)?;
+    let new_state = body::object(&headers, &body, body::JSON)?;
+
     for attempt in 0..ATTEMPTS {
         let current = read(&context, &path).await?;
-        let version = current.as_ref().map(|accepted| accepted.version);
+        let version = current.as_ref().map(|current| current.version);
         conditions.check(version)?;
+
         let status = if version.is_some() {
             StatusCode::OK
         } else {
@@ -283,17 +293,19 @@ pub(super) async fn put(
         // Version 0 means "never written". A deleted shadow keeps a hidden version, so if there is
         // still no shadow after one conflict, write unconditionally.
         let version = version.or_else(|| (attempt == 0).then_some(0));
+
         let before = current.map(sections).transpose()?;
-        let state = replacement(before.as_ref(), &wanted);
+        let state = replacement(before.as_ref(), &new_state);
         let change = Change::patched(before.as_ref(), &state);
         match write(&context, &path, state, version).await {
-            Ok(done) => {
-                return Ok((Extension(change), write_response(status, path, done)).into_response());
+            Ok(reply) => {
+                return Ok((Extension(change), write_response(status, path, reply)).into_response());
             },
             Err(problem) if problem.kind == Kind::PreconditionFailed => {},
             Err(problem) => return Err(problem),
         }
     }
+
     Err(Problem::new(Kind::Conflict)
         .with_detail("concurrent requests keep changing this shadow: retry"))
 }
@@ -325,11 +337,13 @@ pub(super) async fn delete(
     let current = read(&context, &path).await?;
     let version = current.as_ref().map(|current| current.version);
     conditions.check(version)?;
+
     // Do not delete data that was written since the read.
     if let Some(version) = version.filter(|_| !conditions.is_empty()) {
         payload = format!(r#"{{"version":{version}}}"#).into();
     }
     let WriteReply { .. } = call_shadow(&context, &path, Verb::Delete, payload).await?;
+
     let before = current.map(sections).transpose()?;
     let change = Change::deleted(&before.unwrap_or_default());
     Ok((StatusCode::NO_CONTENT, Extension(change)).into_response())
@@ -340,6 +354,7 @@ pub(super) async fn delete_all(context: &Context, id: &DeviceId) -> Result<usize
     let mut names = vec![classic_of(id.clone()).name];
     let mut deleted = 0;
     let mut after = None;
+
     loop {
         for name in names {
             let path = ShadowPath {
@@ -352,6 +367,7 @@ pub(super) async fn delete_all(context: &Context, id: &DeviceId) -> Result<usize
                 Err(problem) => return Err(problem),
             }
         }
+
         let page = context
             .services
             .devices
@@ -371,12 +387,12 @@ pub(super) async fn report(
     context: &Context,
     id: &DeviceId,
     name: ShadowName,
-    facts: JsonObject,
+    reported: JsonObject,
 ) -> Result<(), Problem> {
     let id = id.clone();
-    let state = JsonObject::from_iter([("reported".into(), Value::Object(facts))]);
-    let written = write(context, &ShadowPath { id, name }, state, None).await;
-    written.map(drop)
+    let state = JsonObject::from_iter([("reported".into(), Value::Object(reported))]);
+    let result = write(context, &ShadowPath { id, name }, state, None).await;
+    result.map(drop)
 }
 
 fn classic_of(id: DeviceId) -> ShadowPath {
@@ -410,9 +426,9 @@ async fn read_stale(context: &Context, path: &ShadowPath) -> Result<Option<Shado
     not_found_to_none(decode_reply(reply, path))
 }
 
-fn not_found_to_none<T>(told: Result<T, Problem>) -> Result<Option<T>, Problem> {
-    match told {
-        Ok(found) => Ok(Some(found)),
+fn not_found_to_none<T>(result: Result<T, Problem>) -> Result<Option<T>, Problem> {
+    match result {
+        Ok(value) => Ok(Some(value)),
         Err(problem) if problem.kind == Kind::NotFound => Ok(None),
         Err(problem) => Err(problem),
     }
@@ -424,11 +440,11 @@ async fn write(
     state: JsonObject,
     if_version: Option<u64>,
 ) -> Result<WriteReply, Problem> {
-    let misplaced = find_invalid_field(&state);
+    let invalid_field = find_invalid_field(&state);
     let payload = update_payload(state, if_version);
-    let done = call_shadow(context, path, Verb::Update, payload).await;
-    done.map_err(|mut problem: Problem| {
-        for (error, pointer) in problem.errors.iter_mut().zip(misplaced) {
+    let result = call_shadow(context, path, Verb::Update, payload).await;
+    result.map_err(|mut problem: Problem| {
+        for (error, pointer) in problem.errors.iter_mut().zip(invalid_field) {
             error.pointer = pointer;
         }
         problem

@@ -36,6 +36,7 @@ fn rejected(Rejection { error, body }: Rejection, path: &ShadowPath) -> Problem 
         let pointer = format!("#/desired{}", violation.pointer);
         return Problem::invalid(pointer, "schema", violation.detail).with_detail(error.message);
     }
+
     let kind = match error.code {
         400 => return Problem::invalid("#", "invalid", error.message),
         404 => return unknown(path),

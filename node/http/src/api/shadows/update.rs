@@ -12,12 +12,13 @@ pub(super) fn update_payload(state: JsonObject, if_version: Option<u64>) -> Byte
 }
 
 /// The sections of an update that turns `current` into `wanted`.
-pub(super) fn replacement(current: Option<&JsonObject>, wanted: &JsonObject) -> JsonObject {
-    let mut state = wanted.clone();
-    let nothing = JsonObject::default();
+pub(super) fn replacement(current: Option<&JsonObject>, new_state: &JsonObject) -> JsonObject {
+    let mut state = new_state.clone();
+    let empty = JsonObject::default();
+
     for name in ["desired", "reported"] {
         let old = current.and_then(|current| current.get(name)?.as_object());
-        let old = old.unwrap_or(&nothing);
+        let old = old.unwrap_or(&empty);
         let section = match state.remove(name) {
             None | Some(Value::Null) if old.is_empty() => continue,
             None | Some(Value::Null) => Value::Null,
@@ -33,20 +34,20 @@ pub(super) fn replacement(current: Option<&JsonObject>, wanted: &JsonObject) -> 
 /// Returns the pointer to the first invalid field: one outside the sections, a section that is not
 /// an object, or a null in an array.
 pub(super) fn find_invalid_field(state: &JsonObject) -> Option<String> {
-    fn null_in_array(value: &Value, pointer: &str, is_inside: bool) -> Option<String> {
-        let below = |part: &str, value, is_inside| {
-            let pointer = format!("{pointer}/{}", escape_token(part));
-            null_in_array(value, &pointer, is_inside)
+    fn null_in_array(value: &Value, pointer: &str, in_array: bool) -> Option<String> {
+        let visit = |token: &str, value, in_array| {
+            let pointer = format!("{pointer}/{}", escape_token(token));
+            null_in_array(value, &pointer, in_array)
         };
         match value {
-            Value::Null if is_inside => Some(pointer.to_owned()),
+            Value::Null if in_array => Some(pointer.to_owned()),
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => None,
             Value::Array(items) => (0..)
                 .zip(items)
-                .find_map(|(at, item): (usize, _)| below(&at.to_string(), item, true)),
-            Value::Object(members) => members
+                .find_map(|(index, item): (usize, _)| visit(&index.to_string(), item, true)),
+            Value::Object(fields) => fields
                 .iter()
-                .find_map(|(name, value)| below(name, value, is_inside)),
+                .find_map(|(name, value)| visit(name, value, in_array)),
         }
     }
 

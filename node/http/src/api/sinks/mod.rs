@@ -44,18 +44,22 @@ pub(super) async fn add_status(
     resources: &mut [AnyResource],
 ) {
     // The counts and errors are about all devices.
-    let is_asked = kind == Kind::Sink && scope.is_unrestricted() && !resources.is_empty();
-    if !is_asked {
+    let needs_status = kind == Kind::Sink && scope.is_unrestricted() && !resources.is_empty();
+    if !needs_status {
         return;
     }
-    let Gathered { mut found, missing } = context.services.sinks.statuses().await;
+
+    let Gathered {
+        found: mut statuses,
+        missing,
+    } = context.services.sinks.statuses().await;
     let catalog = read(context, Catalog::clone);
     for resource in resources {
         let name = Name::parse(&resource.name).ok();
         let warning = name
             .as_ref()
             .and_then(|name| catalog.warning(kind, name, catalog.get(kind, name)?));
-        let status = name.and_then(|name| found.remove(&name));
+        let status = name.and_then(|name| statuses.remove(&name));
         let status = status.unwrap_or_else(|| Status {
             state: sinks::State::Starting,
             ..Status::default()
@@ -96,7 +100,7 @@ async fn test(
     let (node, result) = sinks(&context, &name)?.test(name).await;
     Ok(Json(SinkTest {
         ok: result.is_ok(),
-        detail: result.unwrap_or_else(|why| why),
+        detail: result.unwrap_or_else(|reason| reason),
         node: node.0,
     }))
 }
@@ -149,7 +153,7 @@ async fn test_unsaved(
     let change = audit::Change::created(&to_fields(&json!({"name": name, "spec": redacted})));
     let outcome = SinkTest {
         ok: result.is_ok(),
-        detail: result.unwrap_or_else(|why| why),
+        detail: result.unwrap_or_else(|error| error),
         node: node.0,
     };
     Ok((Extension(change), Json(outcome)))
@@ -189,27 +193,29 @@ async fn list(
     PathParams(ResourcePath { name }): PathParams<ResourcePath>,
     parameters: Parameters,
 ) -> Result<Json<DeadLetters>, Problem> {
-    let sees = |area| principal.rights.scope(area, Verb::Read) == AccessScope::Everything;
+    let can_read_all = |area| principal.rights.scope(area, Verb::Read) == AccessScope::Everything;
     if ![Area::Devices, Area::Shadows, Area::Clients]
         .into_iter()
-        .all(sees)
+        .all(can_read_all)
     {
         let detail = "dead letters can concern any device: you need permission to read all devices, shadows and clients";
         return Err(Problem::new(Trouble::Forbidden).with_detail(detail));
     }
+
     let query: Limit = parameters.parse()?;
     let limit = page_size(query.limit.as_deref())?;
-    let mut all = sinks(&context, &name)?.dead_letters(name, limit).await;
-    if !sees(Area::Events) {
+    let mut letters = sinks(&context, &name)?.dead_letters(name, limit).await;
+    if !can_read_all(Area::Events) {
         // Any record can hold a device event, and a server's error can quote the record.
-        for letter in &mut all.found {
+        for letter in &mut letters.found {
             letter.payload.clear();
             HIDDEN_REASON.clone_into(&mut letter.reason);
         }
     }
+
     Ok(Json(DeadLetters {
-        items: all.found.into_iter().map(Into::into).collect(),
-        missing_nodes: all.missing.iter().map(|node| node.0).collect(),
+        items: letters.found.into_iter().map(Into::into).collect(),
+        missing_nodes: letters.missing.iter().map(|node| node.0).collect(),
     }))
 }
 
@@ -257,14 +263,14 @@ async fn delete(
 
 /// Returns the sink service, or 404 if the sink does not exist.
 fn sinks<'a>(context: &'a Context, name: &Name) -> Result<&'a SinkService, Problem> {
-    let is_there = read(context, |catalog| catalog.get(Kind::Sink, name).is_some());
-    let sinks = is_there.then_some(&context.services.sinks);
+    let exists = read(context, |catalog| catalog.get(Kind::Sink, name).is_some());
+    let sinks = exists.then_some(&context.services.sinks);
     sinks.ok_or_else(|| Problem::not_found("sink", name.as_str()))
 }
 
-fn counted(all: &Gathered<u64>) -> Json<DeadLetterCount> {
+fn counted(total: &Gathered<u64>) -> Json<DeadLetterCount> {
     Json(DeadLetterCount {
-        count: all.found,
-        missing_nodes: all.missing.iter().map(|node| node.0).collect(),
+        count: total.found,
+        missing_nodes: total.missing.iter().map(|node| node.0).collect(),
     })
 }

@@ -76,7 +76,7 @@ struct SiteConflicts {
 }
 
 impl From<ConflictingWrite> for SiteWrite {
-    fn from(side: ConflictingWrite) -> Self {
+    fn from(write: ConflictingWrite) -> Self {
         // The text comes from the other side and may not be valid JSON.
         let json = |text: String| {
             serde_json::from_str(&text)
@@ -84,9 +84,9 @@ impl From<ConflictingWrite> for SiteWrite {
                 .ok()
         };
         Self {
-            end: side.end.as_str(),
-            at: side.at.into(),
-            value: side.value.and_then(json),
+            end: write.end.as_str(),
+            at: write.at.into(),
+            value: write.value.and_then(json),
         }
     }
 }
@@ -104,6 +104,7 @@ impl From<Conflict> for SiteConflict {
             SyncItem::Entry(list, id) => ("enrollment", Some(format!("{list}/{id}"))),
             SyncItem::Resource(kind, name) => ("resource", Some(format!("{kind}/{name}"))),
         };
+
         Self {
             at: conflict.at.into(),
             kind,
@@ -156,28 +157,28 @@ pub(super) async fn list(
         let detail = "to access the conflicts of a site, your device scope must include all devices of that site";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
+
     let query: ConflictFilterParams = parameters.parse()?;
     let device = query.device.as_deref().map(DeviceId::parse).transpose();
     let device =
-        device.map_err(|why| Problem::invalid("query:device", "invalid", why.to_string()))?;
-    let (after, limit) = (
-        parameters.after(|key| Some(key.to_owned()))?,
-        parameters.limit()?,
-    );
+        device.map_err(|error| Problem::invalid("query:device", "invalid", error.to_string()))?;
+    let after = parameters.after(|key| Some(key.to_owned()))?;
+    let limit = parameters.limit()?;
+
     let page = site_links(&context)?
         .store()?
         .conflicts(&name, device, after, limit)
         .await?;
-    let is_shown = |one: &Conflict| {
+    let is_visible = |conflict: &Conflict| {
         principal
             .rights
-            .scope(area(&one.item), Verb::Read)
+            .scope(area(&conflict.item), Verb::Read)
             .covers_site(Verb::Write, &name)
     };
     let items = page
         .conflicts
         .into_values()
-        .filter(is_shown)
+        .filter(is_visible)
         .map(Into::into)
         .collect();
     Ok(parameters.page(page.next.as_deref(), |next| SiteConflicts { items, next }))

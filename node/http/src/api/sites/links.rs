@@ -84,7 +84,8 @@ pub(super) struct SiteLinks {
 
 impl SiteLink {
     fn new(status: LinkStatus, now: Timestamp) -> Self {
-        let (link, backlog) = (status.link, status.backlog);
+        let link = status.link;
+        let backlog = status.backlog;
         Self {
             site: status.site,
             end: link.side().as_str(),
@@ -157,30 +158,30 @@ pub(super) struct SitePace {
 }
 
 impl SitePace {
-    fn apply_to(&self, before: SyncSchedule) -> Result<SyncSchedule, Problem> {
-        let every = self.every_seconds.unwrap_or(before.every.as_secs());
+    fn apply_to(&self, current: SyncSchedule) -> Result<SyncSchedule, Problem> {
+        let interval = self.every_seconds.unwrap_or(current.every.as_secs());
         Ok(SyncSchedule {
             every: seconds(
                 "#/every_seconds",
-                every,
+                interval,
                 SyncSchedule::INTERVAL_MAX.as_secs(),
             )?,
-            is_live: self.live.unwrap_or(before.is_live),
+            is_live: self.live.unwrap_or(current.is_live),
         })
     }
 }
 
-fn seconds(pointer: &str, seconds: u64, most: u64) -> Result<Duration, Problem> {
-    if (1..=most).contains(&seconds) {
+fn seconds(pointer: &str, seconds: u64, max: u64) -> Result<Duration, Problem> {
+    if (1..=max).contains(&seconds) {
         return Ok(Duration::from_secs(seconds));
     }
-    let detail = format!("must be from 1 to {most} seconds");
+    let detail = format!("must be from 1 to {max} seconds");
     Err(Problem::invalid(pointer, "out-of-range", detail))
 }
 
 async fn status(context: &Context, site: &str) -> Result<LinkStatus, Problem> {
-    let found = site_links(context)?.statuses(Some(site)).await?.pop();
-    Ok(found.ok_or_else(|| LinkError::NotLinked(site.to_owned()))?)
+    let status = site_links(context)?.statuses(Some(site)).await?.pop();
+    Ok(status.ok_or_else(|| LinkError::NotLinked(site.to_owned()))?)
 }
 
 async fn link_response(context: &Context, site: &str) -> Result<Json<SiteLink>, Problem> {
@@ -189,8 +190,8 @@ async fn link_response(context: &Context, site: &str) -> Result<Json<SiteLink>, 
 }
 
 fn check_site_scope(scope: &Scope, site: &str) -> Result<(), LinkError> {
-    let is_shown = scope.0.covers_site(Verb::Read, site);
-    is_shown
+    let is_visible = scope.0.covers_site(Verb::Read, site);
+    is_visible
         .then_some(())
         .ok_or_else(|| LinkError::NotLinked(site.to_owned()))
 }
@@ -210,15 +211,15 @@ pub(super) async fn list(
     State(context): State<Context>,
     scope: Scope,
 ) -> Result<Json<SiteLinks>, Problem> {
-    let all = match site_links(&context) {
+    let statuses = match site_links(&context) {
         Ok(links) => links.statuses(None).await?,
-        Err(_none_yet) => Vec::new(),
+        Err(_unsupported) => Vec::new(),
     };
-    let all = all
+    let statuses = statuses
         .into_iter()
-        .filter(|one| check_site_scope(&scope, &one.site).is_ok());
+        .filter(|status| check_site_scope(&scope, &status.site).is_ok());
     let now = context.services.clock.shared();
-    let items = all.map(|one| SiteLink::new(one, now)).collect();
+    let items = statuses.map(|status| SiteLink::new(status, now)).collect();
     Ok(Json(SiteLinks { items }))
 }
 
@@ -238,17 +239,18 @@ pub(super) async fn list(
 )]
 pub(super) async fn join(
     State(context): State<Context>,
-    JsonBody(wish): JsonBody<SiteJoin>,
+    JsonBody(request): JsonBody<SiteJoin>,
 ) -> Result<(StatusCode, Extension<Change>, Json<SiteLink>), Problem> {
-    let pace = SitePace {
-        every_seconds: wish.every_seconds,
-        live: wish.live,
+    let schedule = SitePace {
+        every_seconds: request.every_seconds,
+        live: request.live,
     };
-    let (links, pace) = (
-        site_links(&context)?,
-        pace.apply_to(SyncSchedule::default())?,
-    );
-    let site = links.join(Secret::new(wish.token), wish.urls, pace).await?;
+    let links = site_links(&context)?;
+    let schedule = schedule.apply_to(SyncSchedule::default())?;
+    let site = links
+        .join(Secret::new(request.token), request.urls, schedule)
+        .await?;
+
     let link = link_response(&context, &site).await?;
     let change = Change::created(&body::to_fields(&link.0));
     Ok((StatusCode::CREATED, Extension(change), link))
@@ -294,10 +296,10 @@ pub(super) async fn set(
     patch: Bytes,
 ) -> Result<(Extension<Change>, Json<SiteLink>), Problem> {
     let patch = body::object(&headers, &patch, body::MERGE_PATCH)?;
-    let wish: SitePace = body::deserialize_json(Value::from(json::Json::Object(patch)))?;
-    let pace = wish.apply_to(status(&context, &name).await?.link.pace)?;
-    site_links(&context)?.sync(&name, Some(pace)).await?;
-    let change = Change::created(&body::to_fields(&wish));
+    let request: SitePace = body::deserialize_json(Value::from(json::Json::Object(patch)))?;
+    let schedule = request.apply_to(status(&context, &name).await?.link.pace)?;
+    site_links(&context)?.sync(&name, Some(schedule)).await?;
+    let change = Change::created(&body::to_fields(&request));
     Ok((Extension(change), link_response(&context, &name).await?))
 }
 
@@ -341,19 +343,20 @@ pub(super) async fn invite(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     PathParams(SitePath { name }): PathParams<SitePath>,
-    JsonBody(wish): JsonBody<SiteTokenWanted>,
+    JsonBody(request): JsonBody<SiteTokenWanted>,
 ) -> Result<(StatusCode, Extension<Change>, Json<SiteToken>), Problem> {
-    let change = Change::created(&body::to_fields(&wish));
+    let change = Change::created(&body::to_fields(&request));
     let invite = SiteTokenRequest {
-        urls: wish.urls,
+        urls: request.urls,
         ttl: seconds(
             "#/ttl_seconds",
-            wish.ttl_seconds.unwrap_or(TTL_DEFAULT),
+            request.ttl_seconds.unwrap_or(TTL_DEFAULT),
             TTL_MAX,
         )?,
-        pins: !wish.system_roots,
+        pins: !request.system_roots,
         by: principal.name.to_string(),
     };
+
     let (token, expires_at) = site_links(&context)?.invite(&name, invite).await?;
     let token = SiteToken {
         token: token.reveal().to_owned(),
@@ -385,8 +388,8 @@ pub(super) async fn sync(
     PathParams(SitePath { name }): PathParams<SitePath>,
 ) -> Result<(StatusCode, Json<SiteLink>), Problem> {
     check_site_scope(&scope, &name)?;
-    let is_over = site_links(&context)?.sync(&name, None).await?;
-    let status = if is_over {
+    let is_finished = site_links(&context)?.sync(&name, None).await?;
+    let status = if is_finished {
         StatusCode::OK
     } else {
         StatusCode::ACCEPTED

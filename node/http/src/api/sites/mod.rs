@@ -48,20 +48,21 @@ async fn handle_exchange(
     State(context): State<Context>,
     PathParams(SitePath { name }): PathParams<SitePath>,
     headers: HeaderMap,
-    call: Bytes,
+    body: Bytes,
 ) -> Result<Vec<u8>, Problem> {
-    let shown = headers
+    let authorization = headers
         .get(header::AUTHORIZATION)
         .and_then(|value| value.to_str().ok());
-    let secret = shown.and_then(|shown| shown.strip_prefix("Bearer "));
+    let secret = authorization.and_then(|authorization| authorization.strip_prefix("Bearer "));
     let secret = secret.ok_or(LinkError::Unauthenticated(
         "only a linked site can call this endpoint",
     ))?;
     context.gatekeeper.confirm().await?;
+
     let fetches_jobs = headers.contains_key(JOBS_HEADER);
     let mut stop = context.stop.clone();
     tokio::select! {
-        answer = site_links(&context)?.answer(&name, secret, &call, fetches_jobs) => Ok(answer?),
+        answer = site_links(&context)?.answer(&name, secret, &body, fetches_jobs) => Ok(answer?),
         // A long poll would delay shutdown, and every call can be retried.
         Ok(_) = stop.wait_for(|is_stopping| *is_stopping) => Err(Problem::new(Kind::Stopping)),
     }
@@ -76,13 +77,13 @@ fn site_links(context: &Context) -> Result<&SiteService, Problem> {
 impl From<LinkError> for Problem {
     fn from(error: LinkError) -> Self {
         match error {
-            LinkError::Owner(why) => why.into(),
-            LinkError::Catalog(why) => Refused::List(why).into(),
-            LinkError::Certificate(why) => why.into(),
+            LinkError::Owner(cause) => cause.into(),
+            LinkError::Catalog(cause) => Refused::List(cause).into(),
+            LinkError::Certificate(cause) => cause.into(),
             LinkError::NotLinked(_) => Self::new(Kind::NotFound).with_detail(error.to_string()),
-            LinkError::Unauthenticated(why) => Self::new(Kind::Unauthorized).with_detail(why),
-            LinkError::Invalid(pointer, why) => Self::invalid(pointer, "invalid", why),
-            LinkError::Conflict(why) => Self::new(Kind::Conflict).with_detail(why),
+            LinkError::Unauthenticated(cause) => Self::new(Kind::Unauthorized).with_detail(cause),
+            LinkError::Invalid(pointer, cause) => Self::invalid(pointer, "invalid", cause),
+            LinkError::Conflict(cause) => Self::new(Kind::Conflict).with_detail(cause),
         }
     }
 }

@@ -69,17 +69,18 @@ struct Site {
 )]
 pub(crate) async fn list(
     State(context): State<Context>,
-    Extension(asker): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
     PathParams(SitePath { name }): PathParams<SitePath>,
 ) -> Result<Json<ZoneCounts>, Problem> {
     let mut site: Option<Site> = None;
     context.services.catalog.read(|catalog| {
-        let found = Name::parse(&name)
+        let resource = Name::parse(&name)
             .ok()
             .and_then(|name| catalog.get(Kind::Site, &name));
-        site = found.and_then(|site| serde_json::from_str(&site.spec).ok());
+        site = resource.and_then(|site| serde_json::from_str(&site.spec).ok());
     });
-    let scope = Scope(asker.reach(Area::Devices, Verb::Read)?);
+
+    let scope = Scope(auth.reach(Area::Devices, Verb::Read)?);
     let count = |presences| {
         let filter = Filter {
             site: Some(name.clone()),
@@ -91,16 +92,16 @@ pub(crate) async fn list(
             .devices
             .count_devices(&scope, filter, Some("zone".to_owned()))
     };
-    let (all, online) = (
-        count(Vec::new()).await?,
-        count(vec![Presence::Online]).await?,
-    );
+    let all = count(Vec::new()).await?;
+    let online = count(vec![Presence::Online]).await?;
+
     if !(all.missing.is_empty() && online.missing.is_empty()) {
         return Err(Refused::Unavailable.into());
     }
     if site.is_none() && all.tally.count == 0 {
         return Err(Problem::not_found("site", &name));
     }
+
     let defined = site.into_iter().flat_map(|site| site.zones);
     let mut zones: BTreeMap<_, _> = defined
         .map(|zone| {
@@ -119,6 +120,7 @@ pub(crate) async fn list(
         zone.device_count = devices;
         zone.name = name;
     }
+
     Ok(Json(ZoneCounts {
         items: zones.into_values().collect(),
         device_count: all.tally.count,

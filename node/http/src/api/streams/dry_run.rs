@@ -154,21 +154,22 @@ pub(super) async fn attempt(
         .catalog
         .read(|catalog| catalog.stream(&name));
     let stream = found.ok_or_else(|| Problem::not_found("stream", name.as_str()))?;
-    let tried = match trial.message(&stream, context.services.clock.wall()) {
+
+    let result = match trial.message(&stream, context.services.clock.wall()) {
         Ok(message) if name.as_str() == F2_SENSORS => {
             decode_frame(&context, &principal, &stream, &message).await?
         },
         Ok(message) => decode(&stream, &message),
-        Err(why) => Err(why),
+        Err(reason) => Err(reason),
     };
-    let tried = tried.map_or_else(
-        |why| StreamTried {
-            error: Some(why),
+    let result = result.map_or_else(
+        |reason| StreamTried {
+            error: Some(reason),
             ..StreamTried::default()
         },
         Into::into,
     );
-    Ok((Extension(Change::Nothing), Json(tried)))
+    Ok((Extension(Change::Nothing), Json(result)))
 }
 
 impl StreamTrial {
@@ -178,6 +179,7 @@ impl StreamTrial {
         let client = client.map_err(|error| error.to_string())?;
         let examples = stream.example_topics(client.as_str());
         let topic = self.topic.or_else(|| examples.first().cloned());
+
         Ok(Message {
             publisher: Some(client),
             ..Message::from_cluster(
@@ -219,6 +221,7 @@ pub(crate) async fn decode_frame(
             "the stream does not match this topic; it matches topics such as `{example}`"
         )));
     };
+
     let store = controllers::store(context)?;
     let frame = store.read_with(|snapshot| {
         umbel_core::controllers::decode(snapshot, stream, topic, message).map_err(|key| vec![key])

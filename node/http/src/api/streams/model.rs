@@ -17,12 +17,14 @@ pub(crate) struct LatestValue {
 }
 
 pub(crate) fn latest_values(latest: BTreeMap<String, Latest>) -> BTreeMap<String, LatestValue> {
-    let shown = |Latest { value, at }| LatestValue {
+    let to_value = |Latest { value, at }| LatestValue {
         value,
         at: at.into(),
     };
-    let all = latest.into_iter();
-    all.map(|(name, latest)| (name, shown(latest))).collect()
+    let entries = latest.into_iter();
+    entries
+        .map(|(name, latest)| (name, to_value(latest)))
+        .collect()
 }
 
 /// A rule that decodes messages into metrics and events.

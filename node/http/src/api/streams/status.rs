@@ -84,7 +84,7 @@ impl From<Failure> for StreamFailure {
 fn text(bytes: &[u8]) -> Option<&str> {
     let text = match str::from_utf8(bytes) {
         Ok(text) => text,
-        Err(cut) if cut.error_len().is_none() && cut.valid_up_to() > 0 => {
+        Err(error) if error.error_len().is_none() && error.valid_up_to() > 0 => {
             bytes.utf8_chunks().next()?.valid()
         },
         Err(_) => return None,
@@ -106,19 +106,20 @@ fn text(bytes: &[u8]) -> Option<&str> {
 )]
 pub(super) async fn list(
     State(context): State<Context>,
-    Extension(asker): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
     scope: Scope,
 ) -> Result<Json<StreamStatuses>, Problem> {
-    let mut counted = umbel_services::streams::statuses(&context.services.fleet, &scope).await?;
+    let mut statuses = umbel_services::streams::statuses(&context.services.fleet, &scope).await?;
     let streams = context
         .services
         .catalog
         .read(umbel_core::catalog::Catalog::streams);
-    let sees_messages = [Area::Devices, Area::Shadows, Area::Clients, Area::Events]
+    let can_read_messages = [Area::Devices, Area::Shadows, Area::Clients, Area::Events]
         .into_iter()
-        .all(|area| asker.principal.rights.scope(area, Verb::Read) == AccessScope::Everything);
+        .all(|area| auth.principal.rights.scope(area, Verb::Read) == AccessScope::Everything);
+
     let items = streams.into_iter().map(|stream| {
-        let status = counted.streams.remove(&*stream.name).unwrap_or_default();
+        let status = statuses.streams.remove(&*stream.name).unwrap_or_default();
         StreamStatus {
             name: stream.name.as_ref().to_owned(),
             built_in: [TELEMETRY, HEARTBEATS, F2_SENSORS].contains(&&*stream.name),
@@ -130,15 +131,16 @@ pub(super) async fn list(
             last_message_at: status.last_message_at.map(Into::into),
             last_failure: status
                 .last_failure
-                .filter(|_| sees_messages)
+                .filter(|_| can_read_messages)
                 .map(Into::into),
         }
     });
+
     Ok(Json(StreamStatuses {
         // Most fleets have no controllers.
         items: items
-            .filter(|one| one.name != F2_SENSORS || one.messages > 0 || one.disabled)
+            .filter(|status| status.name != F2_SENSORS || status.messages > 0 || status.disabled)
             .collect(),
-        missing_nodes: counted.missing.iter().map(|node| node.0).collect(),
+        missing_nodes: statuses.missing.iter().map(|node| node.0).collect(),
     }))
 }

@@ -86,10 +86,11 @@ pub(crate) async fn login(
         address,
         agent: user_agent(&headers),
     };
-    let new = match context.gatekeeper.login(login).await {
-        Ok(new) => new,
-        Err(denied) => {
-            let mut response = Problem::from(denied).into_response();
+
+    let new_session = match context.gatekeeper.login(login).await {
+        Ok(new_session) => new_session,
+        Err(error) => {
+            let mut response = Problem::from(error).into_response();
             response
                 .extensions_mut()
                 .extend(claimed_principal(&context, &name));
@@ -98,22 +99,22 @@ pub(crate) async fn login(
     };
     Ok(session_response(
         &context,
-        &new,
-        Json(Me::from_session(&new.session)),
+        &new_session,
+        Json(Me::from_session(&new_session.session)),
     ))
 }
 
 /// Adds the session cookie to a response, and the principal for the audit log.
 pub(crate) fn session_response(
     context: &Context,
-    new: &NewSession,
-    answer: impl IntoResponse,
+    new_session: &NewSession,
+    body: impl IntoResponse,
 ) -> Response {
-    let mut response = answer.into_response();
-    let cookie = Cookie::set(new, context.services.clock.wall());
+    let mut response = body.into_response();
+    let cookie = Cookie::set(new_session, context.services.clock.wall());
     let cookie = cookie.map(|cookie| (header::SET_COOKIE, cookie));
     response.headers_mut().extend(cookie);
-    let principal = new.session.principal.clone();
+    let principal = new_session.session.principal.clone();
     response.extensions_mut().insert(principal);
     response
 }
@@ -127,11 +128,11 @@ fn claimed_principal(context: &Context, name: &str) -> Extensions {
             is_known = catalog.get(Resource::User, &name).is_some();
         });
     }
-    let mut claimed = Extensions::new();
+    let mut extensions = Extensions::new();
     if is_known {
-        claimed.insert(Principal::claimed(name));
+        extensions.insert(Principal::claimed(name));
     }
-    claimed
+    extensions
 }
 
 /// Returns the truncated user agent.
@@ -154,9 +155,9 @@ pub(crate) fn user_agent(headers: &HeaderMap) -> Option<String> {
 )]
 pub(crate) async fn logout(
     State(context): State<Context>,
-    Extension(asker): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
 ) -> Result<(StatusCode, [(HeaderName, HeaderValue); 1]), Problem> {
-    if let AuthMethod::Session(id) = &asker.principal.by {
+    if let AuthMethod::Session(id) = &auth.principal.by {
         context.gatekeeper.end_session(id).await?;
     }
     let cookie = [(header::SET_COOKIE, Cookie::clear())];
@@ -175,10 +176,10 @@ pub(crate) async fn logout(
 )]
 pub(crate) async fn me(
     State(context): State<Context>,
-    Extension(asker): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
 ) -> Json<Me> {
-    let mut me = Me::new(&asker.principal, asker.csrf.as_deref(), asker.ends_at);
-    if asker.principal.by == AuthMethod::Local {
+    let mut me = Me::new(&auth.principal, auth.csrf.as_deref(), auth.ends_at);
+    if auth.principal.by == AuthMethod::Local {
         let file = context.gatekeeper.key_file();
         me.key_file = file.and_then(|file| Some(file.to_str()?.to_owned()));
     }
@@ -201,18 +202,22 @@ pub(crate) async fn me(
 pub(crate) async fn change_password(
     State(context): State<Context>,
     Extension(ClientAddress(address)): Extension<ClientAddress>,
-    Extension(asker): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<StatusCode, Problem> {
-    let Passwords { present, next } = body::parse_body(&headers, &body)?;
-    if !matches!(asker.principal.by, AuthMethod::Session(_)) {
+    let Passwords {
+        present: current,
+        next,
+    } = body::parse_body(&headers, &body)?;
+    if !matches!(auth.principal.by, AuthMethod::Session(_)) {
         let detail = "only a user who logged in with a password can change it here; otherwise see `umbel user`";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
+
     let change = PasswordChange {
-        principal: asker.principal,
-        present: Secret::new(present),
+        principal: auth.principal,
+        present: Secret::new(current),
         next: Secret::new(next),
         address,
     };
@@ -221,15 +226,15 @@ pub(crate) async fn change_password(
 }
 
 impl From<AuthenticationError> for Problem {
-    fn from(denied: AuthenticationError) -> Self {
-        let detail = denied.to_string();
-        match denied {
+    fn from(error: AuthenticationError) -> Self {
+        let detail = error.to_string();
+        match error {
             AuthenticationError::Unauthenticated(_) => {
                 Self::new(Kind::Unauthorized).with_detail(detail)
             },
-            AuthenticationError::Throttled(left) => Self::new(Kind::TooManyRequests)
+            AuthenticationError::Throttled(retry_after) => Self::new(Kind::TooManyRequests)
                 .with_detail(detail)
-                .retry_after(left),
+                .retry_after(retry_after),
             AuthenticationError::LoginForbidden { .. } => {
                 Self::new(Kind::Forbidden).with_detail(detail)
             },
@@ -237,12 +242,10 @@ impl From<AuthenticationError> for Problem {
                 Self::new(Kind::IdentityProvider).with_detail(detail)
             },
             AuthenticationError::NoProvider => Self::new(Kind::NotFound).with_detail(detail),
-            AuthenticationError::Invalid(fault) => {
-                Self::invalid(format!("#{}", fault.pointer), "invalid", fault.detail)
+            AuthenticationError::Invalid(invalid) => {
+                Self::invalid(format!("#{}", invalid.pointer), "invalid", invalid.detail)
             },
-            AuthenticationError::Catalog(refused) => {
-                catalog::problem(refused, &Conditions::default())
-            },
+            AuthenticationError::Catalog(cause) => catalog::problem(cause, &Conditions::default()),
         }
     }
 }

@@ -80,10 +80,10 @@ pub(crate) async fn login(
         address,
         agent: user_agent(&headers),
     };
-    let new = context.gatekeeper.login_by_link(login).await?;
+    let new_session = context.gatekeeper.login_by_link(login).await?;
     Ok(session_response(
         &context,
-        &new,
-        Json(Me::from_session(&new.session)),
+        &new_session,
+        Json(Me::from_session(&new_session.session)),
     ))
 }

@@ -54,8 +54,8 @@ pub(crate) enum AuthenticationMethod {
 }
 
 impl From<&AuthMethod> for AuthenticationMethod {
-    fn from(proof: &AuthMethod) -> Self {
-        match proof {
+    fn from(method: &AuthMethod) -> Self {
+        match method {
             AuthMethod::Session(_) => Self::Session,
             AuthMethod::Token(_) => Self::Token,
             AuthMethod::Certificate(_) => Self::Certificate,
@@ -69,13 +69,13 @@ impl Me {
     pub(crate) fn new(
         principal: &Principal,
         csrf: Option<&str>,
-        ends_at: Option<Timestamp>,
+        expires_at: Option<Timestamp>,
     ) -> Self {
         Self {
             name: principal.name.as_ref().to_owned(),
             by: AuthenticationMethod::from(&principal.by),
             csrf: csrf.map(str::to_owned),
-            ends_at: ends_at.map(Moment),
+            ends_at: expires_at.map(Moment),
             key_file: None,
             rights: rights(&principal.rights),
         }
@@ -90,15 +90,16 @@ impl Me {
     }
 }
 
-fn rights(rights: &Permissions) -> BTreeMap<String, BTreeMap<String, String>> {
-    let reach = |area, verb| match rights.scope(area, verb) {
+fn rights(permissions: &Permissions) -> BTreeMap<String, BTreeMap<String, String>> {
+    let scope_text = |area, verb| match permissions.scope(area, verb) {
         AccessScope::Nothing => None,
         AccessScope::Devices(devices) => Some(devices.to_string()),
         AccessScope::Everything => Some("*".to_owned()),
     };
     let areas = Area::all().map(|area| {
         let verbs = Verb::ALL.into_iter();
-        let verbs = verbs.filter_map(|verb| Some((verb.as_str().to_owned(), reach(area, verb)?)));
+        let verbs =
+            verbs.filter_map(|verb| Some((verb.as_str().to_owned(), scope_text(area, verb)?)));
         (area.as_str().to_owned(), verbs.collect::<BTreeMap<_, _>>())
     });
     areas.filter(|(_, verbs)| !verbs.is_empty()).collect()
@@ -124,7 +125,7 @@ pub(crate) struct LoginSession {
 }
 
 impl LoginSession {
-    pub(crate) fn new(session: &SessionView, is_this: bool) -> Self {
+    pub(crate) fn new(session: &SessionView, is_current: bool) -> Self {
         Self {
             id: session.id.as_str().to_owned(),
             user: session.user.as_str().to_owned(),
@@ -132,7 +133,7 @@ impl LoginSession {
             agent: session.agent.clone(),
             made_at: session.made_at.into(),
             ends_at: session.ends_at.into(),
-            is_this,
+            is_this: is_current,
         }
     }
 }

@@ -80,6 +80,7 @@ pub(crate) async fn authorize(
         let detail = "must be a path of this server, such as /devices";
         return Err(Problem::invalid("query:return_to", "foreign", detail));
     }
+
     let origin = context.origin(&headers)?;
     let authorization = context.gatekeeper.authorize(origin).await?;
     let cookie = LoginCookie {
@@ -87,9 +88,10 @@ pub(crate) async fn authorize(
         secret: authorization.secret,
         path: path.to_owned(),
     };
-    let place = HeaderValue::try_from(authorization.url);
-    let place = place.map_err(|_odd| Problem::new(Kind::IdentityProvider))?;
-    let mut response = (StatusCode::SEE_OTHER, [(header::LOCATION, place)]).into_response();
+
+    let location = HeaderValue::try_from(authorization.url);
+    let location = location.map_err(|_invalid| Problem::new(Kind::IdentityProvider))?;
+    let mut response = (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response();
     let cookie = cookie.set().map(|cookie| (header::SET_COOKIE, cookie));
     response.headers_mut().extend(cookie);
     Ok(response)
@@ -119,12 +121,12 @@ pub(crate) async fn callback(
     headers: HeaderMap,
     parameters: Parameters,
 ) -> Response {
-    let came = complete_login(&context, address, &headers, &parameters).await;
-    let mut response = came.unwrap_or_else(IntoResponse::into_response);
+    let result = complete_login(&context, address, &headers, &parameters).await;
+    let mut response = result.unwrap_or_else(IntoResponse::into_response);
     // The login cookie is single-use.
     let headers = response.headers_mut();
-    let forget = parameters.one("state").and_then(LoginCookie::clear);
-    headers.extend(forget.map(|cookie| (header::SET_COOKIE, cookie)));
+    let clear_cookie = parameters.one("state").and_then(LoginCookie::clear);
+    headers.extend(clear_cookie.map(|cookie| (header::SET_COOKIE, cookie)));
     response
 }
 
@@ -137,37 +139,40 @@ async fn complete_login(
     let origin = context.origin(headers)?;
     let query: CallbackParams = parameters.parse()?;
     if let Some(error) = query.error.as_deref() {
-        let words = query.error_description.as_deref().unwrap_or_default();
-        let detail = format!("the identity provider rejected the login: {error} {words}");
+        let description = query.error_description.as_deref().unwrap_or_default();
+        let detail = format!("the identity provider rejected the login: {error} {description}");
         return Err(Problem::new(Kind::Unauthorized).with_detail(detail.trim_end()));
     }
+
     let missing = |name: &str| Problem::invalid(format!("query:{name}"), "missing", "is required");
     let state = query.state.as_deref().ok_or_else(|| missing("state"))?;
-    let begun = LoginCookie::read(headers, state).ok_or_else(|| {
-        let why = "this login has expired, or was started in another browser; start again: GET /api/v1/login/oidc";
-        AuthenticationError::Unauthenticated(why.into())
+    let cookie = LoginCookie::read(headers, state).ok_or_else(|| {
+        let reason = "this login has expired, or was started in another browser; start again: GET /api/v1/login/oidc";
+        AuthenticationError::Unauthenticated(reason.into())
     })?;
+
     let callback = Callback {
         code: Secret::new(query.code.as_deref().ok_or_else(|| missing("code"))?),
         state: state.to_owned(),
-        secret: begun.secret,
+        secret: cookie.secret,
         origin,
         address,
         agent: user_agent(headers),
     };
+
     match context.gatekeeper.callback(callback).await {
-        Ok(new) => {
-            let roles = Change::created(&roles(context, &new.session.principal.name));
-            let answer = (Extension(roles), Html(redirect_page(&begun.path)));
-            Ok(session_response(context, &new, answer))
+        Ok(new_session) => {
+            let roles = Change::created(&roles(context, &new_session.session.principal.name));
+            let body = (Extension(roles), Html(redirect_page(&cookie.path)));
+            Ok(session_response(context, &new_session, body))
         },
-        Err(denied) => {
-            let mut claimed = Extensions::new();
-            if let AuthenticationError::LoginForbidden { who, .. } = &denied {
-                claimed.insert(Principal::claimed(who));
+        Err(error) => {
+            let mut extensions = Extensions::new();
+            if let AuthenticationError::LoginForbidden { who: user, .. } = &error {
+                extensions.insert(Principal::claimed(user));
             }
-            let mut response = Problem::from(denied).into_response();
-            response.extensions_mut().extend(claimed);
+            let mut response = Problem::from(error).into_response();
+            response.extensions_mut().extend(extensions);
             Ok(response)
         },
     }

@@ -67,8 +67,8 @@ pub(crate) async fn end(
     Extension(principal): Extension<Principal>,
     PathParams(SessionPath { id }): PathParams<SessionPath>,
 ) -> Result<StatusCode, Problem> {
-    let own = own_sessions(&context, &principal);
-    let is_own = own.iter().any(|session| session.id == id);
+    let sessions = own_sessions(&context, &principal);
+    let is_own = sessions.iter().any(|session| session.id == id);
     if is_own && context.gatekeeper.end_session(&id).await? {
         Ok(StatusCode::NO_CONTENT)
     } else {
@@ -114,15 +114,17 @@ pub(crate) async fn list_all(
         let detail = "`user` is not a valid user name";
         return Err(Problem::invalid("query:user", "pattern", detail));
     }
+
     let mut sessions = context.gatekeeper.sessions(user);
     sessions.retain(|session| after.as_ref().is_none_or(|after| session.id > *after));
-    let is_more = sessions.len() > limit;
+    let has_more = sessions.len() > limit;
     sessions.truncate(limit);
+
     let items = sessions
         .iter()
         .map(|session| to_login_session(session, &principal));
     let items = items.collect();
-    let last = sessions.last().filter(|_| is_more);
+    let last = sessions.last().filter(|_| has_more);
     let last = last.map(|session| session.id.as_str());
     Ok(parameters.page(last, |next| UserSessions { items, next }))
 }
@@ -152,8 +154,8 @@ pub(crate) async fn end_any(
 }
 
 fn to_login_session(session: &SessionView, principal: &Principal) -> LoginSession {
-    let is_this = principal.by == AuthMethod::Session(session.id.clone());
-    LoginSession::new(session, is_this)
+    let is_current = principal.by == AuthMethod::Session(session.id.clone());
+    LoginSession::new(session, is_current)
 }
 
 /// Returns the caller's sessions, if the caller authenticated with a session.

@@ -51,48 +51,55 @@ async fn register(
     body: Bytes,
 ) -> Result<Response, AwsError> {
     authorize_unscoped(&scope)?;
-    let brought: RegisterCaCertificateRequest = parse_body(&body)?;
-    let tags = store::validate_tags(&brought.tags)?;
-    let pem = brought.ca_certificate;
-    let unfit = |why: String| {
-        let why = format!("caCertificate: {why}");
-        AwsError::new(Exception::CertificateValidation, why)
+    let request: RegisterCaCertificateRequest = parse_body(&body)?;
+    let tags = store::validate_tags(&request.tags)?;
+    let pem = request.ca_certificate;
+
+    let invalid = |reason: String| {
+        let reason = format!("caCertificate: {reason}");
+        AwsError::new(Exception::CertificateValidation, reason)
     };
     let now = call.services.clock.wall();
-    validate_ca_certificate(&pem, now).map_err(|why| unfit(why.to_string()))?;
+    validate_ca_certificate(&pem, now).map_err(|reason| invalid(reason.to_string()))?;
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes());
-    let certificate = certificate.map_err(|_foreign| unfit("it cannot be read".to_owned()))?;
+    let certificate = certificate.map_err(|_error| invalid("it cannot be read".to_owned()))?;
+
     let id = certificate_id(&certificate);
-    let (name, arn) = (id.to_string(), call.arn("cacert", &id.to_string()));
+    let name = id.to_string();
+    let arn = call.arn("cacert", &id.to_string());
     let is_trusted = call.services.issuer.authorities().contains(&certificate);
     if is_trusted || is_known(&call, id) {
-        let why = "The CA certificate is already registered";
-        return Err(AwsError::exists(why, name, arn));
+        let reason = "The CA certificate is already registered";
+        return Err(AwsError::exists(reason, name, arn));
     }
-    let is_sni_only = is_sni_only(brought.certificate_mode.as_deref())?;
-    let proof = brought.verification_certificate;
+
+    let is_sni_only = is_sni_only(request.certificate_mode.as_deref())?;
+    let proof = request.verification_certificate;
     check_proof(&call, &certificate, proof.as_deref(), is_sni_only).await?;
-    let registers = parameters.flag("allowAutoRegistration")?;
-    let registration = brought.registration_config.unwrap_or_default();
-    let said = json!({
+
+    let auto_register = parameters.flag("allowAutoRegistration")?;
+    let registration = request.registration_config.unwrap_or_default();
+    let fields = json!({
         "certificate": pem,
-        "newcomers": if registers { "register" } else { "refuse" },
+        "newcomers": if auto_register { "register" } else { "refuse" },
         "inactive": !parameters.flag("setAsActive")?,
         "sni_only": is_sni_only,
         "description": Some(subject(&certificate)).filter(|name| !name.trim().is_empty()),
     });
-    let spec = merge_objects(Value::Object(registration.into_spec(&call)?), said).to_string();
-    let called = Name::parse(&name).map_err(|error| AwsError::invalid(error.to_string()))?;
+    let spec = merge_objects(Value::Object(registration.into_spec(&call)?), fields).to_string();
+
+    let ca_name = Name::parse(&name).map_err(|error| AwsError::invalid(error.to_string()))?;
     AUTHORITIES
-        .change(&call, &called, Becomes::Create(spec), None)
+        .change(&call, &ca_name, Becomes::Create(spec), None)
         .await?;
-    store::set(&call, AUTHORITIES, &called, tags).await?;
-    let mut made = json_response(json!({ "certificateArn": arn, "certificateId": name }));
+    store::set(&call, AUTHORITIES, &ca_name, tags).await?;
+
+    let mut response = json_response(json!({ "certificateArn": arn, "certificateId": name }));
     // The audit log takes the new resource's name from this header.
-    if let Ok(place) = HeaderValue::try_from(format!("/cacertificate/{name}")) {
-        made.headers_mut().insert(header::LOCATION, place);
+    if let Ok(location) = HeaderValue::try_from(format!("/cacertificate/{name}")) {
+        response.headers_mut().insert(header::LOCATION, location);
     }
-    Ok(made)
+    Ok(response)
 }
 
 fn is_sni_only(mode: Option<&str>) -> Result<bool, AwsError> {
@@ -100,8 +107,8 @@ fn is_sni_only(mode: Option<&str>) -> Result<bool, AwsError> {
         None | Some("DEFAULT") => Ok(false),
         Some("SNI_ONLY") => Ok(true),
         Some(_) => {
-            let why = "certificateMode must be DEFAULT or SNI_ONLY";
-            Err(AwsError::invalid(why))
+            let message = "certificateMode must be DEFAULT or SNI_ONLY";
+            Err(AwsError::invalid(message))
         },
     }
 }
@@ -109,37 +116,39 @@ fn is_sni_only(mode: Option<&str>) -> Result<bool, AwsError> {
 /// Checks the proof of key possession, which the mode `SNI_ONLY` does not require.
 async fn check_proof(
     call: &Call,
-    authority: &CertificateDer<'_>,
+    ca: &CertificateDer<'_>,
     proof: Option<&str>,
     is_sni_only: bool,
 ) -> Result<(), AwsError> {
-    let why = match (proof, is_sni_only) {
-        (Some(proof), false) => return verify(call, authority, proof).await,
+    let message = match (proof, is_sni_only) {
+        (Some(proof), false) => return verify(call, ca, proof).await,
         (None, true) => return Ok(()),
         (Some(_), true) => "verificationCertificate is not allowed in the mode SNI_ONLY",
         (None, false) => {
             "verificationCertificate is missing: send a certificate that the CA signed, with the registration code as its common name"
         },
     };
-    Err(AwsError::invalid(why))
+    Err(AwsError::invalid(message))
 }
 
 /// Verifies that the CA signed the registration code.
-async fn verify(call: &Call, authority: &CertificateDer<'_>, proof: &str) -> Result<(), AwsError> {
-    let wrong = |why: &str| {
-        let why = format!("verificationCertificate: {why}");
-        AwsError::new(Exception::RegistrationCodeValidation, why)
+async fn verify(call: &Call, ca: &CertificateDer<'_>, proof: &str) -> Result<(), AwsError> {
+    let invalid = |reason: &str| {
+        let reason = format!("verificationCertificate: {reason}");
+        AwsError::new(Exception::RegistrationCodeValidation, reason)
     };
+
     let proof = CertificateDer::from_pem_slice(proof.as_bytes());
-    let proof = proof.map_err(|_foreign| wrong("it is not a certificate in PEM format"))?;
-    let bearer =
-        CertificateIdentity::from_certificate(&proof).map_err(|error| wrong(&error.to_string()))?;
-    if !has_signed(authority, &proof) {
-        return Err(wrong("the CA did not sign it"));
+    let proof = proof.map_err(|_error| invalid("it is not a certificate in PEM format"))?;
+    let identity = CertificateIdentity::from_certificate(&proof)
+        .map_err(|error| invalid(&error.to_string()))?;
+
+    if !has_signed(ca, &proof) {
+        return Err(invalid("the CA did not sign it"));
     }
-    if bearer.common_name != registration_code(call).await? {
-        let why = "its common name is not the registration code: get the code with `aws iot get-registration-code`";
-        return Err(wrong(why));
+    if identity.common_name != registration_code(call).await? {
+        let reason = "its common name is not the registration code: get the code with `aws iot get-registration-code`";
+        return Err(invalid(reason));
     }
     Ok(())
 }

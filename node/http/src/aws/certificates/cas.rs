@@ -103,16 +103,17 @@ impl RegistrationConfig {
     pub(crate) fn into_spec(self, call: &Call) -> Result<SpecFields, AwsError> {
         let template = match (self.template_name, self.template_body) {
             (Some(_), Some(_)) => {
-                let why = "registrationConfig must have either templateName or templateBody";
-                return Err(AwsError::invalid(why));
+                let message = "registrationConfig must have either templateName or templateBody";
+                return Err(AwsError::invalid(message));
             },
             (Some(name), None) => Some(TEMPLATES.require(call, &name)?.0.into()),
             (None, body) => body,
         };
-        let said = [("template", template), ("role_arn", self.role_arn)];
-        let said = said.into_iter();
-        let said = said.filter_map(|(member, value)| Some((member.to_owned(), value?.into())));
-        Ok(said.collect())
+
+        let fields = [("template", template), ("role_arn", self.role_arn)];
+        let fields = fields.into_iter();
+        let fields = fields.filter_map(|(field, value)| Some((field.to_owned(), value?.into())));
+        Ok(fields.collect())
     }
 }
 
@@ -136,33 +137,36 @@ async fn describe(
     Segment(id): Segment,
 ) -> Result<Response, AwsError> {
     authorize_unscoped(&scope)?;
-    let one = find_ca(&call, &id)?;
-    let said: Value = serde_json::from_str(&one.resource.spec).unwrap_or_default();
-    let is_sni_only = said.get("sni_only") == Some(&Value::Bool(true));
-    let first = &one.authority.first_connect;
-    let (name, body) = match &first.recipe {
+    let ca = find_ca(&call, &id)?;
+    let spec: Value = serde_json::from_str(&ca.resource.spec).unwrap_or_default();
+    let is_sni_only = spec.get("sni_only") == Some(&Value::Bool(true));
+
+    let first_connect = &ca.authority.first_connect;
+    let (name, body) = match &first_connect.recipe {
         Some(JitTemplate::Named(name)) => (Some(name.as_str()), None),
         Some(JitTemplate::Document(body)) => (None, Some(body)),
         None => (None, None),
     };
-    let role = said.get("role_arn");
-    let registration = (first.recipe.is_some() || role.is_some())
+    let role = spec.get("role_arn");
+    let registration = (first_connect.recipe.is_some() || role.is_some())
         .then(|| json!({ "templateName": name, "templateBody": body, "roleArn": role }));
-    let validity = ValidityPeriod::from_certificate(&one.certificate).ok();
+
+    let validity = ValidityPeriod::from_certificate(&ca.certificate).ok();
     let validity = validity
         .map(|period| json!({ "notBefore": period.not_before, "notAfter": period.not_after }));
-    let more = json!({
-        "certificatePem": one.authority.certificate,
+    let details = json!({
+        "certificatePem": ca.authority.certificate,
         // A CA that accepts unknown certificates also registers them.
-        "autoRegistrationStatus": if first.newcomers == UnregisteredPolicy::Refuse { "DISABLE" } else { "ENABLE" },
-        "lastModifiedDate": one.resource.changed_at.seconds(),
-        "customerVersion": one.resource.revision,
+        "autoRegistrationStatus": if first_connect.newcomers == UnregisteredPolicy::Refuse { "DISABLE" } else { "ENABLE" },
+        "lastModifiedDate": ca.resource.changed_at.seconds(),
+        "customerVersion": ca.resource.revision,
         "certificateMode": if is_sni_only { "SNI_ONLY" } else { "DEFAULT" },
         "validity": validity,
     });
-    let shown = merge_objects(one.summary(&call), more);
+
+    let description = merge_objects(ca.summary(&call), details);
     Ok(json_response(
-        json!({ "certificateDescription": shown, "registrationConfig": registration }),
+        json!({ "certificateDescription": description, "registrationConfig": registration }),
     ))
 }
 
@@ -173,22 +177,24 @@ async fn list(
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     authorize_unscoped(&scope)?;
-    let marked = MarkerPaging::read(&parameters)?;
-    let wanted = parameters.get("templateName");
+    let paging = MarkerPaging::read(&parameters)?;
+    let template_filter = parameters.get("templateName");
+
     let mut all = all(&call);
-    all.retain(|one| {
-        let recipe = &one.authority.first_connect.recipe;
-        let named = match recipe {
+    all.retain(|ca| {
+        let template = &ca.authority.first_connect.recipe;
+        let template_name = match template {
             Some(JitTemplate::Named(name)) => Some(name.as_str()),
             Some(JitTemplate::Document(_)) | None => None,
         };
-        wanted.is_none() || wanted == named
+        template_filter.is_none() || template_filter == template_name
     });
-    let (all, next) = marked.page(all, |one| one.id, |one| one.created_at(&call));
-    let shown = all.iter().map(|one| one.summary(&call));
-    let shown: Vec<_> = shown.collect();
+
+    let (all, next) = paging.page(all, |ca| ca.id, |ca| ca.created_at(&call));
+    let summaries = all.iter().map(|ca| ca.summary(&call));
+    let summaries: Vec<_> = summaries.collect();
     Ok(json_response(
-        json!({ "certificates": shown, "nextMarker": next }),
+        json!({ "certificates": summaries, "nextMarker": next }),
     ))
 }
 
@@ -223,36 +229,38 @@ async fn update(
     body: Bytes,
 ) -> Result<Response, AwsError> {
     authorize_unscoped(&scope)?;
-    let one = find_ca(&call, &id)?;
+    let ca = find_ca(&call, &id)?;
     let update: UpdateCaCertificateRequest = parse_body(&body)?;
+
     let mut patch = update
         .registration_config
         .unwrap_or_default()
         .into_spec(&call)?;
-    let mut say = |member: &str, value| drop(patch.insert(member.to_owned(), value));
+    let mut set = |field: &str, value| drop(patch.insert(field.to_owned(), value));
     match parameters.get("newStatus") {
         None => {},
-        Some("ACTIVE") => say("inactive", Value::Null),
-        Some("INACTIVE") => say("inactive", true.into()),
+        Some("ACTIVE") => set("inactive", Value::Null),
+        Some("INACTIVE") => set("inactive", true.into()),
         Some(_) => return Err(AwsError::invalid("newStatus must be ACTIVE or INACTIVE")),
     }
     match parameters.get("newAutoRegistrationStatus") {
         None => {},
-        Some("ENABLE") => say("newcomers", "register".into()),
-        Some("DISABLE") => say("newcomers", "refuse".into()),
+        Some("ENABLE") => set("newcomers", "register".into()),
+        Some("DISABLE") => set("newcomers", "refuse".into()),
         Some(_) => {
-            let why = "newAutoRegistrationStatus must be ENABLE or DISABLE";
-            return Err(AwsError::invalid(why));
+            let message = "newAutoRegistrationStatus must be ENABLE or DISABLE";
+            return Err(AwsError::invalid(message));
         },
     }
     if update.remove_auto_registration {
-        say("newcomers", "refuse".into());
-        say("template", Value::Null);
-        say("role_arn", Value::Null);
+        set("newcomers", "refuse".into());
+        set("template", Value::Null);
+        set("role_arn", Value::Null);
     }
-    ensure_registration_required(&one)?;
+
+    ensure_registration_required(&ca)?;
     let verb = Becomes::Merge(Value::Object(patch).to_string());
-    AUTHORITIES.change(&call, &one.name, verb, None).await?;
+    AUTHORITIES.change(&call, &ca.name, verb, None).await?;
     Ok(json_response(json!({})))
 }
 
@@ -263,21 +271,23 @@ async fn delete(
     Segment(id): Segment,
 ) -> Result<Response, AwsError> {
     authorize_unscoped(&scope)?;
-    let one = find_ca(&call, &id)?;
-    ensure_registration_required(&one)?;
-    let state = |why: &str| Err(AwsError::new(Exception::CertificateState, why));
-    if !one.authority.first_connect.is_inactive {
-        return state("The CA certificate is active: make it INACTIVE before you delete it");
+    let ca = find_ca(&call, &id)?;
+    ensure_registration_required(&ca)?;
+
+    let state_error = |message: &str| Err(AwsError::new(Exception::CertificateState, message));
+    if !ca.authority.first_connect.is_inactive {
+        return state_error("The CA certificate is active: make it INACTIVE before you delete it");
     }
-    if has_active(&call, one.id).await? {
-        return state(
+    if has_active(&call, ca.id).await? {
+        return state_error(
             "Active certificates of devices are signed by this CA, and no device could connect with them any more: make them INACTIVE before you delete it",
         );
     }
+
     AUTHORITIES
-        .change(&call, &one.name, Becomes::Delete, None)
+        .change(&call, &ca.name, Becomes::Delete, None)
         .await?;
-    crate::aws::tags::store::set(&call, AUTHORITIES, &one.name, Map::new()).await?;
+    crate::aws::tags::store::set(&call, AUTHORITIES, &ca.name, Map::new()).await?;
     Ok(json_response(json!({})))
 }
 
@@ -287,6 +297,7 @@ async fn has_active(call: &Call, issuer: CertificateId) -> Result<bool, AwsError
         statuses: vec![Status::Active],
         ..Filter::default()
     };
+
     let mut after = None;
     loop {
         let page = call
@@ -305,11 +316,11 @@ async fn has_active(call: &Call, issuer: CertificateId) -> Result<bool, AwsError
 }
 
 /// Rejects a CA whose devices need no registration, because the AWS settings would lock them out.
-fn ensure_registration_required(one: &CatalogCa) -> Result<(), AwsError> {
-    if one.authority.first_connect.requires_registration() {
+fn ensure_registration_required(ca: &CatalogCa) -> Result<(), AwsError> {
+    if ca.authority.first_connect.requires_registration() {
         return Ok(());
     }
-    let name = &one.name;
+    let name = &ca.name;
     Err(AwsError::invalid(format!(
         "devices of the CA `{name}` need no registration, and would be locked out: change the \
          CA with `umbel ctl`, where you can set `newcomers: register`"
@@ -318,8 +329,8 @@ fn ensure_registration_required(one: &CatalogCa) -> Result<(), AwsError> {
 
 /// Returns the code that a CA must sign as proof of key possession.
 pub(crate) async fn registration_code(call: &Call) -> Result<String, AwsError> {
-    let signers = &call.services.issuer;
-    let code = signers.registration_code().await;
+    let issuer = &call.services.issuer;
+    let code = issuer.registration_code().await;
     code.map_err(|error| AwsError::new(Exception::ServiceUnavailable, error.to_string()))
 }
 
@@ -328,44 +339,44 @@ pub(crate) fn authorize_unscoped(scope: &Scope) -> Result<(), AwsError> {
     if scope.is_unrestricted() {
         return Ok(());
     }
-    let why = "a CA can sign for any device: use credentials without a device scope";
-    Err(AwsError::new(Exception::Forbidden, why))
+    let message = "a CA can sign for any device: use credentials without a device scope";
+    Err(AwsError::new(Exception::Forbidden, message))
 }
 
 fn all(call: &Call) -> Vec<CatalogCa> {
-    let all = AUTHORITIES.all(call);
-    let read = |(name, resource): (Name, Arc<Resource>)| {
-        let authority = CaSpec::from_resource(&resource)?;
-        let certificate = CertificateDer::from_pem_slice(authority.certificate.as_bytes()).ok()?;
+    let resources = AUTHORITIES.all(call);
+    let parse = |(name, resource): (Name, Arc<Resource>)| {
+        let spec = CaSpec::from_resource(&resource)?;
+        let certificate = CertificateDer::from_pem_slice(spec.certificate.as_bytes()).ok()?;
         Some(CatalogCa {
             id: certificate_id(&certificate),
             name,
             resource,
-            authority,
+            authority: spec,
             certificate,
         })
     };
-    all.into_iter().filter_map(read).collect()
+    resources.into_iter().filter_map(parse).collect()
 }
 
 pub(crate) fn is_known(call: &Call, id: CertificateId) -> bool {
-    all(call).iter().any(|one| one.id == id)
+    all(call).iter().any(|ca| ca.id == id)
 }
 
 fn find_ca(call: &Call, id: &str) -> Result<CatalogCa, AwsError> {
-    let wanted = id_of(id)?;
-    let found = all(call).into_iter().find(|one| one.id == wanted);
+    let ca_id = id_of(id)?;
+    let found = all(call).into_iter().find(|ca| ca.id == ca_id);
     found.ok_or_else(|| AwsError::not_found(format!("CA certificate {id} does not exist")))
 }
 
 /// Returns the catalog name of the CA with this certificate ID.
 pub(crate) fn name_of(call: &Call, id: &str) -> Result<Name, AwsError> {
-    find_ca(call, id).map(|one| one.name)
+    find_ca(call, id).map(|ca| ca.name)
 }
 
 fn id_of(id: &str) -> Result<CertificateId, AwsError> {
-    let read = id.parse();
-    read.map_err(|why: umbel_core::certificates::CertificateIdError| {
-        AwsError::invalid(why.to_string())
+    let parsed = id.parse();
+    parsed.map_err(|error: umbel_core::certificates::CertificateIdError| {
+        AwsError::invalid(error.to_string())
     })
 }

@@ -82,57 +82,60 @@ async fn create_from_request(
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let wanted: CreateCertificateFromCsrRequest = parse_body(&body)?;
-    let request = wanted.certificate_signing_request;
-    if request.len() > REQUEST_BYTES_MAX {
-        let why = format!("certificateSigningRequest has more than {REQUEST_BYTES_MAX} bytes");
-        return Err(AwsError::invalid(why));
+    let request: CreateCertificateFromCsrRequest = parse_body(&body)?;
+    let csr = request.certificate_signing_request;
+    if csr.len() > REQUEST_BYTES_MAX {
+        let message = format!("certificateSigningRequest has more than {REQUEST_BYTES_MAX} bytes");
+        return Err(AwsError::invalid(message));
     }
-    let request = SigningRequest::read(request.as_bytes());
-    let request = request.map_err(|error| {
+
+    let csr = SigningRequest::read(csr.as_bytes());
+    let csr = csr.map_err(|error| {
         AwsError::invalid(format!(
             "certificateSigningRequest cannot be signed: {error}"
         ))
     })?;
-    make(&call, &parameters, Some(request)).await
+    make(&call, &parameters, Some(csr)).await
 }
 
 async fn make(
     call: &Call,
     parameters: &Parameters,
-    request: Option<SigningRequest>,
+    csr: Option<SigningRequest>,
 ) -> Result<Response, AwsError> {
     if !call
         .authorize(Verb::Write, Area::Certificates)?
         .is_unrestricted()
     {
-        let why =
+        let message =
             "a new certificate belongs to no device yet: use credentials without a device scope";
-        return Err(AwsError::new(Exception::Forbidden, why));
+        return Err(AwsError::new(Exception::Forbidden, message));
     }
+
     let status = if parameters.flag("setAsActive")? {
         Status::Active
     } else {
         Status::Inactive
     };
-    let signers = &call.services.issuer;
+    let issuer = &call.services.issuer;
     let is_fleet_wide = call.principal.rights.manages_all_devices();
-    let request = request.map(|request| request.with_trusted_subject(is_fleet_wide));
+    let csr = csr.map(|csr| csr.with_trusted_subject(is_fleet_wide));
     let client_ids = call.services.certificates.aws_client_ids(is_fleet_wide);
-    let made = signers
-        .make(request, status, CERTIFICATE_ORIGIN, client_ids)
+    let response = issuer
+        .make(csr, status, CERTIFICATE_ORIGIN, client_ids)
         .await;
-    let UnattachedCertificate { certificate, keys } = made.map_err(map_signing_error)?;
+    let UnattachedCertificate { certificate, keys } = response.map_err(map_signing_error)?;
+
     let change = Change::created(&audit_fields(&certificate));
     let id = certificate.id.to_string();
     let keys = keys.map(|keys| json!({ "PublicKey": keys.public, "PrivateKey": keys.private }));
-    let made = json_response(json!({
+    let response = json_response(json!({
         "certificateArn": call.arn("cert", &id),
         "certificateId": id,
         "certificatePem": certificate.pem,
         "keyPair": keys,
     }));
-    Ok((Extension(change), made).into_response())
+    Ok((Extension(change), response).into_response())
 }
 
 /// Body of `RegisterCertificate` and `RegisterCertificateWithoutCA`.
@@ -151,20 +154,21 @@ async fn register(
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let brought: RegisterCertificateRequest = parse_body(&body)?;
+    let request: RegisterCertificateRequest = parse_body(&body)?;
     let certificates = &call.services.certificates;
-    let read = certificates.read(&brought.certificate_pem);
-    let read = read.map_err(|refused| {
+    let parsed = certificates.read(&request.certificate_pem);
+    let parsed = parsed.map_err(|refused| {
         AwsError::new(
             Exception::CertificateValidation,
             format!("certificatePem: {refused}"),
         )
     })?;
-    let read = if read.issuer.is_some() {
+
+    let parsed = if parsed.issuer.is_some() {
         Certificate {
             origin: CERTIFICATE_ORIGIN.to_owned(),
             client_ids: certificates.aws_client_ids(false),
-            ..read
+            ..parsed
         }
     } else if path.as_str() == WITHOUT_CA && call.services.identity.accepts_registered() {
         call.grantor().check_registration_without_ca()?;
@@ -172,34 +176,37 @@ async fn register(
             origin: Certificate::REGISTERED.to_owned(),
             client_ids: certificates.aws_client_ids(true),
             device: None,
-            ..read
+            ..parsed
         }
     } else {
-        let why = "no CA that the listeners trust signed this certificate, so no device could connect with it: add its CA with `umbel ca import`, or call RegisterCertificateWithoutCA on a node that has a listener with `identity = \"registered-certificate\"`";
-        return Err(AwsError::new(Exception::CertificateValidation, why));
+        let message = "no CA that the listeners trust signed this certificate, so no device could connect with it: add its CA with `umbel ca import`, or call RegisterCertificateWithoutCA on a node that has a listener with `identity = \"registered-certificate\"`";
+        return Err(AwsError::new(Exception::CertificateValidation, message));
     };
-    let status = match &brought.status {
-        Some(word) => parse_settable_status(word)?,
+
+    let status = match &request.status {
+        Some(text) => parse_settable_status(text)?,
         None if parameters.flag("setAsActive")? => Status::Active,
         None => Status::Inactive,
     };
-    let id = read.id;
-    if !is_in_scope(&call, &scope, &read).await {
-        let why = "this certificate does not belong to a device in your device scope";
-        return Err(AwsError::new(Exception::Forbidden, why));
+    let id = parsed.id;
+    if !is_in_scope(&call, &scope, &parsed).await {
+        let message = "this certificate does not belong to a device in your device scope";
+        return Err(AwsError::new(Exception::Forbidden, message));
     }
-    call.grantor().check_common_name(&read.common_name)?;
+    call.grantor().check_common_name(&parsed.common_name)?;
+
     let name = id.to_string();
     let arn = call.arn("cert", &name);
     if certificates.get(id).await.map_err(refused)?.is_some() {
-        let why = "The certificate is already registered";
-        return Err(AwsError::exists(why, name, arn));
+        let message = "The certificate is already registered";
+        return Err(AwsError::exists(message, name, arn));
     }
-    let wanted = Certificate { status, ..read };
-    let kept = certificates.register(wanted).await.map_err(refused)?;
-    let change = Change::created(&audit_fields(&kept));
-    let made = json_response(json!({ "certificateArn": arn, "certificateId": name }));
-    Ok((Extension(change), made).into_response())
+
+    let certificate = Certificate { status, ..parsed };
+    let stored = certificates.register(certificate).await.map_err(refused)?;
+    let change = Change::created(&audit_fields(&stored));
+    let response = json_response(json!({ "certificateArn": arn, "certificateId": name }));
+    Ok((Extension(change), response).into_response())
 }
 
 /// `DescribeCertificate`.
@@ -208,17 +215,19 @@ async fn describe(
     Extension(scope): Extension<Scope>,
     Segment(id): Segment,
 ) -> Result<Response, AwsError> {
-    let one = find_certificate(&call, &scope, &id).await?;
-    let more = json!({
-        "caCertificateId": one.issuer.map(|issuer| issuer.to_string()),
-        "certificatePem": Some(&one.pem).filter(|pem| !pem.is_empty()),
-        "lastModifiedDate": one.changed_at.seconds(),
-        "customerVersion": one.revision,
+    let certificate = find_certificate(&call, &scope, &id).await?;
+    let details = json!({
+        "caCertificateId": certificate.issuer.map(|issuer| issuer.to_string()),
+        "certificatePem": Some(&certificate.pem).filter(|pem| !pem.is_empty()),
+        "lastModifiedDate": certificate.changed_at.seconds(),
+        "customerVersion": certificate.revision,
         "certificateMode": "DEFAULT",
-        "validity": { "notBefore": one.not_before.seconds(), "notAfter": one.not_after.seconds() },
+        "validity": { "notBefore": certificate.not_before.seconds(), "notAfter": certificate.not_after.seconds() },
     });
-    let shown = merge_objects(certificate_summary(&one, &call.region), more);
-    Ok(json_response(json!({ "certificateDescription": shown })))
+    let description = merge_objects(certificate_summary(&certificate, &call.region), details);
+    Ok(json_response(
+        json!({ "certificateDescription": description }),
+    ))
 }
 
 /// `ListCertificates`.
@@ -238,12 +247,12 @@ pub(super) async fn list_response(
     filter: Filter,
 ) -> Result<Response, AwsError> {
     let (certificates, next) = page(call, scope, MarkerPaging::read(parameters)?, filter).await?;
-    let shown = certificates
+    let summaries = certificates
         .iter()
-        .map(|one| certificate_summary(one, &call.region));
-    let shown: Vec<_> = shown.collect();
+        .map(|certificate| certificate_summary(certificate, &call.region));
+    let summaries: Vec<_> = summaries.collect();
     Ok(json_response(
-        json!({ "certificates": shown, "nextMarker": next }),
+        json!({ "certificates": summaries, "nextMarker": next }),
     ))
 }
 
@@ -258,14 +267,19 @@ async fn update(
     let status = parameters.get("newStatus");
     let status =
         parse_settable_status(status.ok_or_else(|| AwsError::invalid("newStatus is missing"))?)?;
-    let one = find_certificate(&call, &scope, &id).await?;
-    let changed = call.services.certificates.set_status(one.id, status);
-    changed.await.map_err(refused)?;
-    let next = Certificate {
+
+    let certificate = find_certificate(&call, &scope, &id).await?;
+    let update = call
+        .services
+        .certificates
+        .set_status(certificate.id, status);
+    update.await.map_err(refused)?;
+
+    let updated = Certificate {
         status,
-        ..one.clone()
+        ..certificate.clone()
     };
-    let change = Change::replaced(Some(&audit_fields(&one)), &audit_fields(&next));
+    let change = Change::replaced(Some(&audit_fields(&certificate)), &audit_fields(&updated));
     Ok((Extension(change), json_response(json!({}))).into_response())
 }
 
@@ -276,34 +290,36 @@ async fn delete(
     Segment(id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let one = find_certificate(&call, &scope, &id).await?;
-    if one.status == Status::Active {
-        let why = "The certificate is active: make it INACTIVE before you delete it";
-        return Err(AwsError::new(Exception::CertificateState, why));
+    let certificate = find_certificate(&call, &scope, &id).await?;
+    if certificate.status == Status::Active {
+        let message = "The certificate is active: make it INACTIVE before you delete it";
+        return Err(AwsError::new(Exception::CertificateState, message));
     }
-    if let Some(thing) = attached(&one) {
-        let why = format!("The certificate is attached to {thing}: detach it before you delete it");
-        return Err(AwsError::new(Exception::DeleteConflict, why));
+    if let Some(thing) = attached(&certificate) {
+        let message =
+            format!("The certificate is attached to {thing}: detach it before you delete it");
+        return Err(AwsError::new(Exception::DeleteConflict, message));
     }
-    if let Some(policy) = one.attached_policies().next()
+    if let Some(policy) = certificate.attached_policies().next()
         && !parameters.flag("forceDelete")?
     {
-        let why = format!(
+        let message = format!(
             "The certificate has the policy {policy}: detach it before you delete it, or set forceDelete"
         );
-        return Err(AwsError::new(Exception::DeleteConflict, why));
+        return Err(AwsError::new(Exception::DeleteConflict, message));
     }
-    let deleted = call.services.certificates.delete(one.id);
-    deleted.await.map_err(refused)?;
-    let change = Change::deleted(&audit_fields(&one));
+
+    let deletion = call.services.certificates.delete(certificate.id);
+    deletion.await.map_err(refused)?;
+    let change = Change::deleted(&audit_fields(&certificate));
     Ok((Extension(change), json_response(json!({}))).into_response())
 }
 
 /// Returns the explicitly attached thing. A certificate that names its device is not attached and
 /// cannot be detached.
-pub(super) fn attached(one: &Certificate) -> Option<&str> {
-    let device = one.device.as_ref()?.as_str();
-    (device != one.common_name || one.is_trusted_without_ca()).then_some(device)
+pub(super) fn attached(certificate: &Certificate) -> Option<&str> {
+    let device = certificate.device.as_ref()?.as_str();
+    (device != certificate.common_name || certificate.is_trusted_without_ca()).then_some(device)
 }
 
 /// Returns a page and the `nextMarker`. Sorts by age only on request, because that scans all
@@ -311,24 +327,28 @@ pub(super) fn attached(one: &Certificate) -> Option<&str> {
 pub(super) async fn page(
     call: &Call,
     scope: &Scope,
-    marked: MarkerPaging<CertificateId>,
+    paging: MarkerPaging<CertificateId>,
     filter: Filter,
 ) -> Result<(Vec<Certificate>, Option<String>), AwsError> {
     let MarkerPaging {
         limit,
         is_ascending,
         after,
-    } = marked;
+    } = paging;
+
     let certificates = &call.services.certificates;
     if let Some(is_ascending) = is_ascending {
-        let order = AgePageRequest {
+        let request = AgePageRequest {
             is_ascending,
             after,
             limit: u16::try_from(limit + 1).unwrap_or(u16::MAX),
         };
-        let found = certificates.by_age(filter, order).await.map_err(refused)?;
-        let (found, next) = pagination::page(found, limit, |last| marker(last.made_at, &last.id));
-        Ok((certificates.filter_by_scope(scope, found).await, next))
+        let items = certificates
+            .by_age(filter, request)
+            .await
+            .map_err(refused)?;
+        let (items, next) = pagination::page(items, limit, |last| marker(last.made_at, &last.id));
+        Ok((certificates.filter_by_scope(scope, items).await, next))
     } else {
         let page = certificates.list(scope, filter, after.map(|(_, id)| id), limit);
         let page = page.await.map_err(refused)?;
@@ -346,65 +366,69 @@ pub(super) async fn find_certificate(
     let unknown = || AwsError::not_found(format!("The certificate given ID {id} was not found."));
     let id: CertificateId =
         id.parse()
-            .map_err(|why: umbel_core::certificates::CertificateIdError| {
-                AwsError::invalid(why.to_string())
+            .map_err(|error: umbel_core::certificates::CertificateIdError| {
+                AwsError::invalid(error.to_string())
             })?;
-    let found = call.services.certificates.find(scope, id).await;
-    found.map_err(refused)?.ok_or_else(unknown)
+    let certificates = call.services.certificates.find(scope, id).await;
+    certificates.map_err(refused)?.ok_or_else(unknown)
 }
 
-pub(super) async fn is_in_scope(call: &Call, scope: &Scope, one: &Certificate) -> bool {
+pub(super) async fn is_in_scope(call: &Call, scope: &Scope, certificate: &Certificate) -> bool {
     !call
         .services
         .certificates
-        .filter_by_scope(scope, vec![one.clone()])
+        .filter_by_scope(scope, vec![certificate.clone()])
         .await
         .is_empty()
 }
 
-fn parse_settable_status(word: &str) -> Result<Status, AwsError> {
-    let status = word.parse().ok();
+fn parse_settable_status(text: &str) -> Result<Status, AwsError> {
+    let status = text.parse().ok();
     status
         .filter(|status| *status != Status::PendingActivation)
         .ok_or_else(|| {
             AwsError::invalid(format!(
-                "the status {word} cannot be set: use ACTIVE, INACTIVE or REVOKED"
+                "the status {text} cannot be set: use ACTIVE, INACTIVE or REVOKED"
             ))
         })
 }
 
-fn certificate_summary(one: &Certificate, region: &str) -> Value {
-    let id = one.id.to_string();
+fn certificate_summary(certificate: &Certificate, region: &str) -> Value {
+    let id = certificate.id.to_string();
     json!({
         "certificateArn": arn(region, "cert", &id),
         "certificateId": id,
-        "status": one.status.as_str().to_uppercase(),
-        "creationDate": one.made_at.seconds(),
+        "status": certificate.status.as_str().to_uppercase(),
+        "creationDate": certificate.made_at.seconds(),
     })
 }
 
 /// Returns the fields of a certificate for the audit log.
-pub(super) fn audit_fields(one: &Certificate) -> JsonObject {
+pub(super) fn audit_fields(certificate: &Certificate) -> JsonObject {
     let text = |text: &str| Json::Text(text.into());
-    let mut said = JsonObject::from_iter([("status".into(), text(one.status.as_str()))]);
-    if let Some(device) = &one.device {
-        said.insert("device", text(device.as_str()));
+    let mut fields = JsonObject::from_iter([("status".into(), text(certificate.status.as_str()))]);
+    if let Some(device) = &certificate.device {
+        fields.insert("device", text(device.as_str()));
     }
-    if !one.other_devices.is_empty() {
-        let others: Vec<_> = one.other_devices.iter().map(ToString::to_string).collect();
-        said.insert("other_devices", text(&others.join(", ")));
+    if !certificate.other_devices.is_empty() {
+        let others: Vec<_> = certificate
+            .other_devices
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        fields.insert("other_devices", text(&others.join(", ")));
     }
-    said
+    fields
 }
 
-pub(super) fn refused(refused: Refused) -> AwsError {
-    if let Refused::Certificate(CertificateError::Conflict(why)) = &refused
+pub(super) fn refused(error: Refused) -> AwsError {
+    if let Refused::Certificate(CertificateError::Conflict(conflict)) = &error
         && matches!(
-            why,
+            conflict,
             CertificateConflict::Status { .. } | CertificateConflict::Active
         )
     {
-        return AwsError::new(Exception::CertificateState, why.to_string());
+        return AwsError::new(Exception::CertificateState, conflict.to_string());
     }
-    Problem::from(refused).into()
+    Problem::from(error).into()
 }

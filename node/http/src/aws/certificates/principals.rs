@@ -54,23 +54,27 @@ async fn attach(
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    let (thing, one) = resolve_thing_and_principal(&call, &thing, &headers).await?;
-    if one.is_attached_to(&thing) {
+    let (thing, certificate) = resolve_thing_and_principal(&call, &thing, &headers).await?;
+    if certificate.is_attached_to(&thing) {
         return Ok(change_response(Change::Nothing));
     }
-    if let Some(device) = &one.device {
+
+    if let Some(device) = &certificate.device {
         let is_exclusive = parameters.get("thingPrincipalType") == Some(EXCLUSIVE);
-        if is_exclusive || !one.is_aws_style() || attached(&one).is_none() {
-            let why = format!(
+        if is_exclusive || !certificate.is_aws_style() || attached(&certificate).is_none() {
+            let message = format!(
                 "The certificate belongs to {device}: only a registered certificate can have several things, and not as {EXCLUSIVE}"
             );
-            return Err(AwsError::invalid(why));
+            return Err(AwsError::invalid(message));
         }
-        call.grantor().check_many_devices(&one)?;
+        call.grantor().check_many_devices(&certificate)?;
     }
-    call.grantor().check_assignment(&one, &thing).await?;
-    let devices = one.devices().cloned().chain([thing]).collect();
-    assign(&call, one, devices).await
+    call.grantor()
+        .check_assignment(&certificate, &thing)
+        .await?;
+
+    let devices = certificate.devices().cloned().chain([thing]).collect();
+    assign(&call, certificate, devices).await
 }
 
 /// `DetachThingPrincipal`. Idempotent.
@@ -79,23 +83,25 @@ async fn detach(
     Segment(thing): Segment,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    let (thing, one) = resolve_thing_and_principal(&call, &thing, &headers).await?;
-    if !one.is_attached_to(&thing) {
+    let (thing, certificate) = resolve_thing_and_principal(&call, &thing, &headers).await?;
+    if !certificate.is_attached_to(&thing) {
         return Ok(change_response(Change::Nothing));
     }
-    if attached(&one).is_none() {
-        let why = "The certificate names this thing, so it cannot belong to another: make it INACTIVE instead";
-        return Err(AwsError::invalid(why));
+
+    if attached(&certificate).is_none() {
+        let message = "The certificate names this thing, so it cannot belong to another: make it INACTIVE instead";
+        return Err(AwsError::invalid(message));
     }
-    if one.has_many_devices() {
-        call.grantor().check_many_devices(&one)?;
+    if certificate.has_many_devices() {
+        call.grantor().check_many_devices(&certificate)?;
     }
-    let devices = one
+
+    let devices = certificate
         .devices()
         .filter(|device| **device != thing)
         .cloned()
         .collect();
-    assign(&call, one, devices).await
+    assign(&call, certificate, devices).await
 }
 
 /// `ListThingPrincipals`.
@@ -118,9 +124,9 @@ async fn of_thing_v2(
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let (arns, next) = arns(&call, &thing, &parameters).await?;
-    let all = with_type("principal", arns, &parameters)?;
+    let items = with_type("principal", arns, &parameters)?;
     Ok(json_response(
-        json!({ "thingPrincipalObjects": all, "nextToken": next }),
+        json!({ "thingPrincipalObjects": items, "nextToken": next }),
     ))
 }
 
@@ -131,12 +137,12 @@ async fn things_of_v2(
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    let one = principal(&call, &scope, &headers).await?;
-    let things = one
+    let certificate = principal(&call, &scope, &headers).await?;
+    let things = certificate
         .devices()
-        .map(|thing| (thing.to_string(), attachment_type(&one)));
-    let all = with_type("thingName", things, &parameters)?;
-    Ok(json_response(json!({ "principalThingObjects": all })))
+        .map(|thing| (thing.to_string(), attachment_type(&certificate)));
+    let items = with_type("thingName", things, &parameters)?;
+    Ok(json_response(json!({ "principalThingObjects": items })))
 }
 
 fn attachment_type(certificate: &Certificate) -> &'static str {
@@ -149,17 +155,17 @@ fn attachment_type(certificate: &Certificate) -> &'static str {
 
 /// Adds the attachment type to each item, and applies the `thingPrincipalType` filter.
 fn with_type(
-    member: &str,
-    all: impl IntoIterator<Item = (String, &'static str)>,
+    field: &str,
+    attachments: impl IntoIterator<Item = (String, &'static str)>,
     parameters: &Parameters,
 ) -> Result<Vec<Value>, AwsError> {
-    let shown = |(one, kind)| json!({ member: one, "thingPrincipalType": kind });
+    let to_json = |(name, kind)| json!({ field: name, "thingPrincipalType": kind });
     match parameters.get("thingPrincipalType") {
-        None => Ok(all.into_iter().map(shown).collect()),
-        Some(wanted @ (EXCLUSIVE | NON_EXCLUSIVE)) => Ok(all
+        None => Ok(attachments.into_iter().map(to_json).collect()),
+        Some(type_filter @ (EXCLUSIVE | NON_EXCLUSIVE)) => Ok(attachments
             .into_iter()
-            .filter(|(_, kind)| *kind == wanted)
-            .map(shown)
+            .filter(|(_, kind)| *kind == type_filter)
+            .map(to_json)
             .collect()),
         Some(_) => Err(AwsError::invalid(
             "thingPrincipalType must be EXCLUSIVE_THING or NON_EXCLUSIVE_THING",
@@ -176,20 +182,25 @@ async fn arns(
     let scope = call.authorize(Verb::Read, Area::Certificates)?;
     let thing = input::thing(thing)?;
     things::find_thing(call, &call.authorize(Verb::Read, Area::Devices)?, &thing).await?;
+
     let filter = Filter {
         device: Some(thing),
         ..Filter::default()
     };
-    let (after, limit) = (after(parameters)?, limit(parameters, "maxResults")?);
+    let after = after(parameters)?;
+    let limit = limit(parameters, "maxResults")?;
     let page = call
         .services
         .certificates
         .list(&scope, filter, after, limit);
     let page = page.await.map_err(refused)?;
-    let found = page.certificates;
-    let arns = found
-        .iter()
-        .map(|one| (call.arn("cert", &one.id.to_string()), attachment_type(one)));
+    let certificates = page.certificates;
+    let arns = certificates.iter().map(|certificate| {
+        (
+            call.arn("cert", &certificate.id.to_string()),
+            attachment_type(certificate),
+        )
+    });
     let next = page.next.map(|next| cursor::encode(&next.to_string()));
     Ok((arns.collect(), next))
 }
@@ -200,8 +211,8 @@ async fn things_of(
     Extension(scope): Extension<Scope>,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    let one = principal(&call, &scope, &headers).await?;
-    let things: Vec<_> = one.devices().collect();
+    let certificate = principal(&call, &scope, &headers).await?;
+    let things: Vec<_> = certificate.devices().collect();
     Ok(json_response(json!({ "things": things })))
 }
 
@@ -218,7 +229,12 @@ pub(crate) async fn has_attached(call: &Call, thing: &DeviceId) -> Result<bool, 
             .list(&Scope::UNRESTRICTED, filter, after, SCAN_PAGE_SIZE)
             .await
             .map_err(refused)?;
-        if page.certificates.iter().any(|one| attached(one).is_some()) {
+
+        if page
+            .certificates
+            .iter()
+            .any(|certificate| attached(certificate).is_some())
+        {
             return Ok(true);
         }
         match page.next {
@@ -240,8 +256,8 @@ async fn resolve_thing_and_principal(
     let scope = call.authorize(Verb::Write, Area::Certificates)?;
     let thing = input::thing(thing)?;
     things::find_thing(call, &call.authorize(Verb::Read, Area::Devices)?, &thing).await?;
-    let one = principal(call, &scope, headers).await?;
-    Ok((thing, one))
+    let certificate = principal(call, &scope, headers).await?;
+    Ok((thing, certificate))
 }
 
 async fn principal(
@@ -249,31 +265,35 @@ async fn principal(
     scope: &Scope,
     headers: &HeaderMap,
 ) -> Result<Certificate, AwsError> {
-    let named = headers.get(PRINCIPAL).map(HeaderValue::to_str);
-    let Some(Ok(named)) = named else {
+    let arn = headers.get(PRINCIPAL).map(HeaderValue::to_str);
+    let Some(Ok(arn)) = arn else {
         return Err(AwsError::invalid(format!(
             "the header {PRINCIPAL} is missing"
         )));
     };
-    let Some((_, id)) = named.split_once(":cert/") else {
-        let why =
-            format!("{named} is not the ARN of a certificate: other principals are not supported");
-        return Err(AwsError::invalid(why));
+    let Some((_, id)) = arn.split_once(":cert/") else {
+        let message =
+            format!("{arn} is not the ARN of a certificate: other principals are not supported");
+        return Err(AwsError::invalid(message));
     };
     find_certificate(call, scope, id).await
 }
 
 async fn assign(
     call: &Call,
-    one: Certificate,
+    certificate: Certificate,
     devices: Vec<DeviceId>,
 ) -> Result<Response, AwsError> {
-    let before = audit_fields(&one);
-    let kept = call.services.certificates.assign(one, devices).await;
-    let kept = kept.map_err(refused)?;
+    let before = audit_fields(&certificate);
+    let stored = call
+        .services
+        .certificates
+        .assign(certificate, devices)
+        .await;
+    let stored = stored.map_err(refused)?;
     Ok(change_response(Change::replaced(
         Some(&before),
-        &audit_fields(&kept),
+        &audit_fields(&stored),
     )))
 }
 

@@ -75,51 +75,56 @@ impl MembershipRequest {
 
 /// `AddThingToThingGroup`. Idempotent.
 async fn add(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: MembershipRequest = parse_body(&body)?;
-    regroup(&call, &said, &[said.group()?], &[]).await
+    let request: MembershipRequest = parse_body(&body)?;
+    regroup(&call, &request, &[request.group()?], &[]).await
 }
 
 /// `RemoveThingFromThingGroup`. Idempotent.
 async fn remove(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: MembershipRequest = parse_body(&body)?;
-    regroup(&call, &said, &[], &[said.group()?]).await
+    let request: MembershipRequest = parse_body(&body)?;
+    regroup(&call, &request, &[], &[request.group()?]).await
 }
 
 /// `UpdateThingGroupsForThing`.
 async fn update(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: MembershipRequest = parse_body(&body)?;
-    regroup(&call, &said, &said.new, &said.old).await
+    let request: MembershipRequest = parse_body(&body)?;
+    regroup(&call, &request, &request.new, &request.old).await
 }
 
 async fn regroup(
     call: &Call,
-    said: &MembershipRequest,
-    new: &[String],
-    old: &[String],
+    request: &MembershipRequest,
+    to_add: &[String],
+    to_remove: &[String],
 ) -> Result<Response, AwsError> {
     let scope = call.authorize(Verb::Write, Area::Devices)?;
-    let thing = name_of("thing", said.name.as_deref(), said.arn.as_deref())?;
+    let thing = name_of("thing", request.name.as_deref(), request.arn.as_deref())?;
     let thing = input::thing(&thing)?;
-    let mut wanted = BTreeSet::new();
-    for name in new {
+
+    let mut added_groups = BTreeSet::new();
+    for name in to_add {
         let (name, group) = GROUPS.require(call, name)?;
         check_group_type(&group, false)?;
-        wanted.insert(name);
+        added_groups.insert(name);
     }
-    let old = old.iter().map(|name| parse_name(name));
-    let old: BTreeSet<Name> = old.collect::<Result<_, _>>()?;
+    let to_remove = to_remove.iter().map(|name| parse_name(name));
+    let to_remove: BTreeSet<Name> = to_remove.collect::<Result<_, _>>()?;
+
     edit(call, &scope, &thing, |device| {
-        let now = &device.record.attributes.groups;
+        let current = &device.record.attributes.groups;
         // A thing can leave a group that was deleted from the catalog.
-        let unknown = old.difference(now);
+        let unknown = to_remove.difference(current);
         let mut unknown = unknown.filter(|name| GROUPS.find(call, name).is_none());
         if let Some(name) = unknown.next() {
             return Err(GROUPS.unknown(name.as_str()));
         }
-        let next = now.union(&wanted).filter(|name| !old.contains(*name));
+
+        let next = current
+            .union(&added_groups)
+            .filter(|name| !to_remove.contains(*name));
         let next: BTreeSet<_> = next.collect();
-        let is_other = !next.iter().copied().eq(now.iter());
-        Ok(is_other.then(|| json!({ "groups": next }).to_string().into()))
+        let has_changed = !next.iter().copied().eq(current.iter());
+        Ok(has_changed.then(|| json!({ "groups": next }).to_string().into()))
     })
     .await
 }
@@ -133,15 +138,17 @@ async fn groups_of(
 ) -> Result<Response, AwsError> {
     let limit = limit(&parameters, "maxResults")?;
     let after = after(&parameters)?;
+
     let thing = input::thing(&thing)?;
     let device = find_thing(&call, &scope, &thing).await?;
-    let all: BTreeSet<Name> = read(&call, |catalog| {
+    let names: BTreeSet<Name> = read(&call, |catalog| {
         let groups = device.record.attributes.groups.iter();
-        let known = groups.filter(|name| catalog.get(Kind::Group, name).is_some());
+        let assigned = groups.filter(|name| catalog.get(Kind::Group, name).is_some());
         let matched = catalog.matched_groups(&device);
-        known.cloned().chain(matched).collect()
+        assigned.cloned().chain(matched).collect()
     });
-    let rest = all.into_iter().filter(|name| Some(name) > after.as_ref());
+
+    let rest = names.into_iter().filter(|name| Some(name) > after.as_ref());
     let (groups, next) = page(rest.take(limit + 1).collect(), limit, |name| {
         cursor::encode(name.as_str())
     });
@@ -164,6 +171,7 @@ async fn things_of(
     let limit = limit(&parameters, "maxResults")?;
     let (name, group) = GROUPS.require(&call, &name)?;
     let after = after(&parameters)?;
+
     let mut groups = vec![name.clone()];
     if parameters.flag("recursive")? {
         groups.extend(read(&call, |catalog| {
@@ -179,15 +187,17 @@ async fn things_of(
         .devices
         .list(&scope, filter, after, limit)
         .await?;
+
     // Queries ignore case, but group names do not.
     let has_query = Group::from_resource(&group).query.is_some();
-    let is_in = |device: &DeviceView| {
-        let of = &device.record.attributes.groups;
-        has_query || groups.iter().any(|name| of.contains(name))
+    let is_member = |device: &DeviceView| {
+        let device_groups = &device.record.attributes.groups;
+        has_query || groups.iter().any(|name| device_groups.contains(name))
     };
     let things = page.devices.iter();
-    let things = things.filter(|device| is_in(device));
+    let things = things.filter(|device| is_member(device));
     let things: Vec<_> = things.map(|device| device.id.as_str()).collect();
+
     let next = page.next.map(|next| cursor::encode(next.as_str()));
     Ok(json_response(
         json!({ "things": things, "nextToken": next }),
@@ -197,21 +207,23 @@ async fn things_of(
 /// Builds the query with which shard owners select the devices in any of these groups.
 fn query(call: &Call, groups: &[Name]) -> Result<Option<Query>, AwsError> {
     if groups.len() > QUERY_GROUPS_MAX {
-        let why = format!(
+        let message = format!(
             "the group has more than {QUERY_GROUPS_MAX} groups below it: request each one separately"
         );
-        return Err(AwsError::invalid(why));
+        return Err(AwsError::invalid(message));
     }
-    let wrong = |error: &QueryError| AwsError::invalid(error.to_string());
-    let mut all: Option<Query> = None;
+
+    let invalid = |error: &QueryError| AwsError::invalid(error.to_string());
+    let mut combined: Option<Query> = None;
     for name in groups {
-        let one = Query::parse(&format!("group:\"{name}\"")).map_err(|error| wrong(&error))?;
-        all = Some(all.map_or_else(|| one.clone(), |all| all.or(&one)));
+        let term = Query::parse(&format!("group:\"{name}\"")).map_err(|error| invalid(&error))?;
+        combined = Some(combined.map_or_else(|| term.clone(), |combined| combined.or(&term)));
     }
-    let asked = all.map(|all| call.services.catalog.resolve_query(&all));
-    let asked = asked.transpose().map_err(|error| wrong(&error))?;
-    if let Some(asked) = &asked {
-        asked.check_supported().map_err(wrong)?;
+
+    let resolved = combined.map(|combined| call.services.catalog.resolve_query(&combined));
+    let resolved = resolved.transpose().map_err(|error| invalid(&error))?;
+    if let Some(resolved) = &resolved {
+        resolved.check_supported().map_err(invalid)?;
     }
-    Ok(asked)
+    Ok(resolved)
 }

@@ -78,14 +78,15 @@ impl ThingGroupRequest {
         let index = self.index_name.as_deref().unwrap_or(INDEX);
         let version = self.query_version.as_deref().unwrap_or(QUERY_VERSION);
         if (index, version) != (INDEX, QUERY_VERSION) {
-            let why =
+            let message =
                 format!("there is one index, {INDEX}, with queries of version {QUERY_VERSION}");
-            return Err(AwsError::invalid(why));
+            return Err(AwsError::invalid(message));
         }
+
         let query = self.query_string.as_deref();
         if let Some(Err(error)) = query.map(Query::parse) {
-            let why = format!("queryString: {error}");
-            return Err(AwsError::new(Exception::InvalidQuery, why));
+            let message = format!("queryString: {error}");
+            return Err(AwsError::new(Exception::InvalidQuery, message));
         }
         Ok(query)
     }
@@ -93,14 +94,14 @@ impl ThingGroupRequest {
 
 impl Properties {
     /// Builds the patch of a group's spec. `now` lists its current attribute names.
-    fn patch<'a>(&self, now: impl Iterator<Item = &'a str>) -> Value {
+    fn patch<'a>(&self, current_keys: impl Iterator<Item = &'a str>) -> Value {
         let mut patch = serde_json::Map::new();
         if let Some(text) = &self.thing_group_description {
             let text = Some(text).filter(|text| !text.is_empty());
             patch.insert("description".to_owned(), json!(text));
         }
         if let Some(payload) = &self.attribute_payload {
-            patch.insert("attributes".to_owned(), payload.patch(now));
+            patch.insert("attributes".to_owned(), payload.patch(current_keys));
         }
         Value::Object(patch)
     }
@@ -108,12 +109,12 @@ impl Properties {
 
 /// `CreateThingGroup`.
 async fn create(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let wanted: ThingGroupRequest = parse_body(&body)?;
-    if let Some(parent) = &wanted.parent_group_name {
+    let request: ThingGroupRequest = parse_body(&body)?;
+    if let Some(parent) = &request.parent_group_name {
         let (_, parent) = GROUPS.require(&call, parent)?;
         check_group_type(&parent, false)?;
     }
-    make(&call, &name, &wanted, None).await
+    make(&call, &name, &request, None).await
 }
 
 /// `CreateDynamicThingGroup`.
@@ -122,37 +123,39 @@ async fn create_dynamic(
     Segment(name): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let wanted: ThingGroupRequest = parse_body(&body)?;
-    let query = wanted.query()?;
+    let request: ThingGroupRequest = parse_body(&body)?;
+    let query = request.query()?;
     let query = query.ok_or_else(|| AwsError::invalid("queryString is missing"))?;
-    make(&call, &name, &wanted, Some(query)).await
+    make(&call, &name, &request, Some(query)).await
 }
 
 async fn make(
     call: &Call,
     name: &str,
-    wanted: &ThingGroupRequest,
+    request: &ThingGroupRequest,
     query: Option<&str>,
 ) -> Result<Response, AwsError> {
     GROUPS.authorize(call, access::Verb::Write)?;
     let name = parse_name(name)?;
-    let tags: BTreeMap<_, _> = entries(&wanted.tags).collect();
-    let more = json!({
-        "parent": wanted.parent_group_name,
+
+    let tags: BTreeMap<_, _> = entries(&request.tags).collect();
+    let extra_fields = json!({
+        "parent": request.parent_group_name,
         "query": query,
         "tags": Some(tags).filter(|tags| !tags.is_empty()),
     });
-    let says = merge_objects(
-        wanted.thing_group_properties.patch(std::iter::empty()),
-        more,
+    let spec = merge_objects(
+        request.thing_group_properties.patch(std::iter::empty()),
+        extra_fields,
     );
-    GROUPS.create(call, &name, &says).await?;
-    let made = json!({
+    GROUPS.create(call, &name, &spec).await?;
+
+    let response = json!({
         "thingGroupName": name.as_str(),
         "thingGroupArn": GROUPS.arn(call, &name),
         "thingGroupId": GROUPS.id(&name),
     });
-    Ok(json_response(merge_objects(made, query_fields(query))))
+    Ok(json_response(merge_objects(response, query_fields(query))))
 }
 
 /// Returns the response fields specific to dynamic groups.
@@ -167,32 +170,37 @@ fn query_fields(query: Option<&str>) -> Value {
 /// `DescribeThingGroup`.
 async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
     let (name, group) = GROUPS.require(&call, &name)?;
-    let above = read(&call, |catalog| catalog.group_ancestors(&name));
-    let from_root = above.iter().rev().map(|name| group_summary(&call, name));
+    let ancestors = read(&call, |catalog| catalog.group_ancestors(&name));
+    let from_root = ancestors
+        .iter()
+        .rev()
+        .map(|name| group_summary(&call, name));
     let from_root: Vec<_> = from_root.collect();
+
     let query = Group::from_resource(&group).query;
-    let says = spec_fields(&group);
-    let attributes = spec_field(&says, "attributes");
+    let spec = spec_fields(&group);
+    let attributes = spec_field(&spec, "attributes");
     // Terraform reads an empty payload as a block that its configuration lacks.
     let has_attributes = attributes.as_object().is_some_and(|all| !all.is_empty());
-    let described = json!({
+
+    let description = json!({
         "thingGroupName": name.as_str(),
         "thingGroupArn": GROUPS.arn(&call, &name),
         "thingGroupId": GROUPS.id(&name),
         "version": group.revision,
         "thingGroupProperties": {
-            "thingGroupDescription": spec_field(&says, "description"),
+            "thingGroupDescription": spec_field(&spec, "description"),
             "attributePayload": has_attributes.then(|| json!({ "attributes": attributes })),
         },
         "thingGroupMetadata": {
-            "parentGroupName": above.first().map(Name::as_str),
+            "parentGroupName": ancestors.first().map(Name::as_str),
             "rootToParentThingGroups": Some(&from_root).filter(|all| !all.is_empty()),
             "creationDate": GROUPS.created_at(&call, &name, &group).seconds(),
         },
         "status": query.as_ref().map(|_| "ACTIVE"),
     });
-    let more = query_fields(query.as_ref().map(Query::as_str));
-    Ok(json_response(merge_objects(described, more)))
+    let extra_fields = query_fields(query.as_ref().map(Query::as_str));
+    Ok(json_response(merge_objects(description, extra_fields)))
 }
 
 /// `UpdateThingGroup`.
@@ -212,25 +220,31 @@ async fn update_dynamic(
 async fn change(
     call: &Call,
     name: &str,
-    wanted: &ThingGroupRequest,
-    with_query: bool,
+    request: &ThingGroupRequest,
+    is_dynamic: bool,
 ) -> Result<Response, AwsError> {
     GROUPS.authorize(call, access::Verb::Write)?;
     let (name, group) = GROUPS.require(call, name)?;
-    check_group_type(&group, with_query)?;
-    let says = spec_fields(&group);
-    let now = says.get("attributes").and_then(|now| now.as_object());
-    let now = now.into_iter().flat_map(umbel_core::json::JsonObject::iter);
-    let now = now.map(|(name, _)| name.as_ref());
-    let mut patch = wanted.thing_group_properties.patch(now);
-    if let Some(query) = wanted.query()?.filter(|_| with_query) {
+    check_group_type(&group, is_dynamic)?;
+
+    let spec = spec_fields(&group);
+    let current = spec
+        .get("attributes")
+        .and_then(|current| current.as_object());
+    let current = current
+        .into_iter()
+        .flat_map(umbel_core::json::JsonObject::iter);
+    let current = current.map(|(name, _)| name.as_ref());
+    let mut patch = request.thing_group_properties.patch(current);
+    if let Some(query) = request.query()?.filter(|_| is_dynamic) {
         patch = merge_objects(patch, json!({ "query": query }));
     }
+
     let verb = Verb::Merge(patch.to_string());
-    let expected = wanted.expected_version;
+    let expected = request.expected_version;
     let expected = expected.map(|version| revision_of(call, &name, &group, version));
-    let changed = GROUPS.change(call, &name, verb, expected);
-    let version = changed.await?;
+    let update = GROUPS.change(call, &name, verb, expected);
+    let version = update.await?;
     Ok(json_response(json!({ "version": version })))
 }
 
@@ -239,8 +253,8 @@ async fn change(
 fn revision_of(call: &Call, name: &Name, group: &Resource, version: u64) -> u64 {
     let older = call.services.catalog.older(GROUPS.kind, name);
     let older = older.ok().flatten().unwrap_or_default();
-    let known = older.iter().find(|one| one.revision == version);
-    if known.is_some_and(|known| untagged(&known.spec) == untagged(&group.spec)) {
+    let snapshot = older.iter().find(|resource| resource.revision == version);
+    if snapshot.is_some_and(|snapshot| untagged(&snapshot.spec) == untagged(&group.spec)) {
         group.revision
     } else {
         version
@@ -269,20 +283,22 @@ async fn remove(
     call: &Call,
     name: &str,
     parameters: &Parameters,
-    with_query: bool,
+    is_dynamic: bool,
 ) -> Result<Response, AwsError> {
     let name = parse_name(name)?;
     let expected = expected_version(parameters)?;
+
     if let Some(group) = GROUPS.find(call, &name) {
-        check_group_type(&group, with_query)?;
-        let below = read(call, |catalog| catalog.group_descendants(&name, false));
-        if let Some(child) = below.first() {
-            let why = format!("Cannot delete {name}: the group {child} belongs to it");
-            return Err(AwsError::invalid(why));
+        check_group_type(&group, is_dynamic)?;
+        let children = read(call, |catalog| catalog.group_descendants(&name, false));
+        if let Some(child) = children.first() {
+            let message = format!("Cannot delete {name}: the group {child} belongs to it");
+            return Err(AwsError::invalid(message));
         }
+
         let expected = expected.map(|version| revision_of(call, &name, &group, version));
-        let gone = GROUPS.change(call, &name, Verb::Delete, expected);
-        gone.await?;
+        let deletion = GROUPS.change(call, &name, Verb::Delete, expected);
+        deletion.await?;
     }
     Ok(json_response(json!({})))
 }
@@ -290,19 +306,24 @@ async fn remove(
 /// `ListThingGroups`. `recursive` defaults to true.
 async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     let prefix = parameters.get("namePrefixFilter").unwrap_or_default();
-    let is_deep = parameters.get("recursive").is_none() || parameters.flag("recursive")?;
+    let is_recursive = parameters.get("recursive").is_none() || parameters.flag("recursive")?;
     let parent = parameters.get("parentGroup");
     let parent = parent.map(|parent| GROUPS.require(&call, parent));
     let parent = parent.transpose()?.map(|(parent, _)| parent);
-    let below =
-        parent.map(|parent| read(&call, |catalog| catalog.group_descendants(&parent, is_deep)));
+    let descendants = parent.map(|parent| {
+        read(&call, |catalog| {
+            catalog.group_descendants(&parent, is_recursive)
+        })
+    });
+
     let (groups, next) = GROUPS.list(&call, &parameters, |name, group| {
-        let is_there = match &below {
-            Some(below) => below.contains(name),
-            None => is_deep || Group::from_resource(group).parent.is_none(),
+        let matches_parent = match &descendants {
+            Some(descendants) => descendants.contains(name),
+            None => is_recursive || Group::from_resource(group).parent.is_none(),
         };
-        name.as_str().starts_with(prefix) && is_there
+        name.as_str().starts_with(prefix) && matches_parent
     })?;
+
     let groups: Vec<_> = groups
         .iter()
         .map(|(name, _)| group_summary(&call, name))
@@ -318,8 +339,8 @@ fn group_summary(call: &Call, name: &Name) -> Value {
 }
 
 /// Rejects a static group operation on a dynamic group, and the reverse.
-fn check_group_type(group: &Resource, wanted: bool) -> Result<(), AwsError> {
-    match (Group::from_resource(group).query.is_some(), wanted) {
+fn check_group_type(group: &Resource, expect_dynamic: bool) -> Result<(), AwsError> {
+    match (Group::from_resource(group).query.is_some(), expect_dynamic) {
         (true, false) => Err(AwsError::invalid(
             "this is a dynamic thing group: its query selects its members. Use the calls for dynamic groups to change it",
         )),

@@ -47,29 +47,31 @@ pub(crate) async fn set(
         .authorize(Verb::Write, Area::Certificates)?
         .is_unrestricted()
     {
-        let why = "this group can contain any device: use credentials without a device scope";
-        return Err(AwsError::new(Exception::Forbidden, why));
+        let reason = "this group can contain any device: use credentials without a device scope";
+        return Err(AwsError::new(Exception::Forbidden, reason));
     }
+
     let mut attempts = 0;
     loop {
-        let (name, now) = GROUPS.require(call, group)?;
-        let before = Group::from_resource(&now).policies;
+        let (name, current) = GROUPS.require(call, group)?;
+        let before = Group::from_resource(&current).policies;
         let others = before
             .iter()
-            .filter(|one| *one != policy && one.as_str() != NO_PERMISSIONS_POLICY);
+            .filter(|attached| *attached != policy && attached.as_str() != NO_PERMISSIONS_POLICY);
         let after: BTreeSet<_> = others.chain(is_attached.then_some(policy)).collect();
         let patch = json!({ "policies": Some(&after).filter(|all| !all.is_empty()) });
         let verb = catalog::Verb::Merge(patch.to_string());
+
         attempts += 1;
         let change = match GROUPS
-            .try_change(call, &name, verb, Some(now.revision))
+            .try_change(call, &name, verb, Some(current.revision))
             .await
         {
             Err(Refused::Rejected(ChangeError::Condition { .. })) if attempts < ATTEMPTS => {
                 continue;
             },
-            Err(why) => return Err(GROUPS.map_error(call, why)),
-            Ok(revision) if revision == now.revision => Change::Nothing,
+            Err(reason) => return Err(GROUPS.map_error(call, reason)),
+            Ok(revision) if revision == current.revision => Change::Nothing,
             Ok(_) => Change::replaced(
                 Some(&to_fields(&json!({ "policies": before }))),
                 &to_fields(&json!({ "policies": after, "group": name })),
@@ -89,8 +91,8 @@ pub(crate) fn of_group(
     let (name, group) = GROUPS.require(call, group)?;
     let mut policies = Group::from_resource(&group).policies;
     if is_recursive {
-        let all = read(call, |catalog| catalog.policies_of_group(&name));
-        policies = BTreeSet::from_iter(all).into_iter().collect();
+        let inherited = read(call, |catalog| catalog.policies_of_group(&name));
+        policies = BTreeSet::from_iter(inherited).into_iter().collect();
     }
     policies.retain(|policy| policy.as_str() != NO_PERMISSIONS_POLICY);
     Ok(policies)
@@ -103,7 +105,7 @@ pub(crate) fn holders(call: &Call, policy: &Name) -> Vec<String> {
     {
         return Vec::new();
     }
-    let all = GROUPS.all(call).into_iter();
-    let holders = all.filter(|(_, group)| Group::from_resource(group).policies.contains(policy));
+    let groups = GROUPS.all(call).into_iter();
+    let holders = groups.filter(|(_, group)| Group::from_resource(group).policies.contains(policy));
     holders.map(|(name, _)| GROUPS.arn(call, &name)).collect()
 }

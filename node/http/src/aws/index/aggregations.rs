@@ -63,15 +63,17 @@ async fn statistics(call: Call, body: Bytes) -> Result<Response, AwsError> {
             json!({ "statistics": { "count": count } }),
         ));
     };
-    let all = values.iter().map(|(_, devices)| devices).sum::<f64>();
+
+    let total = values.iter().map(|(_, devices)| devices).sum::<f64>();
     let sum = values.iter().map(|(value, devices)| value * devices);
     let sum = sum.sum::<f64>();
     let squares = values
         .iter()
         .map(|(value, devices)| value * value * devices);
     let squares = squares.sum::<f64>();
-    let average = sum / all;
-    let variance = (squares / all - average * average).max(0.0);
+    let average = sum / total;
+    let variance = (squares / total - average * average).max(0.0);
+
     Ok(read_only_response(json!({ "statistics": {
         "count": count,
         "average": average,
@@ -95,43 +97,49 @@ async fn cardinality(call: Call, body: Bytes) -> Result<Response, AwsError> {
 
 /// `GetPercentiles`.
 async fn percentiles(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: AggregationRequest = parse_body(&body)?;
-    let tally = tally(&call, &said).await?;
+    let request: AggregationRequest = parse_body(&body)?;
+    let tally = tally(&call, &request).await?;
     ensure_complete(&tally)?;
     let values = numbers(&tally).ok_or_else(|| {
-        let why = "percentiles need numbers, but this field also has other values";
-        AwsError::new(Exception::InvalidAggregation, why)
+        let message = "percentiles need numbers, but this field also has other values";
+        AwsError::new(Exception::InvalidAggregation, message)
     })?;
-    let all = values.iter().map(|(_, devices)| devices).sum::<f64>();
-    let mut found = Vec::new();
-    for percent in said.percents.as_deref().unwrap_or(&PERCENTS_DEFAULT) {
+
+    let total = values.iter().map(|(_, devices)| devices).sum::<f64>();
+    let mut percentiles = Vec::new();
+    for percent in request.percents.as_deref().unwrap_or(&PERCENTS_DEFAULT) {
         if !(0.0..=100.0).contains(percent) {
             return Err(AwsError::invalid("percents must be numbers from 0 to 100"));
         }
-        let mut below = 0.0;
+        let mut cumulative = 0.0;
         let value = values.iter().find(|(_, devices)| {
-            below += devices;
-            below >= all * percent / 100.0
+            cumulative += devices;
+            cumulative >= total * percent / 100.0
         });
-        found.extend(value.map(|(value, _)| json!({ "percent": percent, "value": value })));
+        percentiles.extend(value.map(|(value, _)| json!({ "percent": percent, "value": value })));
     }
-    Ok(read_only_response(json!({ "percentiles": found })))
+
+    Ok(read_only_response(json!({ "percentiles": percentiles })))
 }
 
 /// `GetBucketsAggregation`: counts things per value, most frequent first.
 async fn buckets(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: AggregationRequest = parse_body(&body)?;
-    let most = said.buckets_aggregation_type.terms_aggregation.max_buckets;
-    let most = most.unwrap_or(BUCKETS_DEFAULT);
-    if !(1..=Tally::VALUES_MAX).contains(&most) {
-        let why = format!(
+    let request: AggregationRequest = parse_body(&body)?;
+    let limit = request
+        .buckets_aggregation_type
+        .terms_aggregation
+        .max_buckets;
+    let limit = limit.unwrap_or(BUCKETS_DEFAULT);
+    if !(1..=Tally::VALUES_MAX).contains(&limit) {
+        let message = format!(
             "maxBuckets must be a number from 1 to {}",
             Tally::VALUES_MAX
         );
-        return Err(AwsError::invalid(why));
+        return Err(AwsError::invalid(message));
     }
-    let tally = tally(&call, &said).await?;
-    let ranked = tally.ranked().into_iter().take(most);
+
+    let tally = tally(&call, &request).await?;
+    let ranked = tally.ranked().into_iter().take(limit);
     let ranked = ranked.map(|(value, count)| json!({ "keyValue": value, "count": count }));
     let buckets: Vec<_> = ranked.collect();
     Ok(read_only_response(
@@ -139,25 +147,33 @@ async fn buckets(call: Call, body: Bytes) -> Result<Response, AwsError> {
     ))
 }
 
-async fn tally(call: &Call, said: &AggregationRequest) -> Result<Tally, AwsError> {
+async fn tally(call: &Call, request: &AggregationRequest) -> Result<Tally, AwsError> {
     let scope = call.authorize(Verb::Read, Area::Devices)?;
     let catalog = &call.services.catalog;
-    let filter = filter(catalog, said.index_name.as_deref(), &said.query_string)?;
-    let by = said.aggregation_field.as_deref().unwrap_or(FIELD_DEFAULT);
+    let filter = filter(
+        catalog,
+        request.index_name.as_deref(),
+        &request.query_string,
+    )?;
+    let field = request
+        .aggregation_field
+        .as_deref()
+        .unwrap_or(FIELD_DEFAULT);
     catalog
-        .countable(by)
-        .map_err(|why| AwsError::new(Exception::InvalidAggregation, why))?;
-    let counted = call
+        .countable(field)
+        .map_err(|reason| AwsError::new(Exception::InvalidAggregation, reason))?;
+
+    let response = call
         .services
         .devices
-        .count_devices(&scope, filter, Some(by.to_owned()))
+        .count_devices(&scope, filter, Some(field.to_owned()))
         .await?;
-    if counted.missing.is_empty() {
-        return Ok(counted.tally);
+    if response.missing.is_empty() {
+        return Ok(response.tally);
     }
     // The AWS API cannot express a partial result.
-    let why = "some shards have no leader, so their things cannot be counted: retry later";
-    Err(AwsError::new(Exception::ServiceUnavailable, why))
+    let reason = "some shards have no leader, so their things cannot be counted: retry later";
+    Err(AwsError::new(Exception::ServiceUnavailable, reason))
 }
 
 /// Rejects an aggregation whose values were truncated.
@@ -165,8 +181,8 @@ fn ensure_complete(tally: &Tally) -> Result<(), AwsError> {
     if tally.others == 0 {
         return Ok(());
     }
-    let why = format!("this field has more than {} values", Tally::VALUES_MAX);
-    Err(AwsError::new(Exception::InvalidAggregation, why))
+    let message = format!("this field has more than {} values", Tally::VALUES_MAX);
+    Err(AwsError::new(Exception::InvalidAggregation, message))
 }
 
 /// Returns the sorted values with the count of things for each, if all values are numbers.
@@ -177,6 +193,6 @@ fn numbers(tally: &Tally) -> Option<Vec<(f64, f64)>> {
         Some((value, f64::from(devices)))
     });
     let mut values: Vec<_> = values.collect::<Option<_>>()?;
-    values.sort_by(|(one, _), (other, _)| one.total_cmp(other));
+    values.sort_by(|(a, _), (b, _)| a.total_cmp(b));
     Some(values)
 }

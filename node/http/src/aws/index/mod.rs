@@ -76,18 +76,24 @@ async fn search(
     Extension(scope): Extension<Scope>,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let said: SearchIndexRequest = parse_body(&body)?;
+    let request: SearchIndexRequest = parse_body(&body)?;
     let catalog = &call.services.catalog;
-    let filter = filter(catalog, said.index_name.as_deref(), &said.query_string)?;
-    let limit = said.max_results.unwrap_or(PAGE_MAX).min(PAGE_MAX);
+    let filter = filter(
+        catalog,
+        request.index_name.as_deref(),
+        &request.query_string,
+    )?;
+
+    let limit = request.max_results.unwrap_or(PAGE_MAX).min(PAGE_MAX);
     if limit == 0 {
         return Err(AwsError::invalid("maxResults must be 1 or more"));
     }
-    let after = said.next_token.filter(|token| !token.is_empty());
+    let after = request.next_token.filter(|token| !token.is_empty());
     let after = after.map(|token| {
         let id = cursor::decode(&token).and_then(|id| DeviceId::parse(&id).ok());
         id.ok_or_else(|| AwsError::invalid("Invalid nextToken"))
     });
+
     let page = call
         .services
         .devices
@@ -114,22 +120,23 @@ async fn connectivity(
     Segment(thing): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let wanted: ConnectivityDataRequest = parse_body(&body)?;
+    let request: ConnectivityDataRequest = parse_body(&body)?;
     let record = find_thing(&call, &scope, &input::thing(&thing)?)
         .await?
         .record;
     let session = record.session.as_ref();
-    let socket = session.filter(|_| wanted.include_socket_information);
-    let otherwise = if record.is_connected() {
+    let socket = session.filter(|_| request.include_socket_information);
+    let default_reason = if record.is_connected() {
         "NONE"
     } else {
         "UNKNOWN"
     };
+
     Ok(read_only_response(json!({
         "thingName": thing,
         "connected": record.is_connected(),
         "timestamp": record.connection_changed().map(Timestamp::seconds),
-        "disconnectReason": disconnect_reason(&record).unwrap_or(otherwise),
+        "disconnectReason": disconnect_reason(&record).unwrap_or(default_reason),
         "clientId": session.map(|_| &thing),
         "keepAliveDuration": session.map(|session| session.keep_alive),
         "cleanSession": session.map(|session| session.clean),
@@ -165,6 +172,7 @@ async fn configuration() -> Result<Response, AwsError> {
         ("connectivity.disconnectReason", "String"),
     ];
     let fields = fields.map(|(name, kind)| json!({ "name": name, "type": kind }));
+
     Ok(json_response(json!({
         "thingIndexingConfiguration": {
             "thingIndexingMode": "REGISTRY",
@@ -181,9 +189,9 @@ async fn configuration() -> Result<Response, AwsError> {
 /// `UpdateIndexingConfiguration`. A no-op for scripts that call it before searching, because
 /// indexing is always on.
 async fn configure(body: Bytes) -> Result<Response, AwsError> {
-    let said: UpdateIndexingRequest = parse_body(&body)?;
-    if let Some(of_things) = said.thing_indexing_configuration
-        && !MODES.contains(&of_things.thing_indexing_mode.as_str())
+    let request: UpdateIndexingRequest = parse_body(&body)?;
+    if let Some(indexing) = request.thing_indexing_configuration
+        && !MODES.contains(&indexing.thing_indexing_mode.as_str())
     {
         let modes = MODES.join(", ");
         return Err(AwsError::invalid(format!(
@@ -200,14 +208,15 @@ pub(super) fn filter(
     query: &str,
 ) -> Result<Filter, AwsError> {
     check_index_name(index)?;
-    let wrong = |error: &QueryError| AwsError::new(Exception::InvalidQuery, error.to_string());
-    let query = Query::parse_at(query, catalog.now()).map_err(|error| wrong(&error))?;
-    query.check_supported().map_err(wrong)?;
+    let invalid = |error: &QueryError| AwsError::new(Exception::InvalidQuery, error.to_string());
+    let query = Query::parse_at(query, catalog.now()).map_err(|error| invalid(&error))?;
+    query.check_supported().map_err(invalid)?;
+
     let query = catalog
         .resolve_query(&query)
-        .map_err(|error| wrong(&error))?;
+        .map_err(|error| invalid(&error))?;
     // Check again, because a dynamic group's query may use a field that is not available yet.
-    query.check_supported().map_err(wrong)?;
+    query.check_supported().map_err(invalid)?;
     Ok(Filter {
         query: Some(query),
         ..Filter::default()

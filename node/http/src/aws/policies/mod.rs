@@ -49,13 +49,15 @@ pub(super) struct CreatePolicyRequest {
 
 /// `CreatePolicy`.
 async fn create(call: Call, Segment(text): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let wanted: CreatePolicyRequest = parse_body(&body)?;
+    let request: CreatePolicyRequest = parse_body(&body)?;
     let name = name(&text)?;
-    let tags = store::validate_tags(&wanted.tags)?;
-    let document = wanted.policy_document;
+    let tags = store::validate_tags(&request.tags)?;
+    let document = request.policy_document;
+
     let create = catalog::Verb::Create(document.clone());
     POLICIES.change(&call, &name, create, None).await?;
     store::set(&call, POLICIES, &name, tags).await?;
+
     Ok(json_response(json!({
         "policyName": text,
         "policyArn": POLICIES.arn(&call, &name),
@@ -67,14 +69,14 @@ async fn create(call: Call, Segment(text): Segment, body: Bytes) -> Result<Respo
 /// `GetPolicy`.
 async fn get(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
     let (revision, versions) = find_policy(&call, &name(&text)?)?;
-    let holds = versions.all.get(&versions.default);
+    let default_version = versions.all.get(&versions.default);
     Ok(json_response(json!({
         "policyName": text,
         "policyArn": call.arn("policy", &text),
-        "policyDocument": holds.map(document),
+        "policyDocument": default_version.map(document),
         "defaultVersionId": versions.default.to_string(),
         "creationDate": versions.created_at.seconds(),
-        "lastModifiedDate": holds.map(|holds| holds.made_at.seconds()),
+        "lastModifiedDate": default_version.map(|default_version| default_version.made_at.seconds()),
         "generationId": revision.to_string(),
     })))
 }
@@ -89,27 +91,29 @@ async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> 
 async fn delete(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
     let name = name(&text)?;
     let (_, versions) = find_policy(&call, &name)?;
-    let conflict = |why: String| AwsError::new(Exception::DeleteConflict, why);
+    let conflict = |reason: String| AwsError::new(Exception::DeleteConflict, reason);
     if versions.all.len() > 1 {
-        let why = "Cannot delete the policy because it has one or more policy versions attached to it: delete those that are not the default first";
-        return Err(conflict(why.to_owned()));
+        let reason = "Cannot delete the policy because it has one or more policy versions attached to it: delete those that are not the default first";
+        return Err(conflict(reason.to_owned()));
     }
-    let by = call.principal.name.as_ref();
-    let gone = policies::delete(&call.services, &name, Conditions::default(), by).await;
-    let holder = gone.map_err(|why| {
+
+    let actor = call.principal.name.as_ref();
+    let result = policies::delete(&call.services, &name, Conditions::default(), actor).await;
+    let holder = result.map_err(|reason| {
         use umbel_services::certificates::Refused::List;
-        if matches!(why, List(Refused::Rejected(ChangeError::InUse { .. }))) {
-            return conflict(why.to_string());
+        if matches!(reason, List(Refused::Rejected(ChangeError::InUse { .. }))) {
+            return conflict(reason.to_string());
         }
-        refused(why)
+        refused(reason)
     })?;
     if let Some(holder) = holder {
         let holder = call.arn("cert", &holder.to_string());
-        let why = format!(
+        let reason = format!(
             "The policy cannot be deleted as the policy is attached to one or more principals (name={text}): {holder}"
         );
-        return Err(conflict(why));
+        return Err(conflict(reason));
     }
+
     store::set(&call, POLICIES, &name, serde_json::Map::new()).await?;
     Ok(json_response(json!({})))
 }
@@ -121,8 +125,8 @@ pub(super) fn name(text: &str) -> Result<Name, AwsError> {
 
 /// A policy and its revision.
 pub(super) fn find_policy(call: &Call, name: &Name) -> Result<(u64, Versions), AwsError> {
-    let found = policies::versions(&call.services, name);
-    found.ok_or_else(|| AwsError::not_found(format!("Policy not found (name={name})")))
+    let versions = policies::versions(&call.services, name);
+    versions.ok_or_else(|| AwsError::not_found(format!("Policy not found (name={name})")))
 }
 
 /// The document of a version, as text.
@@ -138,15 +142,17 @@ pub(super) fn policy_list_response(
     parameters: &Parameters,
     names: Vec<Name>,
 ) -> Result<Response, AwsError> {
-    let made_at = |name: &Name| {
+    let created_at = |name: &Name| {
         find_policy(call, name)
-            .map(|(_, one)| one.created_at)
+            .map(|(_, versions)| versions.created_at)
             .unwrap_or_default()
     };
-    let (names, next) = MarkerPaging::read(parameters)?.page(names, Name::clone, made_at);
-    let shown = |name: &Name| json!({ "policyName": name, "policyArn": POLICIES.arn(call, name) });
-    let shown: Vec<_> = names.iter().map(shown).collect();
+    let (names, next) = MarkerPaging::read(parameters)?.page(names, Name::clone, created_at);
+
+    let summaries =
+        |name: &Name| json!({ "policyName": name, "policyArn": POLICIES.arn(call, name) });
+    let summaries: Vec<_> = names.iter().map(summaries).collect();
     Ok(json_response(
-        json!({ "policies": shown, "nextMarker": next }),
+        json!({ "policies": summaries, "nextMarker": next }),
     ))
 }

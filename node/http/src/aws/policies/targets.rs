@@ -117,32 +117,34 @@ async fn targets(
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     // Groups come first. A marker names one of them, or a certificate.
-    let marked = MarkerPaging::<String>::read(&parameters)?;
-    let is_among_groups = marked
+    let paging = MarkerPaging::<String>::read(&parameters)?;
+    let is_among_groups = paging
         .after
         .as_ref()
         .is_none_or(|(_, last)| groups::target(last).is_some());
-    let (mut targets, rest) = if is_among_groups {
-        let all = groups::holders(&call, &name(&policy)?);
-        let (some, _) = marked.page(all, String::clone, |_| Timestamp::default());
-        let rest = MarkerPaging {
-            limit: marked.limit - some.len(),
+    let (mut targets, certificate_paging) = if is_among_groups {
+        let group_arns = groups::holders(&call, &name(&policy)?);
+        let (group_page, _) = paging.page(group_arns, String::clone, |_| Timestamp::default());
+        let certificate_paging = MarkerPaging {
+            limit: paging.limit - group_page.len(),
             is_ascending: None,
             after: None,
         };
-        (some, rest)
+        (group_page, certificate_paging)
     } else {
         (Vec::new(), MarkerPaging::read(&parameters)?)
     };
-    let next = if rest.limit == 0 {
+
+    let next = if certificate_paging.limit == 0 {
         targets
             .last()
             .map(|last| marker(Timestamp::default(), last))
     } else {
-        let (certificates, next) = holders(&call, &policy, rest).await?;
+        let (certificates, next) = holders(&call, &policy, certificate_paging).await?;
         targets.extend(certificates);
         next
     };
+
     let page = json_response(json!({ "targets": targets, "nextMarker": next }));
     Ok((Extension(Change::Nothing), page).into_response())
 }
@@ -167,29 +169,31 @@ async fn attach_policy(call: &Call, policy: &str, target: &str) -> Result<Respon
         find_policy(call, &policy)?;
         return groups::set(call, group, &policy, true).await;
     }
-    let one = certificate(call, Verb::Write, target).await?;
-    if let Err(missing) = find_policy(call, &policy) {
-        // A retry finds the policy in the certificate.
-        let is_inline = one.inline_policies.contains_key(&policy);
-        return is_inline
-            .then(|| change_response(&(one.clone(), one)))
-            .ok_or(missing);
-    }
-    call.grantor().check_attachment(&one, &policy)?;
 
-    let (services, by) = (&call.services, call.principal.name.as_ref());
+    let record = certificate(call, Verb::Write, target).await?;
+    if let Err(error) = find_policy(call, &policy) {
+        // A retry finds the policy in the certificate.
+        let is_inline = record.inline_policies.contains_key(&policy);
+        return is_inline
+            .then(|| change_response(&(record.clone(), record)))
+            .ok_or(error);
+    }
+    call.grantor().check_attachment(&record, &policy)?;
+
+    let services = &call.services;
+    let actor = call.principal.name.as_ref();
     if call
         .authorize(Verb::Delete, Area::Catalog(Kind::Policy))
         .is_ok()
     {
-        let moved = Box::pin(move_from_catalog(services, &one, &policy, by)).await;
-        if let Some(changed) = moved.map_err(refused)? {
-            return Ok(change_response(&changed));
+        let moved = Box::pin(move_from_catalog(services, &record, &policy, actor)).await;
+        if let Some(update) = moved.map_err(refused)? {
+            return Ok(change_response(&update));
         }
     }
-    let changed = Box::pin(policies::attach(services, one.id, &policy, by)).await;
-    changed
-        .map(|changed| change_response(&changed))
+    let update = Box::pin(policies::attach(services, record.id, &policy, actor)).await;
+    update
+        .map(|update| change_response(&update))
         .map_err(refused)
 }
 
@@ -197,13 +201,14 @@ async fn detach_policy(call: &Call, policy: &str, target: &str) -> Result<Respon
     if let Some(group) = groups::target(target) {
         return groups::set(call, group, &name(policy)?, false).await;
     }
-    let one = certificate(call, Verb::Write, target).await?;
+    let record = certificate(call, Verb::Write, target).await?;
     let policy = name(policy)?;
-    call.grantor().check_detachment(&one, &policy)?;
-    let changed =
-        policies::detach_without_default(&call.services, &one, &policy, &call.principal.name).await;
-    changed
-        .map(|changed| change_response(&changed))
+    call.grantor().check_detachment(&record, &policy)?;
+    let update =
+        policies::detach_without_default(&call.services, &record, &policy, &call.principal.name)
+            .await;
+    update
+        .map(|update| change_response(&update))
         .map_err(refused)
 }
 
@@ -229,19 +234,20 @@ async fn attached(
 async fn holders(
     call: &Call,
     policy: &str,
-    marked: MarkerPaging<CertificateId>,
+    paging: MarkerPaging<CertificateId>,
 ) -> Result<(Vec<String>, Option<String>), AwsError> {
     let scope = call.authorize(Verb::Read, Area::Certificates)?;
     let policy = name(policy)?;
     find_policy(call, &policy)?;
+
     let filter = Filter {
         policy: Some(policy),
         ..Filter::default()
     };
-    let page = certificates::page(call, &scope, marked, filter);
+    let page = certificates::page(call, &scope, paging, filter);
     let (holders, next) = page.await?;
     let holders = holders.iter();
-    let holders = holders.map(|one| call.arn("cert", &one.id.to_string()));
+    let holders = holders.map(|certificate| call.arn("cert", &certificate.id.to_string()));
     Ok((holders.collect(), next))
 }
 
@@ -249,10 +255,10 @@ async fn holders(
 async fn certificate(call: &Call, verb: Verb, target: &str) -> Result<Certificate, AwsError> {
     let scope = call.authorize(verb, Area::Certificates)?;
     let Some((_, id)) = target.split_once(":cert/") else {
-        let why = format!(
+        let message = format!(
             "{target} is not the ARN of a certificate or thing group: other policy targets are not supported"
         );
-        return Err(AwsError::invalid(why));
+        return Err(AwsError::invalid(message));
     };
     find_certificate(call, &scope, id).await
 }
@@ -263,19 +269,20 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a str, AwsError> {
     value.ok_or_else(|| AwsError::invalid(format!("the header {name} is missing")))
 }
 
-fn change_response(changed: &PolicyUpdate) -> Response {
-    let change = policy_change(changed);
-    let mut done = (Extension(change), json_response(json!({}))).into_response();
-    if let Some(device) = changed.1.device.clone() {
-        done.extensions_mut().insert(AuditedDevice(device));
+fn change_response(update: &PolicyUpdate) -> Response {
+    let change = policy_change(update);
+    let mut response = (Extension(change), json_response(json!({}))).into_response();
+    if let Some(device) = update.1.device.clone() {
+        response.extensions_mut().insert(AuditedDevice(device));
     }
-    done
+    response
 }
 
-fn refused(why: Refused) -> AwsError {
-    if let Refused::Certificate(CertificateError::Conflict(CertificateConflict::TooLarge(_))) = &why
+fn refused(error: Refused) -> AwsError {
+    if let Refused::Certificate(CertificateError::Conflict(CertificateConflict::TooLarge(_))) =
+        &error
     {
-        return AwsError::new(Exception::LimitExceeded, why.to_string());
+        return AwsError::new(Exception::LimitExceeded, error.to_string());
     }
-    certificates::refused(why)
+    certificates::refused(error)
 }

@@ -51,7 +51,7 @@ impl<S: Send + Sync> FromRequestParts<S> for PolicyVersionPath {
         };
         let number = version.parse();
         let number =
-            number.map_err(|_foreign| AwsError::invalid("policyVersionId must be a number"))?;
+            number.map_err(|_error| AwsError::invalid("policyVersionId must be a number"))?;
         Ok(Self(name(&policy)?, number))
     }
 }
@@ -63,33 +63,36 @@ async fn create(
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let wanted: CreatePolicyRequest = parse_body(&body)?;
-    let (name, is_default) = (name(&text)?, parameters.flag("setAsDefault")?);
-    let document = wanted.policy_document;
+    let request: CreatePolicyRequest = parse_body(&body)?;
+    let name = name(&text)?;
+    let is_default = parameters.flag("setAsDefault")?;
+    let document = request.policy_document;
+
     let add = catalog::Verb::Revise(PolicyOperation::Add {
         document: document.clone(),
         is_default,
     });
-    let added = POLICIES.try_change(&call, &name, add, None).await;
-    added.map_err(|why| {
-        if let Refused::Rejected(ChangeError::Full { max, .. }) = &why
+    let result = POLICIES.try_change(&call, &name, add, None).await;
+    result.map_err(|error| {
+        if let Refused::Rejected(ChangeError::Full { max, .. }) = &error
             && *max == VERSIONS_MAX
         {
-            let why =
+            let error =
                 format!("The policy {name} already has the maximum number of versions ({max})");
-            return AwsError::new(Exception::VersionsLimitExceeded, why);
+            return AwsError::new(Exception::VersionsLimitExceeded, error);
         }
-        POLICIES.map_error(&call, why)
+        POLICIES.map_error(&call, error)
     })?;
+
     let (_, versions) = find_policy(&call, &name)?;
-    let said = members(&document).unwrap_or_default();
+    let fields = members(&document).unwrap_or_default();
     // Of several identical versions, the highest number is the new one.
-    let mut latest = versions.all.iter().rev();
-    let made = latest.find(|(_, version)| version.document == said);
+    let mut newest_first = versions.all.iter().rev();
+    let new_version = newest_first.find(|(_, version)| version.document == fields);
     Ok(json_response(json!({
         "policyArn": call.arn("policy", &text),
         "policyDocument": document,
-        "policyVersionId": made.map(|(number, _)| number.to_string()),
+        "policyVersionId": new_version.map(|(number, _)| number.to_string()),
         "isDefaultVersion": is_default,
     })))
 }
@@ -117,49 +120,49 @@ async fn get(
 /// `ListPolicyVersions`, the latest first.
 async fn list(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
     let (_, versions) = find_policy(&call, &name(&text)?)?;
-    let shown = versions.all.iter().rev().map(|(number, version)| {
+    let summaries = versions.all.iter().rev().map(|(number, version)| {
         json!({
             "versionId": number.to_string(),
             "isDefaultVersion": *number == versions.default,
             "createDate": version.made_at.seconds(),
         })
     });
-    let shown: Vec<_> = shown.collect();
-    Ok(json_response(json!({ "policyVersions": shown })))
+    let summaries: Vec<_> = summaries.collect();
+    Ok(json_response(json!({ "policyVersions": summaries })))
 }
 
 /// `SetDefaultPolicyVersion`. It also applies to open connections.
-async fn choose(call: Call, named: PolicyVersionPath) -> Result<Response, AwsError> {
-    revise_policy(&call, named, PolicyOperation::Choose).await
+async fn choose(call: Call, path: PolicyVersionPath) -> Result<Response, AwsError> {
+    revise_policy(&call, path, PolicyOperation::Choose).await
 }
 
 /// `DeletePolicyVersion`. The default version cannot be deleted.
-async fn delete(call: Call, named: PolicyVersionPath) -> Result<Response, AwsError> {
-    revise_policy(&call, named, PolicyOperation::Remove).await
+async fn delete(call: Call, path: PolicyVersionPath) -> Result<Response, AwsError> {
+    revise_policy(&call, path, PolicyOperation::Remove).await
 }
 
 async fn revise_policy(
     call: &Call,
     PolicyVersionPath(name, number): PolicyVersionPath,
-    how: fn(u64) -> PolicyOperation,
+    operation: fn(u64) -> PolicyOperation,
 ) -> Result<Response, AwsError> {
-    let verb = catalog::Verb::Revise(how(number));
-    let revised = POLICIES.try_change(call, &name, verb, None).await;
-    revised.map_err(|why| {
+    let verb = catalog::Verb::Revise(operation(number));
+    let result = POLICIES.try_change(call, &name, verb, None).await;
+    result.map_err(|error| {
         // Only the version number can be invalid.
-        if matches!(why, Refused::Rejected(ChangeError::Invalid(_))) {
+        if matches!(error, Refused::Rejected(ChangeError::Invalid(_))) {
             return unknown(&name, number);
         }
-        if matches!(why, Refused::Rejected(ChangeError::InUse { .. })) {
-            let why = "Cannot delete the default version of a policy";
-            return AwsError::new(Exception::DeleteConflict, why);
+        if matches!(error, Refused::Rejected(ChangeError::InUse { .. })) {
+            let error = "Cannot delete the default version of a policy";
+            return AwsError::new(Exception::DeleteConflict, error);
         }
-        POLICIES.map_error(call, why)
+        POLICIES.map_error(call, error)
     })?;
     Ok(json_response(json!({})))
 }
 
 fn unknown(name: &Name, number: u64) -> AwsError {
-    let why = format!("Policy version not found (name={name}, version={number})");
-    AwsError::not_found(why)
+    let message = format!("Policy version not found (name={name}, version={number})");
+    AwsError::not_found(message)
 }

@@ -31,19 +31,22 @@ async fn create(
     Segment(name): Segment,
 ) -> Result<Response, AwsError> {
     if !scope.is_unrestricted() {
-        let why = "a claim can provision any new device: use credentials without a device scope";
-        return Err(AwsError::new(Exception::Forbidden, why));
+        let message =
+            "a claim can provision any new device: use credentials without a device scope";
+        return Err(AwsError::new(Exception::Forbidden, message));
     }
+
     let name = parse_template_name(&name)?;
     find_template(&call, &name)?;
     if let Some(template) = TEMPLATES
         .find(&call, &name)
-        .and_then(|one| Template::from_resource(&one))
+        .and_then(|resource| Template::from_resource(&resource))
     {
         call.grantor().check(Grant::Claim(&template))?;
     }
-    let signers = &call.services.issuer;
-    let claim = signers.claim(&name).map_err(map_signing_error)?;
+
+    let issuer = &call.services.issuer;
+    let claim = issuer.claim(&name).map_err(map_signing_error)?;
     Ok(json_response(json!({
         "certificateId": claim.id.to_string(),
         "certificatePem": claim.pem,

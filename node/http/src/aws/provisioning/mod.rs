@@ -84,63 +84,69 @@ impl TemplateRequest {
             ("description", &self.description),
             ("role_arn", &self.provisioning_role_arn),
         ];
-        for (member, text) in texts {
+        for (field, text) in texts {
             match text.as_deref() {
-                Some("") => drop(spec.remove(member)),
-                Some(text) => spec.insert(member, Json::Text(text.into())),
+                Some("") => drop(spec.remove(field)),
+                Some(text) => spec.insert(field, Json::Text(text.into())),
                 None => {},
             }
         }
         if let Some(enabled) = self.enabled {
             spec.insert("enabled", Json::Bool(enabled));
         }
+
         if let Some(hook) = &self.pre_provisioning_hook {
             let version = hook.payload_version.as_deref();
             if version.is_some_and(|version| version != PAYLOAD_VERSION) {
-                let why = format!("preProvisioningHook.payloadVersion must be {PAYLOAD_VERSION}");
-                return Err(AwsError::invalid(why));
+                let message =
+                    format!("preProvisioningHook.payloadVersion must be {PAYLOAD_VERSION}");
+                return Err(AwsError::invalid(message));
             }
             spec.insert("hook", Json::Text(hook.target_arn.as_str().into()));
         }
         if self.remove_pre_provisioning_hook {
             if self.pre_provisioning_hook.is_some() {
-                let why =
+                let message =
                     "preProvisioningHook and removePreProvisioningHook are mutually exclusive";
-                return Err(AwsError::invalid(why));
+                return Err(AwsError::invalid(message));
             }
             drop(spec.remove("hook"));
         }
+
         Ok(())
     }
 }
 
 /// `CreateProvisioningTemplate`.
 async fn create(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: TemplateRequest = parse_body(&body)?;
-    let name = parse_template_name(&said.template_name)?;
+    let request: TemplateRequest = parse_body(&body)?;
+    let name = parse_template_name(&request.template_name)?;
+
     let mut spec = JsonObject::default();
-    said.apply_to(&mut spec)?;
-    match said.r#type.as_deref() {
+    request.apply_to(&mut spec)?;
+    match request.r#type.as_deref() {
         None | Some(FLEET) => {},
         Some(FIRST_CONNECT) => spec.insert("first_connect", Json::Bool(true)),
         Some(_) => {
-            let why = format!("type must be {FLEET} or {FIRST_CONNECT}");
-            return Err(AwsError::invalid(why));
+            let message = format!("type must be {FLEET} or {FIRST_CONNECT}");
+            return Err(AwsError::invalid(message));
         },
     }
-    let versions = TemplateVersions::first(&said.template_body, call.services.clock.wall());
+    let versions = TemplateVersions::first(&request.template_body, call.services.clock.wall());
     versions.write(&mut spec);
-    let tags = store::validate_tags(&said.tags)?;
+
+    let tags = store::validate_tags(&request.tags)?;
     let verb = catalog::Verb::Create(text(spec));
     TEMPLATES.change(&call, &name, verb, None).await?;
     store::set(&call, TEMPLATES, &name, tags).await?;
+
     let location = [(header::LOCATION, format!("/provisioning-templates/{name}"))];
-    let made = json_response(json!({
+    let response = json_response(json!({
         "templateArn": TEMPLATES.arn(&call, &name),
         "templateName": name.as_str(),
         "defaultVersionId": versions.default_number(),
     }));
-    Ok((location, made).into_response())
+    Ok((location, response).into_response())
 }
 
 /// `DescribeProvisioningTemplate`.
@@ -148,46 +154,48 @@ async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsErr
     let name = parse_template_name(&name)?;
     let resource = find_template(&call, &name)?;
     let (spec, versions) = read(&resource)?;
-    let said = |member: &str| spec.get(member).and_then(Json::as_str);
-    let hook = said("hook");
+
+    let spec_text = |field: &str| spec.get(field).and_then(Json::as_str);
+    let hook = spec_text("hook");
     let hook = hook.map(|hook| json!({ "payloadVersion": PAYLOAD_VERSION, "targetArn": hook }));
     let body = versions
         .get(versions.default_number())
         .map_err(refused)?
         .text();
-    let more = json!({
+
+    let details = json!({
         "defaultVersionId": versions.default_number(),
         "templateBody": body,
-        "provisioningRoleArn": said("role_arn"),
+        "provisioningRoleArn": spec_text("role_arn"),
         "preProvisioningHook": hook,
     });
     Ok(json_response(merge_objects(
         template_summary(&call, &name, &resource)?,
-        more,
+        details,
     )))
 }
 
 /// `ListProvisioningTemplates`, in the order of their names.
 async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
-    let (all, next) = TEMPLATES.list(&call, &parameters, |_, _| true)?;
-    let all = all
+    let (templates, next) = TEMPLATES.list(&call, &parameters, |_, _| true)?;
+    let templates = templates
         .iter()
-        .map(|(name, one)| template_summary(&call, name, one));
-    let all = all.collect::<Result<Vec<_>, _>>()?;
+        .map(|(name, resource)| template_summary(&call, name, resource));
+    let templates = templates.collect::<Result<Vec<_>, _>>()?;
     Ok(json_response(
-        json!({ "templates": all, "nextToken": next }),
+        json!({ "templates": templates, "nextToken": next }),
     ))
 }
 
 /// `UpdateProvisioningTemplate`.
 async fn update(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
     let name = parse_template_name(&name)?;
-    let said: TemplateRequest = parse_body(&body)?;
+    let request: TemplateRequest = parse_body(&body)?;
     edit(&call, &name, |spec, versions| {
-        if let Some(number) = said.default_version_id {
+        if let Some(number) = request.default_version_id {
             versions.set_default(number).map_err(refused)?;
         }
-        said.apply_to(spec)
+        request.apply_to(spec)
     })
     .await?;
     Ok(json_response(json!({})))
@@ -196,8 +204,8 @@ async fn update(call: Call, Segment(name): Segment, body: Bytes) -> Result<Respo
 /// `DeleteProvisioningTemplate`, with all its versions.
 async fn delete(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
     let name = parse_template_name(&name)?;
-    let deleted = TEMPLATES.change(&call, &name, catalog::Verb::Delete, None);
-    deleted.await?;
+    let deletion = TEMPLATES.change(&call, &name, catalog::Verb::Delete, None);
+    deletion.await?;
     store::set(&call, TEMPLATES, &name, serde_json::Map::new()).await?;
     Ok(json_response(json!({})))
 }
@@ -209,36 +217,40 @@ async fn edit<T>(
     edit: impl Fn(&mut JsonObject, &mut TemplateVersions) -> Result<T, AwsError>,
 ) -> Result<T, AwsError> {
     for _ in 0..ATTEMPTS {
-        let now = find_template(call, name)?;
-        let (mut spec, before) = read(&now)?;
+        let current = find_template(call, name)?;
+        let (mut spec, before) = read(&current)?;
         let mut versions = before.clone();
-        let done = edit(&mut spec, &mut versions)?;
+        let output = edit(&mut spec, &mut versions)?;
         // A template written without versions keeps that form while it has only one.
         if versions != before {
             versions.write(&mut spec);
         }
+
         let verb = catalog::Verb::Replace(text(spec));
         match TEMPLATES
-            .try_change(call, name, verb, Some(now.revision))
+            .try_change(call, name, verb, Some(current.revision))
             .await
         {
-            Ok(_) => return Ok(done),
+            Ok(_) => return Ok(output),
             Err(Refused::Rejected(ChangeError::Condition { .. })) => {},
-            Err(refused) => return Err(TEMPLATES.map_error(call, refused)),
+            Err(error) => return Err(TEMPLATES.map_error(call, error)),
         }
     }
-    let why = "concurrent requests keep changing this template: retry";
-    Err(AwsError::new(Exception::ConflictingResourceUpdate, why))
+
+    let message = "concurrent requests keep changing this template: retry";
+    Err(AwsError::new(Exception::ConflictingResourceUpdate, message))
 }
 
 fn find_template(call: &Call, name: &Name) -> Result<Arc<Resource>, AwsError> {
-    TEMPLATES.require(call, name.as_str()).map(|(_, one)| one)
+    TEMPLATES
+        .require(call, name.as_str())
+        .map(|(_, resource)| resource)
 }
 
 fn read(resource: &Resource) -> Result<(JsonObject, TemplateVersions), AwsError> {
     let spec = json::members(&resource.spec).ok();
-    let both = spec.zip(TemplateVersions::from_resource(resource));
-    both.ok_or_else(|| AwsError::new(Exception::InternalFailure, "the template cannot be read"))
+    let parsed = spec.zip(TemplateVersions::from_resource(resource));
+    parsed.ok_or_else(|| AwsError::new(Exception::InternalFailure, "the template cannot be read"))
 }
 
 /// Builds a template's list item.
@@ -246,14 +258,18 @@ fn template_summary(call: &Call, name: &Name, resource: &Resource) -> Result<Val
     let (spec, versions) = read(resource)?;
     let template = Template::from_resource(resource);
     let is_for_first_connect = template.is_some_and(|template| template.is_for_first_connect);
-    let first = versions.all().iter().filter_map(|one| one.made_at).min();
+    let created_at = versions
+        .all()
+        .iter()
+        .filter_map(|version| version.made_at)
+        .min();
     Ok(json!({
         "templateArn": TEMPLATES.arn(call, name),
         "templateName": name.as_str(),
         "description": spec.get("description").and_then(Json::as_str),
         "enabled": spec.get("enabled") == Some(&Json::Bool(true)),
         "type": if is_for_first_connect { FIRST_CONNECT } else { FLEET },
-        "creationDate": first.unwrap_or(resource.changed_at).seconds(),
+        "creationDate": created_at.unwrap_or(resource.changed_at).seconds(),
         "lastModifiedDate": resource.changed_at.seconds(),
     }))
 }
@@ -280,10 +296,10 @@ fn refused(error: VersionError) -> AwsError {
 
 pub(super) fn map_signing_error(error: IssuanceError) -> AwsError {
     match error {
-        IssuanceError::Storage(refused) => refused.into(),
-        IssuanceError::Failed(why) => {
-            tracing::warn!(%why, "cannot issue a certificate");
-            AwsError::new(Exception::InternalFailure, why)
+        IssuanceError::Storage(cause) => cause.into(),
+        IssuanceError::Failed(reason) => {
+            tracing::warn!(why = %reason, "cannot issue a certificate");
+            AwsError::new(Exception::InternalFailure, reason)
         },
         IssuanceError::NoCa(_) | IssuanceError::UnknownCa(_) => {
             AwsError::invalid(error.to_string())

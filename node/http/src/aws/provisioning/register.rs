@@ -63,64 +63,89 @@ struct RegisterThingRequest {
 
 /// `RegisterThing`. If the thing cannot be created, no new certificate remains.
 async fn register(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: RegisterThingRequest = parse_body(&body)?;
-    let template = Template::parse(&said.template_body);
-    let template = template.map_err(|why| AwsError::invalid(format!("templateBody: {why}")))?;
-    let described = template.evaluate(&said.parameters);
-    let described = described.map_err(|why| AwsError::invalid(why.to_string()))?;
-    let thing = &described.thing;
+    let request: RegisterThingRequest = parse_body(&body)?;
+    let template = Template::parse(&request.template_body);
+    let template = template.map_err(|error| AwsError::invalid(format!("templateBody: {error}")))?;
+    let resolved = template.evaluate(&request.parameters);
+    let resolved = resolved.map_err(|error| AwsError::invalid(error.to_string()))?;
+
+    let thing = &resolved.thing;
     let mut groups = thing.groups.iter();
     if let Some(group) = groups.find(|group| GROUPS.require(&call, group).is_err()) {
         return Err(failed(format!("The thing group {group} does not exist")));
     }
-    let (rights, wanted) = (
-        &call.principal.rights,
-        provisioning::EnrollmentAttributes::from(thing),
-    );
-    // All checks come before the first write, so that a refused request leaves nothing behind.
-    let origin = origin(&call, &described.source).await?;
-    let attached = check(&call, &described, origin.certificate())?;
-    let checked = check_assignment(&call.services, rights, &thing.name, &wanted, &attached);
-    checked.await.map_err(map_registration_error)?;
+    let permissions = &call.principal.rights;
+    let attributes = provisioning::EnrollmentAttributes::from(thing);
 
-    let inline = origin.certificate().map(|one| one.inline_policies.clone());
+    // All checks come before the first write, so that a refused request leaves nothing behind.
+    let origin = origin(&call, &resolved.source).await?;
+    let attached_policies = check(&call, &resolved, origin.certificate())?;
+    let assignment_check = check_assignment(
+        &call.services,
+        permissions,
+        &thing.name,
+        &attributes,
+        &attached_policies,
+    );
+    assignment_check.await.map_err(map_registration_error)?;
+
+    let inline = origin
+        .certificate()
+        .map(|record| record.inline_policies.clone());
     let mut inline = inline.unwrap_or_default();
-    let named = policies(&call, &described, &mut inline).await?;
+    let named_policies = policies(&call, &resolved, &mut inline).await?;
     let (mut certificate, is_new) = certificate(&call, origin).await?;
     certificate.inline_policies.append(&mut inline);
-    let is_its_own = certificate.device.as_ref() == Some(&thing.name);
-    let (id, status) = (certificate.id, certificate.status);
+
+    let is_attached = certificate.device.as_ref() == Some(&thing.name);
+    let id = certificate.id;
+    let status = certificate.status;
     let mut policies = certificate.policies.clone();
-    policies.extend(named);
+    policies.extend(named_policies);
     policies.sort_unstable();
     policies.dedup();
-    let waiting = PendingCertificate {
+    let pending = PendingCertificate {
         certificate,
         status,
         policies,
-        is_its_own,
+        is_its_own: is_attached,
     };
-    let made = assign(&call.services, rights, thing.name.clone(), wanted, waiting).await;
-    let pem = match made {
+
+    let result = assign(
+        &call.services,
+        permissions,
+        thing.name.clone(),
+        attributes,
+        pending,
+    )
+    .await;
+    let pem = match result {
         Ok(pem) => pem,
         Err(problem) => {
             roll_back_certificate(&call, id, is_new).await;
             return Err(map_registration_error(problem));
         },
     };
+
     // Change the status last and separately, because it must reach every node.
-    if status != described.status {
+    if status != resolved.status {
         let certificates = &call.services.certificates;
-        let changed = certificates.set_status(id, described.status);
-        changed.await.map_err(refused)?;
+        let update = certificates.set_status(id, resolved.status);
+        update.await.map_err(refused)?;
     }
+
     let change = to_fields(&json!({ "type": thing.r#type, "attributes": thing.attributes }));
-    let answer = json_response(json!({
+    let response = json_response(json!({
         "certificatePem": pem,
-        "resourceArns": arns(&call, &template, &described, &id.to_string()),
+        "resourceArns": arns(&call, &template, &resolved, &id.to_string()),
     }));
-    let about = Extension(AuditedDevice(thing.name.clone()));
-    Ok((about, Extension(Change::created(&change)), answer).into_response())
+    let audited_device = Extension(AuditedDevice(thing.name.clone()));
+    Ok((
+        audited_device,
+        Extension(Change::created(&change)),
+        response,
+    )
+        .into_response())
 }
 
 /// Rejects `StartThingRegistrationTask` and related operations.
@@ -134,15 +159,15 @@ async fn no_tasks() -> AwsError {
 /// Resolves the document's policies. Named ones must exist.
 async fn policies(
     call: &Call,
-    described: &ResolvedTemplate,
+    resolved: &ResolvedTemplate,
     inline: &mut InlinePolicies,
 ) -> Result<Vec<Name>, AwsError> {
-    let named = ensure_template_policies(&call.services, described, inline, "RegisterThing").await;
-    named.map_err(|refused| {
-        if let Refused::Rejected(ChangeError::NotFound(_, name)) = refused {
+    let result = ensure_template_policies(&call.services, resolved, inline, "RegisterThing").await;
+    result.map_err(|error| {
+        if let Refused::Rejected(ChangeError::NotFound(_, name)) = error {
             return failed(format!("The policy {name} does not exist"));
         }
-        failed(refused.to_string())
+        failed(error.to_string())
     })
 }
 
@@ -168,23 +193,30 @@ impl Origin {
 async fn origin(call: &Call, source: &Source) -> Result<Origin, AwsError> {
     let scope = call.authorize(Verb::Write, Area::Certificates)?;
     let certificates = &call.services.certificates;
+
     match source {
         Source::Id(id) => Ok(Origin::Recorded(find_certificate(call, &scope, id).await?)),
-        Source::Csr(request) => SigningRequest::read(request.as_bytes())
+        Source::Csr(csr) => SigningRequest::read(csr.as_bytes())
             .map(Origin::Request)
-            .map_err(|why| AwsError::invalid(format!("CertificateSigningRequest: {why}"))),
+            .map_err(|error| AwsError::invalid(format!("CertificateSigningRequest: {error}"))),
         Source::Pem(pem) => {
-            let read = certificates.read(pem);
-            let read = read.map_err(|why| failed(format!("CertificatePem: {why}")))?;
-            if read.issuer.is_none() {
-                let why = "CertificatePem: no trusted CA signed this certificate: add its CA with `umbel ca import`";
-                return Err(failed(why));
+            let parsed = certificates.read(pem);
+            let parsed = parsed.map_err(|error| failed(format!("CertificatePem: {error}")))?;
+            if parsed.issuer.is_none() {
+                let error = "CertificatePem: no trusted CA signed this certificate: add its CA with `umbel ca import`";
+                return Err(failed(error));
             }
-            if certificates.get(read.id).await.map_err(refused)?.is_none() {
-                return Ok(Origin::Unrecorded(read));
+
+            if certificates
+                .get(parsed.id)
+                .await
+                .map_err(refused)?
+                .is_none()
+            {
+                return Ok(Origin::Unrecorded(parsed));
             }
             Ok(Origin::Recorded(
-                find_certificate(call, &scope, &read.id.to_string()).await?,
+                find_certificate(call, &scope, &parsed.id.to_string()).await?,
             ))
         },
     }
@@ -193,12 +225,13 @@ async fn origin(call: &Call, source: &Source) -> Result<Origin, AwsError> {
 /// Checks the certificate and the policies of a document. Returns the catalog policies that the certificate has already.
 fn check(
     call: &Call,
-    described: &ResolvedTemplate,
+    resolved: &ResolvedTemplate,
     certificate: Option<&Certificate>,
 ) -> Result<Vec<Name>, AwsError> {
-    let (grantor, thing) = (call.grantor(), &described.thing.name);
+    let grantor = call.grantor();
+    let thing = &resolved.thing.name;
     let holder = Holder::Device(Some(thing.as_str()));
-    for policy in &described.policies {
+    for policy in &resolved.policies {
         match policy {
             TemplatePolicy::Named(name) => {
                 if name.as_str() != DEFAULT_DEVICE_POLICY && POLICIES.find(call, name).is_none() {
@@ -209,13 +242,15 @@ fn check(
             TemplatePolicy::Document(document) => grantor.check(Grant::Inline(document, holder))?,
         }
     }
-    let status = certificate.map_or(Status::PendingActivation, |one| one.status);
-    if !status.may_become(described.status) {
-        let next = described.status;
+
+    let status = certificate.map_or(Status::PendingActivation, |record| record.status);
+    if !status.may_become(resolved.status) {
+        let next = resolved.status;
         return Err(failed(format!(
             "The certificate is {status}, and cannot become {next}"
         )));
     }
+
     let Some(certificate) = certificate else {
         return Ok(Vec::new());
     };
@@ -224,9 +259,9 @@ fn check(
         grantor.check_many_devices(certificate)?;
     }
     if let Some(other) = certificate.device.as_ref().filter(|other| *other != thing) {
-        let why =
+        let message =
             format!("The certificate belongs to {other}: use AttachThingPrincipal to add a thing");
-        return Err(failed(why));
+        return Err(failed(message));
     }
     grantor.check_inline_policies(certificate, thing)?;
     Ok(certificate.catalog_policies())
@@ -236,26 +271,26 @@ fn check(
 async fn certificate(call: &Call, origin: Origin) -> Result<(Certificate, bool), AwsError> {
     match origin {
         Origin::Recorded(certificate) => Ok((certificate, false)),
-        Origin::Request(request) => {
-            let signers = &call.services.issuer;
-            let request = request.with_trusted_subject(call.principal.rights.manages_all_devices());
+        Origin::Request(csr) => {
+            let issuer = &call.services.issuer;
+            let csr = csr.with_trusted_subject(call.principal.rights.manages_all_devices());
             let client_ids = call.services.certificates.aws_client_ids(false);
-            let made = signers.make(
-                Some(request),
+            let issuance = issuer.make(
+                Some(csr),
                 Status::PendingActivation,
                 CERTIFICATE_ORIGIN,
                 client_ids,
             );
-            Ok((made.await.map_err(map_signing_error)?.certificate, true))
+            Ok((issuance.await.map_err(map_signing_error)?.certificate, true))
         },
-        Origin::Unrecorded(read) => {
+        Origin::Unrecorded(parsed) => {
             // A device may already use it, so it stays active even if this request fails.
-            let wanted = Certificate {
+            let record = Certificate {
                 origin: CERTIFICATE_ORIGIN.to_owned(),
-                ..read
+                ..parsed
             };
-            let kept = call.services.certificates.register(wanted).await;
-            Ok((kept.map_err(refused)?, false))
+            let stored = call.services.certificates.register(record).await;
+            Ok((stored.map_err(refused)?, false))
         },
     }
 }
@@ -268,38 +303,34 @@ async fn roll_back_certificate(call: &Call, id: CertificateId, is_new: bool) {
 }
 
 /// Returns the resources' ARNs, keyed by their labels in the document.
-fn arns(
-    call: &Call,
-    template: &Template,
-    described: &ResolvedTemplate,
-    certificate: &str,
-) -> Value {
+fn arns(call: &Call, template: &Template, resolved: &ResolvedTemplate, certificate: &str) -> Value {
     let arn = |kind: &str, name: &str| Value::from(call.arn(kind, name));
     let labels = template.labels();
-    let policies = labels.policies.iter().zip(&described.policies);
-    let policies = policies.filter_map(|(label, rights)| match rights {
+    let policies = labels.policies.iter().zip(&resolved.policies);
+    let policies = policies.filter_map(|(label, policy)| match policy {
         TemplatePolicy::Named(name) => Some((label, arn("policy", name.as_str()))),
         TemplatePolicy::Document(_) => None,
     });
-    let own = [
-        (&labels.thing, arn("thing", described.thing.name.as_str())),
+
+    let base_arns = [
+        (&labels.thing, arn("thing", resolved.thing.name.as_str())),
         (&labels.certificate, arn("cert", certificate)),
     ];
-    let all = own.into_iter().chain(policies);
-    let all: Map<_, _> = all
+    let arns = base_arns.into_iter().chain(policies);
+    let arns: Map<_, _> = arns
         .map(|(label, arn)| (label.as_ref().to_owned(), arn))
         .collect();
-    Value::Object(all)
+    Value::Object(arns)
 }
 
-fn failed(why: impl Into<String>) -> AwsError {
-    AwsError::new(Exception::ResourceRegistrationFailure, why)
+fn failed(message: impl Into<String>) -> AwsError {
+    AwsError::new(Exception::ResourceRegistrationFailure, message)
 }
 
-fn map_registration_error(problem: ServiceError) -> AwsError {
-    if matches!(problem.kind, problem::Kind::Conflict) {
-        failed(EnrolmentError::from(problem).why)
+fn map_registration_error(error: ServiceError) -> AwsError {
+    if matches!(error.kind, problem::Kind::Conflict) {
+        failed(EnrolmentError::from(error).why)
     } else {
-        problem.into()
+        error.into()
     }
 }

@@ -56,7 +56,7 @@ impl<S: Send + Sync> FromRequestParts<S> for TemplateVersionPath {
         let Path((template, number)) = path?;
         let number = number.parse::<u64>();
         let number =
-            number.map_err(|_foreign| AwsError::invalid("versionId must be a whole number"))?;
+            number.map_err(|_error| AwsError::invalid("versionId must be a whole number"))?;
         Ok(Self {
             template: parse_template_name(&template)?,
             number,
@@ -78,17 +78,19 @@ async fn create(
     body: Bytes,
 ) -> Result<Response, AwsError> {
     let name = parse_template_name(&name)?;
-    let said: CreateTemplateVersionRequest = parse_body(&body)?;
+    let request: CreateTemplateVersionRequest = parse_body(&body)?;
     let is_default = parameters.flag("setAsDefault")?;
+
     let now = call.services.clock.wall();
-    let made = edit(&call, &name, |_, versions| {
-        let number = versions.add(&said.template_body, now).map_err(refused)?;
+    let update = edit(&call, &name, |_, versions| {
+        let number = versions.add(&request.template_body, now).map_err(refused)?;
         if is_default {
             versions.set_default(number).map_err(refused)?;
         }
         Ok(number)
     });
-    let number = made.await?;
+    let number = update.await?;
+
     Ok(json_response(json!({
         "templateArn": TEMPLATES.arn(&call, &name),
         "templateName": name.as_str(),
@@ -102,10 +104,10 @@ async fn describe(call: Call, version: TemplateVersionPath) -> Result<Response, 
     let resource = find_template(&call, &version.template)?;
     let (_, versions) = read(&resource)?;
     let version = versions.get(version.number).map_err(refused)?;
-    let more = json!({ "templateBody": version.text() });
+    let details = json!({ "templateBody": version.text() });
     Ok(json_response(merge_objects(
         version_summary(&resource, &versions, version),
-        more,
+        details,
     )))
 }
 
@@ -118,18 +120,20 @@ async fn list(
     let limit = limit(&parameters, "maxResults")?;
     let after = parameters.next_token()?;
     let after = after.map(|after| after.parse::<u64>()).transpose();
-    let after = after.map_err(|_foreign| AwsError::invalid("Invalid nextToken"))?;
+    let after = after.map_err(|_error| AwsError::invalid("Invalid nextToken"))?;
+
     let resource = find_template(&call, &parse_template_name(&name)?)?;
     let (_, versions) = read(&resource)?;
-    let later = versions.all().iter();
-    let later = later.filter(|one| after.is_none_or(|after| one.number > after));
-    let page: Vec<_> = later.clone().take(limit).collect();
-    let is_more = later.count() > page.len();
-    let next = page.last().filter(|_| is_more);
+    let remaining = versions.all().iter();
+    let remaining = remaining.filter(|version| after.is_none_or(|after| version.number > after));
+    let page: Vec<_> = remaining.clone().take(limit).collect();
+    let has_more = remaining.count() > page.len();
+    let next = page.last().filter(|_| has_more);
     let next = next.map(|last| cursor::encode(&last.number.to_string()));
+
     let page = page
         .iter()
-        .map(|one| version_summary(&resource, &versions, one));
+        .map(|version| version_summary(&resource, &versions, version));
     let page: Vec<_> = page.collect();
     Ok(json_response(
         json!({ "versions": page, "nextToken": next }),
@@ -138,21 +142,21 @@ async fn list(
 
 /// `DeleteProvisioningTemplateVersion`.
 async fn delete(call: Call, version: TemplateVersionPath) -> Result<Response, AwsError> {
-    let deleted = edit(&call, &version.template, |_, versions| {
+    let deletion = edit(&call, &version.template, |_, versions| {
         versions.remove(version.number).map_err(refused)
     });
-    deleted.await?;
+    deletion.await?;
     Ok(json_response(json!({})))
 }
 
 fn version_summary(
     resource: &Resource,
     versions: &TemplateVersions,
-    one: &TemplateVersion,
+    version: &TemplateVersion,
 ) -> Value {
     json!({
-        "versionId": one.number,
-        "creationDate": one.made_at.unwrap_or(resource.changed_at).seconds(),
-        "isDefaultVersion": one.number == versions.default_number(),
+        "versionId": version.number,
+        "creationDate": version.made_at.unwrap_or(resource.changed_at).seconds(),
+        "isDefaultVersion": version.number == versions.default_number(),
     })
 }

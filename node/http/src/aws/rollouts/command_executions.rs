@@ -104,20 +104,21 @@ async fn start_or_list(
     if call.is_for_jobs_data {
         return start(&call, parse_body(&body)?).await;
     }
-    let listed = list(&call, &parameters, parse_body(&body)?).await;
-    Ok((Extension(Change::Nothing), listed).into_response())
+    let response = list(&call, &parameters, parse_body(&body)?).await;
+    Ok((Extension(Change::Nothing), response).into_response())
 }
 
-async fn start(call: &Call, said: StartCommandExecutionRequest) -> Result<Response, AwsError> {
-    let (device, delivery) = target(call, Verb::Write, said.target_arn.as_deref()).await?;
+async fn start(call: &Call, request: StartCommandExecutionRequest) -> Result<Response, AwsError> {
+    let (device, delivery) = target(call, Verb::Write, request.target_arn.as_deref()).await?;
     let (name, resource) = COMMANDS.require(
         call,
-        &name_of(COMMANDS.word, None, said.command_arn.as_deref())?,
+        &name_of(COMMANDS.word, None, request.command_arn.as_deref())?,
     )?;
     if read(call, |catalog| catalog.is_deprecated(&name)) {
         return Err(AwsError::invalid(format!("Command {name} is deprecated.")));
     }
-    let seconds = said
+
+    let seconds = request
         .execution_timeout_seconds
         .unwrap_or(TIMEOUT_SECONDS_DEFAULT);
     if !(1..=TIMEOUT_SECONDS_MAX).contains(&seconds) {
@@ -125,26 +126,30 @@ async fn start(call: &Call, said: StartCommandExecutionRequest) -> Result<Respon
             "executionTimeoutSeconds must be from 1 to {TIMEOUT_SECONDS_MAX}"
         )));
     }
-    let filled = Template::from_resource(&resource)?.command(&name, &said.parameters, seconds)?;
+
+    let rendered =
+        Template::from_resource(&resource)?.command(&name, &request.parameters, seconds)?;
     let invocation = Invocation {
-        command: filled.map_or_else(|| stored(call, &name), Ok)?,
+        command: rendered.map_or_else(|| stored(call, &name), Ok)?,
         delivery,
         expires: Duration::from_secs(seconds),
         timeout: None,
         by: call.principal.name.to_string(),
-        annotations: if said.parameters.is_empty() {
+        annotations: if request.parameters.is_empty() {
             String::new()
         } else {
-            json!(said.parameters).to_string()
+            json!(request.parameters).to_string()
         },
     };
-    let id = id(call, said.client_token)?;
+
+    let id = id(call, request.client_token)?;
     request_execution(
         call,
         &device,
         Request::Invoke(id.clone(), Box::new(invocation)),
     )
     .await?;
+
     // For the audit log. Parameters may be secret.
     let location = [(header::LOCATION, format!("/command-executions/{id}"))];
     let change = Extension(Change::field("name", Json::Text(name.as_str().into())));
@@ -174,33 +179,37 @@ async fn get(
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let (device, _) = target(&call, Verb::Read, parameters.get("targetArn")).await?;
-    let one = request_execution(
+    let execution = request_execution(
         &call,
         &device,
         Request::Get(Source::Command(parse_name(&id)?)),
     )
     .await?;
-    let invocation = one.invocation().ok_or_else(unknown)?;
+    let invocation = execution.invocation().ok_or_else(unknown)?;
+
     let with_result = parameters.flag("includeResult")?;
-    let reason = one
+    let reason = execution
         .code
         .as_ref()
-        .map(|code| json!({ "reasonCode": code, "reasonDescription": one.reason }));
-    let more = json!({
+        .map(|code| json!({ "reasonCode": code, "reasonDescription": execution.reason }));
+    let details = json!({
         "statusReason": reason,
-        "result": one.result.as_deref().filter(|_| with_result).and_then(result),
+        "result": execution.result.as_deref().filter(|_| with_result).and_then(result),
         "parameters": serde_json::from_str::<Value>(&invocation.annotations).ok(),
         "executionTimeoutSeconds": invocation.expires.as_secs(),
-        "lastUpdatedAt": one.updated_at.seconds(),
-        "timeToLive": completed_at(&one).map(|at| at.seconds() + COMMAND_RETENTION.as_secs()),
+        "lastUpdatedAt": execution.updated_at.seconds(),
+        "timeToLive": completed_at(&execution).map(|at| at.seconds() + COMMAND_RETENTION.as_secs()),
     });
-    Ok(json_response(merge_objects(summary(&call, &one), more)))
+    Ok(json_response(merge_objects(
+        summary(&call, &execution),
+        details,
+    )))
 }
 
 /// Converts the type keys `s`, `b` and `bin` that devices send to uppercase.
-fn result(said: &str) -> Option<Value> {
-    let said: BTreeMap<String, BTreeMap<String, Value>> = serde_json::from_str(said).ok()?;
-    let entries = said.into_iter().map(|(name, typed)| {
+fn result(fields: &str) -> Option<Value> {
+    let fields: BTreeMap<String, BTreeMap<String, Value>> = serde_json::from_str(fields).ok()?;
+    let entries = fields.into_iter().map(|(name, typed)| {
         let typed = typed
             .into_iter()
             .map(|(kind, value)| (kind.to_uppercase(), value));
@@ -220,70 +229,80 @@ async fn delete(
         source: Source::Command(parse_name(&id)?),
         force: false,
     };
-    let nothing = match request_execution(&call, &device, request).await {
+
+    let no_change = match request_execution(&call, &device, request).await {
         Err(error) if error.is(Exception::ResourceNotFound) => Some(Extension(Change::Nothing)),
         deleted => deleted.map(|_| None)?,
     };
-    Ok((nothing, audited_device(&device), json_response(json!({}))).into_response())
+    Ok((no_change, audited_device(&device), json_response(json!({}))).into_response())
 }
 
 async fn list(
     call: &Call,
     parameters: &Parameters,
-    wanted: ListCommandExecutionsRequest,
+    request: ListCommandExecutionsRequest,
 ) -> Result<Response, AwsError> {
-    one_of("namespace", wanted.namespace.as_deref(), &[NAMESPACE])?;
-    let of = match &wanted.target_arn {
+    one_of("namespace", request.namespace.as_deref(), &[NAMESPACE])?;
+    let scope = match &request.target_arn {
         Some(arn) => ExecutionScope::CommandsOf(target(call, Verb::Read, Some(arn)).await?.0),
         None => ExecutionScope::Commands,
     };
     let mut listing = listing(
         call,
-        of,
-        wanted.status.as_deref(),
+        scope,
+        request.status.as_deref(),
         Status::aws_command_status,
     )?;
-    if let Some(arn) = &wanted.command_arn {
+    if let Some(arn) = &request.command_arn {
         listing.command = Some(parse_name(&name_of(COMMANDS.word, None, Some(arn))?)?);
     }
-    let (started, completed) = (
-        wanted.started_time_filter.predicate()?,
-        wanted.completed_time_filter.predicate()?,
-    );
-    let is_wanted = |one: &Execution| started(Some(one.queued_at)) && completed(completed_at(one));
-    let (found, next) = if wanted.target_arn.is_some() || wanted.sort_order.is_some() {
-        let marked = MarkerPaging::by_age(parameters, wanted.sort_order.as_deref())?;
-        by_age(call, &marked, listing, is_wanted).await?
-    } else {
-        page(call, parameters, listing, is_wanted).await?
+
+    let started = request.started_time_filter.predicate()?;
+    let completed = request.completed_time_filter.predicate()?;
+    let predicate = |execution: &Execution| {
+        started(Some(execution.queued_at)) && completed(completed_at(execution))
     };
-    let shown: Value = found.iter().map(|one| summary(call, one)).collect();
+    let (executions, next) = if request.target_arn.is_some() || request.sort_order.is_some() {
+        let paging = MarkerPaging::by_age(parameters, request.sort_order.as_deref())?;
+        by_age(call, &paging, listing, predicate).await?
+    } else {
+        page(call, parameters, listing, predicate).await?
+    };
+
+    let summaries: Value = executions
+        .iter()
+        .map(|execution| summary(call, execution))
+        .collect();
     Ok(json_response(
-        json!({ "commandExecutions": shown, "nextToken": next }),
+        json!({ "commandExecutions": summaries, "nextToken": next }),
     ))
 }
 
 /// Scans all executions and keeps one page, because they are stored by device and ID.
 async fn by_age(
     call: &Call,
-    marked: &MarkerPaging<String>,
+    paging: &MarkerPaging<String>,
     mut listing: Listing,
-    is_wanted: impl Fn(&Execution) -> bool,
+    predicate: impl Fn(&Execution) -> bool,
 ) -> Result<(Vec<Execution>, Option<String>), AwsError> {
-    let key = |one: &Execution| format!("{} {}", one.name, one.key.device);
-    let (mut best, mut next) = (Vec::new(), None);
+    let key = |execution: &Execution| format!("{} {}", execution.name, execution.key.device);
+    let mut executions = Vec::new();
+    let mut next = None;
+
     loop {
-        let read = call
+        let batch = call
             .services
             .fleet
             .executions()?
             .list(listing.clone())
             .await?;
-        best.extend(read.executions.into_iter().filter(&is_wanted));
-        let (page, more) = marked.page(best, key, |one| one.queued_at);
-        (best, next, listing.after) = (page, more.or(next), read.next);
+        executions.extend(batch.executions.into_iter().filter(&predicate));
+        let (page, page_marker) = paging.page(executions, key, |execution| execution.queued_at);
+        executions = page;
+        next = page_marker.or(next);
+        listing.after = batch.next;
         if listing.after.is_none() {
-            return Ok((best, next));
+            return Ok((executions, next));
         }
     }
 }
@@ -307,6 +326,7 @@ async fn target(
             ));
         },
     };
+
     Ok((
         authorize_thing(call, verb, &input::thing(&thing)?).await?,
         delivery,
@@ -320,20 +340,21 @@ fn audited_device(client: &ClientId) -> Option<Extension<AuditedDevice>> {
         .map(Extension)
 }
 
-fn completed_at(one: &Execution) -> Option<Timestamp> {
-    (!one.status.is_open()).then_some(one.updated_at)
+fn completed_at(execution: &Execution) -> Option<Timestamp> {
+    (!execution.status.is_open()).then_some(execution.updated_at)
 }
 
-fn summary(call: &Call, one: &Execution) -> Value {
-    let sent = one.invocation();
-    let is_to_client = sent.is_some_and(|sent| sent.delivery == Delivery::OnceToClient);
+fn summary(call: &Call, execution: &Execution) -> Value {
+    let invocation = execution.invocation();
+    let is_to_client =
+        invocation.is_some_and(|invocation| invocation.delivery == Delivery::OnceToClient);
     json!({
-        "executionId": one.name,
-        "commandArn": sent.map(|sent| COMMANDS.arn(call, &sent.command.name)),
-        "targetArn": call.arn(if is_to_client { "client" } else { "thing" }, one.key.device.as_str()),
-        "status": one.status.aws_command_status(),
-        "createdAt": one.queued_at.seconds(),
-        "startedAt": one.started_at.map(Timestamp::seconds),
-        "completedAt": completed_at(one).map(Timestamp::seconds),
+        "executionId": execution.name,
+        "commandArn": invocation.map(|invocation| COMMANDS.arn(call, &invocation.command.name)),
+        "targetArn": call.arn(if is_to_client { "client" } else { "thing" }, execution.key.device.as_str()),
+        "status": execution.status.aws_command_status(),
+        "createdAt": execution.queued_at.seconds(),
+        "startedAt": execution.started_at.map(Timestamp::seconds),
+        "completedAt": completed_at(execution).map(Timestamp::seconds),
     })
 }

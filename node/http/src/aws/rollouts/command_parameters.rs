@@ -102,20 +102,21 @@ impl Parameter {
     }
 
     /// Returns the validated value for the payload.
-    pub(super) fn resolve(&self, given: Option<&TypedValue>) -> Result<Value, String> {
-        let wrong = |why: &str| format!("the parameter {} {why}", self.name);
-        let typed = given
+    pub(super) fn resolve(&self, argument: Option<&TypedValue>) -> Result<Value, String> {
+        let invalid = |reason: &str| format!("the parameter {} {reason}", self.name);
+        let typed = argument
             .or_else(|| self.fallback())
-            .ok_or_else(|| wrong("is missing"))?;
-        let fitting = typed
+            .ok_or_else(|| invalid("is missing"))?;
+        let well_typed = typed
             .plain()
-            .filter(|(is, _)| self.r#type.is_none_or(|must| must == *is));
-        let (_, value) = fitting.ok_or_else(|| wrong("has the wrong type"))?;
+            .filter(|(actual, _)| self.r#type.is_none_or(|expected| expected == *actual));
+        let (_, value) = well_typed.ok_or_else(|| invalid("has the wrong type"))?;
+
         let mut conditions = self.value_conditions.iter().flatten();
         match conditions.find(|condition| condition.holds(&value) != Some(true)) {
-            Some(broken) => Err(wrong(&format!(
+            Some(violated) => Err(invalid(&format!(
                 "does not meet {}",
-                serde_json::json!(broken)
+                serde_json::json!(violated)
             ))),
             None => Ok(value),
         }
@@ -131,6 +132,7 @@ impl Condition {
             };
             compare(value, other)
         };
+
         match self.comparison_operator {
             Operator::Equals | Operator::InSet | Operator::InRange => self.operand.has(value),
             Operator::NotEquals | Operator::NotInSet | Operator::NotInRange => {
@@ -150,9 +152,9 @@ impl Operand {
             Self::String(text) => value.as_str()? == text,
             Self::Strings(texts) => texts.contains(&value.as_str()?.to_owned()),
             Self::Number(number) => compare(value, number)?.is_eq(),
-            Self::Numbers(numbers) => numbers
-                .iter()
-                .try_fold(false, |has, one| Some(has || compare(value, one)?.is_eq()))?,
+            Self::Numbers(numbers) => numbers.iter().try_fold(false, |has, candidate| {
+                Some(has || compare(value, candidate)?.is_eq())
+            })?,
             Self::NumberRange { min, max } => {
                 compare(value, min)?.is_ge() && compare(value, max)?.is_le()
             },
@@ -184,6 +186,7 @@ mod tests {
             json!({ "numberRange": { "min": "-1", "max": "1.5" } }),
         );
         let largest = json!({ "number": u64::MAX.to_string() });
+
         for (operator, operand, values) in [
             ("EQUALS", &largest, json!([u64::MAX, u64::MAX - 1])),
             ("NOT_EQUALS", &json!({ "string": "a" }), json!(["b", "a"])),
@@ -196,8 +199,8 @@ mod tests {
             ("IN_RANGE", &range, json!([1.5, 2])),
             ("NOT_IN_RANGE", &range, json!([-2, -1])),
         ] {
-            let said = json!({ "comparisonOperator": operator, "operand": operand });
-            let condition = Condition::deserialize(said).unwrap();
+            let spec = json!({ "comparisonOperator": operator, "operand": operand });
+            let condition = Condition::deserialize(spec).unwrap();
             assert_eq!(condition.holds(&values[0]), Some(true), "{operator}");
             assert_ne!(condition.holds(&values[1]), Some(true), "{operator}");
         }

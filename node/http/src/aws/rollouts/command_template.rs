@@ -46,11 +46,12 @@ enum Output {
 
 impl Template {
     pub(super) fn from_resource(command: &Resource) -> Result<Self, AwsError> {
-        let read = value(command)
+        let parsed = value(command)
             .get("annotations")
             .map(Self::deserialize)
             .transpose();
-        read.map(Option::unwrap_or_default)
+        parsed
+            .map(Option::unwrap_or_default)
             .map_err(|error| AwsError::invalid(format!("annotations of the command: {error}")))
     }
 
@@ -59,7 +60,9 @@ impl Template {
     }
 
     pub(super) fn has(&self, parameter: &str) -> bool {
-        self.parameters.iter().any(|one| one.name == parameter)
+        self.parameters
+            .iter()
+            .any(|declared| declared.name == parameter)
     }
 
     /// Detects errors that would fail every execution.
@@ -69,11 +72,12 @@ impl Template {
                 "mandatoryParameters need a payloadTemplate",
             ));
         }
-        let tried = self.render(0, |one| {
-            one.fallback()
-                .map_or(Ok(Value::Null), |_| one.resolve(None))
+        let rendered = self.render(0, |parameter| {
+            parameter
+                .fallback()
+                .map_or(Ok(Value::Null), |_| parameter.resolve(None))
         });
-        tried.map(drop).map_err(AwsError::invalid)
+        rendered.map(drop).map_err(AwsError::invalid)
     }
 
     /// Renders the command for these parameters and this timeout. Returns `None` for a fixed
@@ -81,27 +85,33 @@ impl Template {
     pub(super) fn command(
         &self,
         name: &Name,
-        given: &BTreeMap<String, TypedValue>,
+        arguments: &BTreeMap<String, TypedValue>,
         seconds: u64,
     ) -> Result<Option<Command>, AwsError> {
-        if let Some(odd) = given.keys().find(|name| !self.has(name)) {
+        if let Some(unknown) = arguments.keys().find(|name| !self.has(name)) {
             return Err(AwsError::invalid(format!(
-                "the command has no parameter {odd}"
+                "the command has no parameter {unknown}"
             )));
         }
+
         let (format, content_type) = match self.preprocessor {
             Some(Preprocessor::AwsJsonSubstitution {
                 output_format: Output::Cbor,
             }) => (Format::Cbor, "application/cbor"),
             Some(_) | None => (Format::Json, "application/json"),
         };
-        let filled = self.render(seconds, |one| one.resolve(given.get(&one.name)));
-        Ok(filled.map_err(AwsError::invalid)?.map(|filled| Command {
-            name: name.clone(),
-            payload: payload::write(format, &filled),
-            content_type: content_type.into(),
-            is_serial: false,
-        }))
+
+        let rendered = self.render(seconds, |parameter| {
+            parameter.resolve(arguments.get(&parameter.name))
+        });
+        Ok(rendered
+            .map_err(AwsError::invalid)?
+            .map(|rendered| Command {
+                name: name.clone(),
+                payload: payload::write(format, &rendered),
+                content_type: content_type.into(),
+                is_serial: false,
+            }))
     }
 
     fn render(
@@ -118,9 +128,10 @@ impl Template {
         };
         let mut document = json::parse(text.as_bytes(), &limits)
             .map_err(|error| format!("payloadTemplate: {error}"))?;
+
         let mut values = BTreeMap::from([("executionTimeoutSec".to_owned(), seconds.into())]);
-        for one in &self.parameters {
-            values.insert(format!("parameter:{}", one.name), resolve(one)?);
+        for parameter in &self.parameters {
+            values.insert(format!("parameter:{}", parameter.name), resolve(parameter)?);
         }
         Filler {
             values,
@@ -138,11 +149,11 @@ struct Filler {
 }
 
 impl Filler {
-    fn fill(&mut self, place: &mut Value) -> Result<(), String> {
-        match place {
-            Value::String(text) => *place = self.text(text)?,
+    fn fill(&mut self, value: &mut Value) -> Result<(), String> {
+        match value {
+            Value::String(text) => *value = self.text(text)?,
             Value::Array(items) => items.iter_mut().try_for_each(|item| self.fill(item))?,
-            Value::Object(members) => members.values_mut().try_for_each(|one| self.fill(one))?,
+            Value::Object(fields) => fields.values_mut().try_for_each(|field| self.fill(field))?,
             Value::Null | Value::Bool(_) | Value::Number(_) => {},
         }
         Ok(())
@@ -150,23 +161,24 @@ impl Filler {
 
     fn text(&mut self, text: &str) -> Result<Value, String> {
         let mut pieces = text.split(OPENING);
-        let mut filled = pieces.next().unwrap_or_default().to_owned();
+        let mut output = pieces.next().unwrap_or_default().to_owned();
         for piece in pieces {
             let (name, rest) = piece.split_once('}').ok_or("a placeholder is not closed")?;
             let value = self.values.get(name);
             let value = value.ok_or_else(|| format!("{name} is not among mandatoryParameters"))?;
-            let written = value
+
+            let replacement = value
                 .as_str()
                 .map_or_else(|| value.to_string(), str::to_owned);
             self.room = self
                 .room
-                .checked_sub(written.len())
+                .checked_sub(replacement.len())
                 .ok_or("the payload would be too long")?;
             if text.len() == OPENING.len() + name.len() + 1 {
                 return Ok(value.clone());
             }
-            filled.extend([&written, rest]);
+            output.extend([&replacement, rest]);
         }
-        Ok(filled.into())
+        Ok(output.into())
     }
 }

@@ -64,25 +64,27 @@ struct Payload {
 
 /// `CreateCommand`.
 async fn create(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let (name, said, template): (_, CommandRequest, Template) =
+    let (name, request, template): (_, CommandRequest, Template) =
         (parse_name(&id)?, parse_body(&body)?, parse_body(&body)?);
-    one_of("namespace", said.namespace.as_deref(), &[NAMESPACE])?;
-    if said.payload.content.is_some() == template.is_present() {
+    one_of("namespace", request.namespace.as_deref(), &[NAMESPACE])?;
+    if request.payload.content.is_some() == template.is_present() {
         return Err(AwsError::invalid(
             "a command must have either payload or payloadTemplate",
         ));
     }
     template.check()?;
-    let tags: BTreeMap<_, _> = entries(&said.tags).collect();
-    let mut wanted = json!({
-        "description": said.description,
-        "payload_base64": said.payload.content,
-        "content_type": said.payload.content_type,
-        "annotations": merge_objects(json!(template), json!({ "displayName": said.display_name, "tags": tags })),
+
+    let tags: BTreeMap<_, _> = entries(&request.tags).collect();
+    let mut spec = json!({
+        "description": request.description,
+        "payload_base64": request.payload.content,
+        "content_type": request.payload.content_type,
+        "annotations": merge_objects(json!(template), json!({ "displayName": request.display_name, "tags": tags })),
     });
-    strip_nulls(&mut wanted);
+    strip_nulls(&mut spec);
+
     COMMANDS
-        .change(&call, &name, Verb::Create(wanted.to_string()), None)
+        .change(&call, &name, Verb::Create(spec.to_string()), None)
         .await?;
     Ok(json_response(
         json!({ "commandId": name, "commandArn": COMMANDS.arn(&call, &name) }),
@@ -103,6 +105,7 @@ async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError
         } = stored(&call, &name)?;
         json!({ "payload": { "content": STANDARD.encode(payload), "contentType": content_type } })
     };
+
     Ok(json_response(merge_objects(
         summary(&call, &name, &resource),
         payload,
@@ -112,17 +115,18 @@ async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError
 /// `UpdateCommand`.
 async fn update(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
     let (name, _) = COMMANDS.require(&call, &id)?;
-    let said: CommandRequest = parse_body(&body)?;
+    let request: CommandRequest = parse_body(&body)?;
     let patch = spec(&json!({
-        "description": said.description,
-        "deprecated": said.deprecated,
-        "annotations": said.display_name.map(|name| json!({ "displayName": name })),
+        "description": request.description,
+        "deprecated": request.deprecated,
+        "annotations": request.display_name.map(|name| json!({ "displayName": name })),
     }));
     COMMANDS
         .change(&call, &name, Verb::Merge(patch), None)
         .await?;
-    let (_, now) = COMMANDS.require(&call, &id)?;
-    Ok(json_response(summary(&call, &name, &now)))
+
+    let (_, updated) = COMMANDS.require(&call, &id)?;
+    Ok(json_response(summary(&call, &name, &updated)))
 }
 
 /// `DeleteCommand`. Idempotent, and immediate because executions hold their own copy.
@@ -139,24 +143,26 @@ async fn delete(call: Call, Segment(id): Segment) -> Result<Response, AwsError> 
 /// `ListCommands`.
 async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     one_of("namespace", parameters.get("namespace"), &[NAMESPACE])?;
-    let mut all = COMMANDS.all(&call);
+    let mut commands = COMMANDS.all(&call);
     if let Some(wanted) = parameters.get("commandParameterName") {
-        all.retain(|(_, one)| {
-            Template::from_resource(one).is_ok_and(|template| template.has(wanted))
+        commands.retain(|(_, resource)| {
+            Template::from_resource(resource).is_ok_and(|template| template.has(wanted))
         });
     }
+
     let wanted = MarkerPaging::by_age(&parameters, parameters.get("sortOrder"))?;
-    let (found, next) = wanted.page(
-        all,
+    let (page, next) = wanted.page(
+        commands,
         |(name, _)| name.clone(),
-        |(name, one)| COMMANDS.created_at(&call, name, one),
+        |(name, resource)| COMMANDS.created_at(&call, name, resource),
     );
-    let shown: Value = found
+
+    let summaries: Value = page
         .iter()
-        .map(|(name, one)| summary(&call, name, one))
+        .map(|(name, resource)| summary(&call, name, resource))
         .collect();
     Ok(json_response(
-        json!({ "commands": shown, "nextToken": next }),
+        json!({ "commands": summaries, "nextToken": next }),
     ))
 }
 
@@ -171,14 +177,14 @@ pub(super) fn stored(call: &Call, name: &Name) -> Result<Command, AwsError> {
 }
 
 fn summary(call: &Call, name: &Name, resource: &Resource) -> Value {
-    let said = value(resource);
+    let spec = value(resource);
     json!({
         "commandId": name,
         "commandArn": COMMANDS.arn(call, name),
         "namespace": NAMESPACE,
-        "displayName": said.pointer("/annotations/displayName"),
-        "description": said.get("description"),
-        "deprecated": said.get("deprecated") == Some(&Value::Bool(true)),
+        "displayName": spec.pointer("/annotations/displayName"),
+        "description": spec.get("description"),
+        "deprecated": spec.get("deprecated") == Some(&Value::Bool(true)),
         "pendingDeletion": false,
         "createdAt": COMMANDS.created_at(call, name, resource).seconds(),
         "lastUpdatedAt": resource.changed_at.seconds(),

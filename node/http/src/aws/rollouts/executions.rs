@@ -58,25 +58,28 @@ const fn is_released(execution: &Execution) -> bool {
 /// status to its AWS name.
 pub(super) fn listing(
     call: &Call,
-    of: ExecutionScope,
+    scope: ExecutionScope,
     status: Option<&str>,
-    word: fn(Status) -> &'static str,
+    status_name: fn(Status) -> &'static str,
 ) -> Result<Listing, AwsError> {
     let mut statuses = Status::ALL.to_vec();
-    statuses
-        .retain(|one| *one != Status::Waiting && status.is_none_or(|status| word(*one) == status));
+    statuses.retain(|candidate| {
+        *candidate != Status::Waiting
+            && status.is_none_or(|status| status_name(*candidate) == status)
+    });
     if statuses.is_empty() {
         return Err(AwsError::invalid("status is not a valid execution status"));
     }
-    let among = match call.authorize(Verb::Read, Area::Devices)?.0 {
+
+    let device_scope = match call.authorize(Verb::Read, Area::Devices)?.0 {
         AccessScope::Devices(devices) => Some(devices),
         AccessScope::Nothing | AccessScope::Everything => None,
     };
     Ok(Listing {
-        of,
+        of: scope,
         statuses,
         command: None,
-        among,
+        among: device_scope,
         after: None,
         limit: usize::MAX,
     })
@@ -87,26 +90,29 @@ pub(super) async fn page(
     call: &Call,
     parameters: &Parameters,
     listing: Listing,
-    is_wanted: impl Fn(&Execution) -> bool,
+    predicate: impl Fn(&Execution) -> bool,
 ) -> Result<(Vec<Execution>, Option<String>), AwsError> {
-    let (limit, mut after) = (limit(parameters, "maxResults")?, parameters.next_token()?);
-    let mut found = Vec::new();
+    let limit = limit(parameters, "maxResults")?;
+    let mut after = parameters.next_token()?;
+    let mut executions = Vec::new();
+
     for _ in 0..READS_PER_PAGE_MAX {
         let rest = Listing {
             after,
-            limit: limit - found.len(),
+            limit: limit - executions.len(),
             ..listing.clone()
         };
         let page = call.services.fleet.executions()?.list(rest).await?;
-        found.extend(
+        executions.extend(
             page.executions
                 .into_iter()
-                .filter(|one| is_released(one) && is_wanted(one)),
+                .filter(|execution| is_released(execution) && predicate(execution)),
         );
+
         after = page.next;
-        if after.is_none() || found.len() >= limit {
+        if after.is_none() || executions.len() >= limit {
             break;
         }
     }
-    Ok((found, after.as_deref().map(cursor::encode)))
+    Ok((executions, after.as_deref().map(cursor::encode)))
 }

@@ -96,6 +96,7 @@ impl JobSettings {
             let rules = abort.criteria_list.iter().map(Abort::spec);
             patch.insert("abort".into(), rules.collect::<Result<_, _>>()?);
         }
+
         if let Some(timeout) = &self.timeout {
             let minutes = timeout.in_progress_timeout_in_minutes;
             if minutes.is_some_and(|minutes| !(1..=MINUTES_MAX).contains(&minutes)) {
@@ -108,6 +109,7 @@ impl JobSettings {
                 minutes.map(|minutes| format!("{minutes}m")).into(),
             );
         }
+
         if let Some(retries) = &self.retries {
             patch.insert("retries".into(), Retry::spec(&retries.criteria_list)?);
         }
@@ -139,12 +141,13 @@ impl Rate {
 
     fn spec(&self) -> Value {
         let growth = self.exponential_rate.as_ref().map(|growth| {
-            let (every, of) = match growth.rate_increase_criteria {
+            let (every, counter) = match growth.rate_increase_criteria {
                 RateIncreaseCriteria::NumberOfNotifiedThings(every) => (every, "released"),
                 RateIncreaseCriteria::NumberOfSucceededThings(every) => (every, "succeeded"),
             };
-            let (start, factor) = (growth.base_rate_per_minute, growth.increment_factor);
-            json!({ "start": start, "factor": factor, "every": every, "of": of })
+            let start = growth.base_rate_per_minute;
+            let factor = growth.increment_factor;
+            json!({ "start": start, "factor": factor, "every": every, "of": counter })
         });
         json!({ "per_minute": self.maximum_per_minute.unwrap_or(PER_MINUTE), "exponential": growth })
     }
@@ -181,27 +184,28 @@ impl Abort {
 
 impl Retry {
     fn from_rollout(retries: rollouts::Retries) -> Vec<Self> {
-        let each = if retries.total < retries.failed + retries.timed_out {
+        let criteria = if retries.total < retries.failed + retries.timed_out {
             vec![("ALL", retries.total)]
         } else {
             vec![("FAILED", retries.failed), ("TIMED_OUT", retries.timed_out)]
         };
-        let each = each.into_iter().filter(|(_, times)| *times > 0);
-        each.map(|(word, number_of_retries)| Self {
-            failure_type: word.into(),
-            number_of_retries,
-        })
-        .collect()
+        let criteria = criteria.into_iter().filter(|(_, count)| *count > 0);
+        criteria
+            .map(|(failure, number_of_retries)| Self {
+                failure_type: failure.into(),
+                number_of_retries,
+            })
+            .collect()
     }
 
-    fn spec(all: &[Self]) -> Result<Value, AwsError> {
-        let mut said: Vec<_> = all
+    fn spec(criteria: &[Self]) -> Result<Value, AwsError> {
+        let mut pairs: Vec<_> = criteria
             .iter()
-            .map(|one| (one.failure_type.as_str(), one.number_of_retries))
+            .map(|retry| (retry.failure_type.as_str(), retry.number_of_retries))
             .collect();
-        said.sort_unstable();
-        let (failed, timed_out) = match *said.as_slice() {
-            [("ALL", times)] => return Ok(times.into()),
+        pairs.sort_unstable();
+        let (failed, timed_out) = match *pairs.as_slice() {
+            [("ALL", count)] => return Ok(count.into()),
             [("FAILED", failed)] => (failed, 0),
             [("TIMED_OUT", timed_out)] => (0, timed_out),
             [("FAILED", failed), ("TIMED_OUT", timed_out)] => (failed, timed_out),

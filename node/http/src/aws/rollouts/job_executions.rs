@@ -45,44 +45,48 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
 }
 
 /// `ListJobExecutionsForThing`, `DescribeJobExecution`, and the calls of `iot-jobs-data` that a token signs.
-async fn of_either_plane(call: Call, asking: JobsDataRequest) -> Result<Response, AwsError> {
-    let verb = if asking.method == Method::GET {
+async fn of_either_plane(call: Call, request: JobsDataRequest) -> Result<Response, AwsError> {
+    let verb = if request.method == Method::GET {
         Read
     } else {
         Write
     };
-    let device = authorize_thing(&call, verb, &asking.thing).await?;
+    let device = authorize_thing(&call, verb, &request.thing).await?;
     if call.is_for_jobs_data || verb == Write {
         // Responses include the job document.
         JOBS.authorize(&call, Read)?;
-        return asking.execute(&call.services).await;
+        return request.execute(&call.services).await;
     }
-    let parameters = &asking.parameters;
-    let Some(job) = &asking.job else {
+
+    let parameters = &request.parameters;
+    let Some(job) = &request.job else {
         return list(
             &call,
             parameters,
             ExecutionScope::RolloutsOf(device),
-            |one| {
+            |execution| {
                 let namespace = parameters.get("namespaceId");
-                matches!(&one.task, Task::Job(own) if own.as_ref().map(Name::as_str) == namespace)
+                matches!(&execution.task, Task::Job(own) if own.as_ref().map(Name::as_str) == namespace)
                     && parameters
                         .get("jobId")
-                        .is_none_or(|job| job == one.name.as_str())
+                        .is_none_or(|job| job == execution.name.as_str())
             },
         )
         .await;
     };
-    let one = find_execution(&call, &device, job, parameters.get("executionNumber")).await?;
-    let deadline = one.deadline.filter(|_| one.status == Status::InProgress);
-    let more = json!({
-        "forceCanceled": (one.status == Status::Canceled).then_some(one.started_at.is_some()),
-        "statusDetails": { "detailsMap": Some(&one.details).filter(|said| !said.is_empty()) },
-        "versionNumber": one.version,
+
+    let execution = find_execution(&call, &device, job, parameters.get("executionNumber")).await?;
+    let deadline = execution
+        .deadline
+        .filter(|_| execution.status == Status::InProgress);
+    let extra_fields = json!({
+        "forceCanceled": (execution.status == Status::Canceled).then_some(execution.started_at.is_some()),
+        "statusDetails": { "detailsMap": Some(&execution.details).filter(|said| !said.is_empty()) },
+        "versionNumber": execution.version,
         "approximateSecondsBeforeTimedOut": deadline.map(|at| at.since(call.services.clock.wall()).as_secs()),
     });
     Ok(json_response(
-        json!({ "execution": merge_objects(merge_objects(names(&call, &one), summary(&one)), more) }),
+        json!({ "execution": merge_objects(merge_objects(names(&call, &execution), summary(&execution)), extra_fields) }),
     ))
 }
 
@@ -92,8 +96,8 @@ async fn of_job(
     Segment(id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let of = ExecutionScope::Rollout(Job::find_visible(&call, &id).await?.rollout.id());
-    list(&call, &parameters, of, |_| true).await
+    let scope = ExecutionScope::Rollout(Job::find_visible(&call, &id).await?.rollout.id());
+    list(&call, &parameters, scope, |_| true).await
 }
 
 /// `CancelJobExecution`.
@@ -109,13 +113,15 @@ async fn cancel(
         expected_version: Option<u64>,
         status_details: Option<Value>,
     }
+
     let device = authorize_thing(&call, Write, &input::thing(&thing)?).await?;
-    let said: CancelJobExecutionRequest = parse_body(&body)?;
+    let options: CancelJobExecutionRequest = parse_body(&body)?;
+
     let request = Request::Cancel {
         source: find_execution(&call, &device, &job, None).await?.key.source,
         force: parameters.flag("force")?,
-        expected_version: said.expected_version,
-        details: said.status_details.as_ref().map(details).transpose()?,
+        expected_version: options.expected_version,
+        details: options.status_details.as_ref().map(details).transpose()?,
     };
     request_execution(&call, &device, request).await?;
     Ok(json_response(json!({})))
@@ -147,42 +153,48 @@ async fn find_execution(
 ) -> Result<Execution, AwsError> {
     let source = Source::Rollout(Job::find(call, job)?.rollout.id());
     let execution = request_execution(call, device, Request::Get(source)).await?;
-    let is_meant = number.is_none_or(|number| number.parse() == Ok(execution.number));
-    is_meant.then_some(execution).ok_or_else(unknown)
+    let number_matches = number.is_none_or(|number| number.parse() == Ok(execution.number));
+    number_matches.then_some(execution).ok_or_else(unknown)
 }
 
 async fn list(
     call: &Call,
     parameters: &Parameters,
-    of: ExecutionScope,
-    is_wanted: impl Fn(&Execution) -> bool,
+    scope: ExecutionScope,
+    predicate: impl Fn(&Execution) -> bool,
 ) -> Result<Response, AwsError> {
-    let listing = listing(call, of, parameters.get("status"), Status::aws_job_status)?;
-    let (found, next) = page(call, parameters, listing, is_wanted).await?;
-    let shown = |one| {
+    let listing = listing(
+        call,
+        scope,
+        parameters.get("status"),
+        Status::aws_job_status,
+    )?;
+    let (executions, next) = page(call, parameters, listing, predicate).await?;
+
+    let summaries = |execution| {
         merge_objects(
-            names(call, one),
-            json!({ "jobExecutionSummary": summary(one) }),
+            names(call, execution),
+            json!({ "jobExecutionSummary": summary(execution) }),
         )
     };
-    let shown: Value = found.iter().map(shown).collect();
+    let summaries: Value = executions.iter().map(summaries).collect();
     Ok(json_response(
-        json!({ "executionSummaries": shown, "nextToken": next }),
+        json!({ "executionSummaries": summaries, "nextToken": next }),
     ))
 }
 
-fn names(call: &Call, one: &Execution) -> Value {
-    json!({ "jobId": one.name, "thingArn": call.arn("thing", one.key.device.as_str()) })
+fn names(call: &Call, execution: &Execution) -> Value {
+    json!({ "jobId": execution.name, "thingArn": call.arn("thing", execution.key.device.as_str()) })
 }
 
-fn summary(one: &Execution) -> Value {
-    let (after_failures, after_timeouts) = one.retries;
+fn summary(execution: &Execution) -> Value {
+    let (after_failures, after_timeouts) = execution.retries;
     json!({
-        "status": one.status.aws_job_status(),
-        "queuedAt": one.queued_at.seconds(),
-        "startedAt": one.started_at.map(Timestamp::seconds),
-        "lastUpdatedAt": one.updated_at.seconds(),
-        "executionNumber": one.number,
+        "status": execution.status.aws_job_status(),
+        "queuedAt": execution.queued_at.seconds(),
+        "startedAt": execution.started_at.map(Timestamp::seconds),
+        "lastUpdatedAt": execution.updated_at.seconds(),
+        "executionNumber": execution.number,
         "retryAttempt": after_failures + after_timeouts,
     })
 }

@@ -60,9 +60,9 @@ impl Scheduling {
         let time = |text: &str| parse_time(text).map(Timestamp::rfc3339);
         let windows = self.maintenance_windows.iter().map(|window| {
             window.spec().ok_or_else(|| {
-                let like = "one time on days of the week, like cron(30 22 ? * MON-FRI *)";
+                let hint = "one time on days of the week, like cron(30 22 ? * MON-FRI *)";
                 AwsError::invalid(format!(
-                    "{}: a maintenance window opens at {like}",
+                    "{}: a maintenance window opens at {hint}",
                     window.start_time
                 ))
             })
@@ -72,6 +72,7 @@ impl Scheduling {
             End::Cancel => "cancel",
             End::ForceCancel => "force_cancel",
         });
+
         Ok(json!({
             "start": self.start_time.as_deref().map(time).transpose()?,
             "end": self.end_time.as_deref().map(time).transpose()?,
@@ -120,22 +121,25 @@ fn days(field: &str) -> Option<Vec<&'static str>> {
     if matches!(field, "*" | "?") {
         return Some(days);
     }
-    let place = |day: &str| match day.parse::<usize>() {
+
+    let day_index = |day: &str| match day.parse::<usize>() {
         Ok(number @ 1..=7) => Some((number + 5) % 7),
-        _ => DAYS.iter().position(|one| one.eq_ignore_ascii_case(day)),
+        _ => DAYS.iter().position(|name| name.eq_ignore_ascii_case(day)),
     };
-    let mut named: Vec<&str> = Vec::new();
+    let mut selected: Vec<&str> = Vec::new();
     for range in field.split(',') {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let (first, last) = (place(first)?, place(last)?);
-        named.extend(
+        let first = day_index(first)?;
+        let last = day_index(last)?;
+        selected.extend(
             DAYS.iter()
                 .cycle()
                 .skip(first)
                 .take((last + 7 - first) % 7 + 1),
         );
     }
-    days.retain(|day| named.contains(day));
+
+    days.retain(|day| selected.contains(day));
     Some(days)
 }
 

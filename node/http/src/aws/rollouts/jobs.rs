@@ -87,7 +87,7 @@ struct JobRequest {
 impl JobRequest {
     /// Returns the job document. Fails if the job depends on another AWS service.
     fn document(&self) -> Result<&str, AwsError> {
-        let why = match &self.document {
+        let message = match &self.document {
             _ if self.document_source.is_some() => {
                 "S3 is not supported: pass `document` instead of documentSource"
             },
@@ -103,7 +103,7 @@ impl JobRequest {
             Some(text) => return Ok(text),
             None => "document is missing",
         };
-        Err(AwsError::invalid(why))
+        Err(AwsError::invalid(message))
     }
 }
 
@@ -121,6 +121,7 @@ impl Targets {
                 "targets must be 1 to {TARGETS_MAX} ARNs"
             )));
         }
+
         for arn in arns {
             if let Ok(group) = name_of(GROUPS.word, None, Some(arn)) {
                 self.groups.insert(GROUPS.require(call, &group)?.0);
@@ -177,19 +178,19 @@ impl Job {
 
     /// The job as a caller with read permission sees it.
     pub(super) async fn find_visible(call: &Call, id: &str) -> Result<Self, AwsError> {
-        let (services, scope) = (
-            &call.services,
-            call.authorize(Read, Area::Catalog(JOBS.kind))?,
-        );
+        let services = &call.services;
+        let scope = call.authorize(Read, Area::Catalog(JOBS.kind))?;
         let (name, resource) = JOBS.require(call, id)?;
         if !visibility::is_visible(services, &scope, (JOBS.kind, &name), &resource).await? {
             return Err(JOBS.unknown(id));
         }
+
         let mut job =
             Self::from_resource(call, &name, &resource).ok_or_else(|| JOBS.unknown(id))?;
-        let named = &mut job.rollout.definition.targets.devices;
-        let own = scope.filter_items(services, Vec::from_iter(named.clone()), |id| id.as_str());
-        *named = own.await.into_iter().collect();
+        let devices = &mut job.rollout.definition.targets.devices;
+        let in_scope =
+            scope.filter_items(services, Vec::from_iter(devices.clone()), |id| id.as_str());
+        *devices = in_scope.await.into_iter().collect();
         Ok(job)
     }
 
@@ -227,14 +228,14 @@ impl Job {
 
     fn summary(&self, call: &Call) -> Value {
         let Rollout { name, status, .. } = &self.rollout;
-        let more = json!({
+        let details = json!({
             "targetSelection": self.selection(),
             "status": self.status(),
             "createdAt": status.created_at.seconds(),
             "lastUpdatedAt": self.changed_at.seconds(),
             "completedAt": status.ended_at.map(Timestamp::seconds),
         });
-        merge_objects(heading(call, name, self.text("/description")), more)
+        merge_objects(heading(call, name, self.text("/description")), details)
     }
 
     fn check_open(&self) -> Result<(), AwsError> {
@@ -266,30 +267,34 @@ fn heading(call: &Call, name: &Name, description: Option<&str>) -> Value {
 
 /// `CreateJob`.
 async fn create(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let (name, said, pace): (_, JobRequest, JobSettings) =
+    let (name, request, settings): (_, JobRequest, JobSettings) =
         (parse_name(&id)?, parse_body(&body)?, parse_body(&body)?);
     let selection = one_of(
         "targetSelection",
-        said.target_selection.as_deref(),
+        request.target_selection.as_deref(),
         &SELECTIONS,
     )?;
-    let targets = Targets::default().with_arns(&call, &said.targets).await?;
-    let tags: BTreeMap<_, _> = entries(&said.tags).collect();
-    let wanted = json!({
-        "description": said.description,
+    let targets = Targets::default()
+        .with_arns(&call, &request.targets)
+        .await?;
+
+    let tags: BTreeMap<_, _> = entries(&request.tags).collect();
+    let job_spec = json!({
+        "description": request.description,
         "targets": targets.spec(&call, selection == Some("CONTINUOUS")),
-        "action": { "job": { "document": said.document()?, "namespace": said.namespace_id } },
+        "action": { "job": { "document": request.document()?, "namespace": request.namespace_id } },
         "rate": { "per_minute": job_config::PER_MINUTE },
-        "schedule": said.scheduling_config.as_ref().map(Scheduling::spec).transpose()?,
+        "schedule": request.scheduling_config.as_ref().map(Scheduling::spec).transpose()?,
         "annotations": { "groups": targets.groups, "tags": tags },
     });
-    let wanted = spec(&merge_objects(wanted, pace.patch()?.into()));
-    JOBS.change(&call, &name, Verb::Create(wanted), None)
+    let job_spec = spec(&merge_objects(job_spec, settings.patch()?.into()));
+
+    JOBS.change(&call, &name, Verb::Create(job_spec), None)
         .await?;
     Ok(json_response(heading(
         &call,
         &name,
-        said.description.as_deref(),
+        request.description.as_deref(),
     )))
 }
 
@@ -299,6 +304,7 @@ async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError
     let Rollout {
         definition, status, ..
     } = &job.rollout;
+
     let mut progress = Vec::new();
     if call
         .authorize(Read, Area::Catalog(JOBS.kind))?
@@ -311,8 +317,9 @@ async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError
             .progress(&[&job.rollout])
             .await?;
     }
+
     let cause = status.cancel.and_then(|_| status.cause());
-    let more = json!({
+    let details = json!({
         "targets": job.targets().arns(&call),
         "namespaceId": job.text("/action/job/namespace"),
         "forceCanceled": status.cancel.map(|cancel| cancel == Cancel::All),
@@ -321,19 +328,19 @@ async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError
         "jobProcessDetails": progress.first().map(|all| all.observed.counts.job_process_details()),
         "schedulingConfig": job.said.get("schedule").map(|_| Scheduling::from_rollout(&definition.schedule)),
     });
-    let shown = merge_objects(
-        merge_objects(job.summary(&call), more),
+    let description = merge_objects(
+        merge_objects(job.summary(&call), details),
         json!(JobSettings::from_definition(definition)),
     );
-    Ok(json_response(json!({ "job": shown })))
+    Ok(json_response(json!({ "job": description })))
 }
 
 /// `GetJobDocument`: returns the document verbatim.
 async fn document(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
     let job = Job::find_visible(&call, &id).await?;
-    let sent = job.rollout.definition.action.document();
+    let action_document = job.rollout.definition.action.document();
     Ok(json_response(
-        json!({ "document": job.text("/action/job/document").or(sent) }),
+        json!({ "document": job.text("/action/job/document").or(action_document) }),
     ))
 }
 
@@ -353,7 +360,8 @@ async fn update(call: Call, Segment(id): Segment, body: Bytes) -> Result<Respons
 async fn associate(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
     /// The rollout driver and other callers may change the rollout concurrently.
     const ATTEMPTS: usize = 8;
-    let said: JobRequest = parse_body(&body)?;
+    let request: JobRequest = parse_body(&body)?;
+
     for _ in 0..ATTEMPTS {
         let job = Job::find(&call, &id)?;
         job.check_open()?;
@@ -362,7 +370,8 @@ async fn associate(call: Call, Segment(id): Segment, body: Bytes) -> Result<Resp
                 "Targets can be added only to a CONTINUOUS job.",
             ));
         }
-        let targets = job.targets().with_arns(&call, &said.targets).await?;
+
+        let targets = job.targets().with_arns(&call, &request.targets).await?;
         let patch = json!({ "targets": targets.spec(&call, true), "annotations": { "groups": targets.groups } });
         match job
             .change(
@@ -373,9 +382,10 @@ async fn associate(call: Call, Segment(id): Segment, body: Bytes) -> Result<Resp
             .await
         {
             Err(error) if error.is(Exception::VersionConflict) => {},
-            done => return done,
+            result => return result,
         }
     }
+
     Err(AwsError::new(
         Exception::Throttling,
         "concurrent requests keep changing this job: retry",
@@ -389,19 +399,20 @@ async fn cancel(
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let said: JobRequest = parse_body(&body)?;
-    let which = if parameters.flag("force")? {
+    let request: JobRequest = parse_body(&body)?;
+    let cancel = if parameters.flag("force")? {
         Cancel::All
     } else {
         Cancel::Queued
     };
-    let steer = RolloutControl {
-        order: RolloutOperation::Abort(which),
-        reason: said.comment,
-        code: said.reason_code,
+    let control = RolloutControl {
+        order: RolloutOperation::Abort(cancel),
+        reason: request.comment,
+        code: request.reason_code,
     };
+
     Job::find(&call, &id)?
-        .change(&call, Verb::Steer(steer), None)
+        .change(&call, Verb::Steer(control), None)
         .await
 }
 
@@ -413,8 +424,8 @@ async fn delete(
 ) -> Result<Response, AwsError> {
     let job = Job::find(&call, &id)?;
     if !parameters.flag("force")? && job.rollout.status.state.is_live() {
-        let why = "The job is IN_PROGRESS: cancel it first, or use force.";
-        return Err(AwsError::new(Exception::InvalidStateTransition, why));
+        let message = "The job is IN_PROGRESS: cancel it first, or use force.";
+        return Err(AwsError::new(Exception::InvalidStateTransition, message));
     }
     job.change(&call, Verb::Delete, None).await
 }
@@ -426,7 +437,7 @@ async fn list(
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let hidden = visibility::hidden(&call.services, &scope, JOBS.kind).await?;
-    let wanted = MarkerPaging::by_age(&parameters, None)?;
+    let paging = MarkerPaging::by_age(&parameters, None)?;
     let status = one_of("status", parameters.get("status"), &STATUSES)?;
     let selection = one_of(
         "targetSelection",
@@ -437,15 +448,21 @@ async fn list(
         Some(name) => Some(GROUPS.id(&GROUPS.require(&call, name)?.0)),
         None => parameters.get("thingGroupId").map(str::to_owned),
     };
-    let is_for = |job: &Job, id: &str| job.targets().groups.iter().any(|one| GROUPS.id(one) == id);
-    let all = JOBS.all(&call).into_iter().filter_map(|(name, resource)| {
+
+    let targets_group = |job: &Job, id: &str| {
+        job.targets()
+            .groups
+            .iter()
+            .any(|group_name| GROUPS.id(group_name) == id)
+    };
+    let matching = JOBS.all(&call).into_iter().filter_map(|(name, resource)| {
         let job = Job::from_resource(&call, &name, &resource)?;
-        let is_wanted = !hidden.contains(&name)
+        let is_match = !hidden.contains(&name)
             && status.is_none_or(|status| status == job.status())
             && selection.is_none_or(|selection| selection == job.selection())
             && parameters.get("namespaceId") == job.text("/action/job/namespace")
-            && group.as_ref().is_none_or(|id| is_for(&job, id));
-        is_wanted.then(|| {
+            && group.as_ref().is_none_or(|id| targets_group(&job, id));
+        is_match.then(|| {
             (
                 job.rollout.id(),
                 job.rollout.status.created_at,
@@ -453,7 +470,8 @@ async fn list(
             )
         })
     });
-    let (jobs, next) = wanted.page(all.collect(), |(id, ..)| *id, |(_, at, _)| *at);
+
+    let (jobs, next) = paging.page(matching.collect(), |(id, ..)| *id, |(_, at, _)| *at);
     let jobs: Vec<_> = jobs.into_iter().map(|(.., summary)| summary).collect();
     Ok(json_response(json!({ "jobs": jobs, "nextToken": next })))
 }

@@ -83,25 +83,27 @@ impl JobsDataRequest {
     pub(crate) async fn execute(&self, services: &Services) -> Result<Response, AwsError> {
         let (operation, _) = self.operation()?;
         let body = if self.method == Method::GET {
-            let said = json!({
+            let params = json!({
                 "includeJobDocument": self.parameters.get("includeJobDocument"),
                 "executionNumber": self.parameters.get("executionNumber"),
             });
-            said.to_string().into()
+            params.to_string().into()
         } else {
             self.body.clone()
         };
-        let (asked, request) = jobs::parse(operation, None, &body);
+
+        let (request_context, request) = jobs::parse(operation, None, &body);
         let device = self.thing.clone().into();
         let reply = services
             .fleet
             .executions()?
             .request(&device, request?)
             .await??;
-        let reply = asked.fill_document(reply, |text| {
+
+        let reply = request_context.fill_document(reply, |text| {
             services.cluster.0.artifacts.fill_urls(text, &self.thing)
         })?;
-        let body = asked.accepted(&reply, JobTransport::Http, services.clock.wall());
+        let body = request_context.accepted(&reply, JobTransport::Http, services.clock.wall());
         Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
     }
 }
@@ -109,9 +111,9 @@ impl JobsDataRequest {
 /// Handles all four operations for a caller with a client certificate.
 pub(crate) async fn by_policy(
     caller: DataCaller,
-    asking: JobsDataRequest,
+    request: JobsDataRequest,
 ) -> Result<Response, AwsError> {
-    let (_, action) = asking.operation()?;
-    caller.authorize(action, asking.thing.as_str()).await?;
-    asking.execute(&caller.services).await
+    let (_, action) = request.operation()?;
+    caller.authorize(action, request.thing.as_str()).await?;
+    request.execute(&caller.services).await
 }

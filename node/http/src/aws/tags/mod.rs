@@ -74,51 +74,59 @@ impl TagTarget {
     fn from_arn(arn: &str) -> Result<Self, AwsError> {
         let resource = arn.splitn(6, ':').nth(5);
         let resource = resource.and_then(|resource| resource.split_once('/'));
-        let Some((word, name)) = resource else {
+        let Some((arn_type, name)) = resource else {
             return Err(AwsError::invalid(format!("{arn} is not an ARN")));
         };
-        if word == "thing" {
+
+        if arn_type == "thing" {
             return input::thing(name).map(Self::Thing);
         }
-        let mut stored = [POLICIES, TEMPLATES, RULES, AUTHORITIES].into_iter();
-        if let Some(sort) = stored.find(|sort| sort.word == word) {
-            return Ok(Self::Stored(sort, name.to_owned()));
+        let mut stored_types = [POLICIES, TEMPLATES, RULES, AUTHORITIES].into_iter();
+        if let Some(resource_type) =
+            stored_types.find(|resource_type| resource_type.word == arn_type)
+        {
+            return Ok(Self::Stored(resource_type, name.to_owned()));
         }
-        let sort = [GROUPS, TYPES, JOBS, COMMANDS]
+
+        let resource_type = [GROUPS, TYPES, JOBS, COMMANDS]
             .into_iter()
-            .find(|sort| sort.word == word);
-        let sort = sort.ok_or_else(|| {
+            .find(|resource_type| resource_type.word == arn_type);
+        let resource_type = resource_type.ok_or_else(|| {
             AwsError::invalid(format!("{arn}: this type of resource has no tags"))
         })?;
-        Ok(Self::InSpec(sort, name.to_owned()))
+        Ok(Self::InSpec(resource_type, name.to_owned()))
     }
 }
 
 /// The name in the catalog of the resource that an ARN ends with.
-fn stored_name(call: &Call, sort: AwsResourceType, text: &str) -> Result<ids::Name, AwsError> {
-    if sort.kind == AUTHORITIES.kind {
+fn stored_name(
+    call: &Call,
+    resource_type: AwsResourceType,
+    text: &str,
+) -> Result<ids::Name, AwsError> {
+    if resource_type.kind == AUTHORITIES.kind {
         return cas::name_of(call, text);
     }
-    sort.require(call, text).map(|(name, _)| name)
+    resource_type.require(call, text).map(|(name, _)| name)
 }
 
 /// Returns `true` if the kind stores its tags in `annotations`, with the other AWS-specific fields.
-fn is_annotated(sort: AwsResourceType) -> bool {
-    [JOBS.kind, COMMANDS.kind].contains(&sort.kind)
+fn is_annotated(resource_type: AwsResourceType) -> bool {
+    [JOBS.kind, COMMANDS.kind].contains(&resource_type.kind)
 }
 
 /// `TagResource`.
 async fn add(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: TagRequest = parse_body(&body)?;
-    let tags = entries(&said.tags).map(|(name, value)| (name, Value::from(value)));
-    change(&call, &said.resource_arn, tags.collect()).await
+    let request: TagRequest = parse_body(&body)?;
+    let tags = entries(&request.tags).map(|(name, value)| (name, Value::from(value)));
+    change(&call, &request.resource_arn, tags.collect()).await
 }
 
 /// `UntagResource`. Idempotent.
 async fn remove(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: TagRequest = parse_body(&body)?;
-    let tags = said.tag_keys.into_iter().map(|name| (name, Value::Null));
-    change(&call, &said.resource_arn, tags.collect()).await
+    let request: TagRequest = parse_body(&body)?;
+    let tags = request.tag_keys.into_iter().map(|name| (name, Value::Null));
+    change(&call, &request.resource_arn, tags.collect()).await
 }
 
 async fn change(call: &Call, arn: &str, tags: Map<String, Value>) -> Result<Response, AwsError> {
@@ -128,34 +136,36 @@ async fn change(call: &Call, arn: &str, tags: Map<String, Value>) -> Result<Resp
             let scope = call.authorize(Verb::Write, Area::Devices)?;
             let patch = Bytes::from(patch.to_string());
             edit(call, &scope, &thing, |device| {
-                let now = &device.record.attributes;
-                let is_so = now.patched(&patch).is_ok_and(|next| next == *now);
-                Ok((!is_so).then(|| patch.clone()))
+                let current = &device.record.attributes;
+                let is_unchanged = current.patched(&patch).is_ok_and(|next| next == *current);
+                Ok((!is_unchanged).then(|| patch.clone()))
             })
             .await
         },
-        TagTarget::Stored(sort, name) => {
-            sort.authorize(call, Verb::Write)?;
-            let name = stored_name(call, sort, &name)?;
-            store::merge(call, sort, &name, tags).await?;
-            let location = format!("/api/v1/{}/{name}", sort.kind.plural());
+        TagTarget::Stored(resource_type, name) => {
+            resource_type.authorize(call, Verb::Write)?;
+            let name = stored_name(call, resource_type, &name)?;
+            store::merge(call, resource_type, &name, tags).await?;
+            let location = format!("/api/v1/{}/{name}", resource_type.kind.plural());
             Ok(([(header::LOCATION, location)], json_response(json!({}))).into_response())
         },
-        TagTarget::InSpec(sort, name) => {
-            sort.authorize(call, Verb::Write)?;
-            let (name, before) = sort.require(call, &name)?;
-            let patch = if is_annotated(sort) {
+        TagTarget::InSpec(resource_type, name) => {
+            resource_type.authorize(call, Verb::Write)?;
+            let (name, before) = resource_type.require(call, &name)?;
+
+            let patch = if is_annotated(resource_type) {
                 json!({ "annotations": patch })
             } else {
                 patch
             };
             let verb = catalog::Verb::Merge(patch.to_string());
-            sort.change(call, &name, verb, None).await?;
-            let after = sort.find(call, &name);
+            resource_type.change(call, &name, verb, None).await?;
+
+            let after = resource_type.find(call, &name);
             let after = after.map(|after| spec_fields(&after)).unwrap_or_default();
             let change = Change::replaced(Some(&spec_fields(&before)), &after);
             // The audit log takes the name from this header.
-            let location = format!("/api/v1/{}/{name}", sort.kind.plural());
+            let location = format!("/api/v1/{}/{name}", resource_type.kind.plural());
             let location = [(header::LOCATION, location)];
             Ok((location, Extension(change), json_response(json!({}))).into_response())
         },
@@ -166,31 +176,34 @@ async fn change(call: &Call, arn: &str, tags: Map<String, Value>) -> Result<Resp
 async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     let arn = parameters.get("resourceArn");
     let arn = arn.ok_or_else(|| AwsError::invalid("resourceArn is missing"))?;
+
     let tags = match TagTarget::from_arn(arn)? {
         TagTarget::Thing(thing) => {
             let scope = call.authorize(Verb::Read, Area::Devices)?;
             let device = find_thing(&call, &scope, &thing).await?;
             json!(device.record.attributes.tags)
         },
-        TagTarget::Stored(sort, name) => {
-            sort.authorize(&call, Verb::Read)?;
-            let name = stored_name(&call, sort, &name)?;
-            Value::Object(store::get(&call, sort, &name).await?)
+        TagTarget::Stored(resource_type, name) => {
+            resource_type.authorize(&call, Verb::Read)?;
+            let name = stored_name(&call, resource_type, &name)?;
+            Value::Object(store::get(&call, resource_type, &name).await?)
         },
-        TagTarget::InSpec(sort, name) => {
-            let scope = call.authorize(Verb::Read, Area::Catalog(sort.kind))?;
-            let (id, one) = sort.require(&call, &name)?;
-            if !is_visible(&call.services, &scope, (sort.kind, &id), &one).await? {
-                return Err(sort.unknown(&name));
+        TagTarget::InSpec(resource_type, name) => {
+            let scope = call.authorize(Verb::Read, Area::Catalog(resource_type.kind))?;
+            let (id, resource) = resource_type.require(&call, &name)?;
+            if !is_visible(&call.services, &scope, (resource_type.kind, &id), &resource).await? {
+                return Err(resource_type.unknown(&name));
             }
-            let place = if is_annotated(sort) {
+
+            let pointer = if is_annotated(resource_type) {
                 "/annotations/tags"
             } else {
                 "/tags"
             };
-            json!(value(&one).pointer(place))
+            json!(value(&resource).pointer(pointer))
         },
     };
+
     let tags = tags.as_object().into_iter().flatten();
     let tags = tags.map(|(name, value)| json!({ "Key": name, "Value": value }));
     Ok(json_response(json!({ "tags": tags.collect::<Vec<_>>() })))

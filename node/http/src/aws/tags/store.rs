@@ -16,8 +16,8 @@ const ATTEMPTS: usize = 3;
 
 type Tags = Map<String, Value>;
 
-fn key(sort: AwsResourceType, name: &Name) -> String {
-    format!("aws-tags/{}/{name}", sort.word)
+fn key(resource_type: AwsResourceType, name: &Name) -> String {
+    format!("aws-tags/{}/{name}", resource_type.word)
 }
 
 fn parsed(stored: Option<&str>) -> Tags {
@@ -45,28 +45,37 @@ fn check(tags: &Tags) -> Result<(), AwsError> {
     )))
 }
 
-pub(crate) async fn get(call: &Call, sort: AwsResourceType, name: &Name) -> Result<Tags, AwsError> {
-    let stored = call.services.fleet.kv()?.get(&key(sort, name)).await?;
+pub(crate) async fn get(
+    call: &Call,
+    resource_type: AwsResourceType,
+    name: &Name,
+) -> Result<Tags, AwsError> {
+    let stored = call
+        .services
+        .fleet
+        .kv()?
+        .get(&key(resource_type, name))
+        .await?;
     Ok(parsed(stored.as_deref()))
 }
 
 /// Sets the tags of a new resource, or removes those of a deleted one.
 pub(crate) async fn set(
     call: &Call,
-    sort: AwsResourceType,
+    resource_type: AwsResourceType,
     name: &Name,
     tags: Tags,
 ) -> Result<(), AwsError> {
-    let has_none = tags.is_empty();
-    let stored = update(call, sort, name, |old| old.clone_from(&tags)).await;
+    let is_empty = tags.is_empty();
+    let result = update(call, resource_type, name, |old| old.clone_from(&tags)).await;
     // Ignore a failure if there are no tags to store, because the resource has already changed.
-    if has_none { Ok(()) } else { stored }
+    if is_empty { Ok(()) } else { result }
 }
 
 /// Adds tags, and removes those whose value is `null`.
 pub(crate) async fn merge(
     call: &Call,
-    sort: AwsResourceType,
+    resource_type: AwsResourceType,
     name: &Name,
     patch: Tags,
 ) -> Result<(), AwsError> {
@@ -74,17 +83,19 @@ pub(crate) async fn merge(
         tags.extend(patch.clone());
         tags.retain(|_, value| !value.is_null());
     };
-    update(call, sort, name, edit).await
+    update(call, resource_type, name, edit).await
 }
 
 async fn update(
     call: &Call,
-    sort: AwsResourceType,
+    resource_type: AwsResourceType,
     name: &Name,
     edit: impl Fn(&mut Tags),
 ) -> Result<(), AwsError> {
-    let (store, key) = (call.services.fleet.kv()?, key(sort, name));
+    let store = call.services.fleet.kv()?;
+    let key = key(resource_type, name);
     let mut stored = store.get(&key).await?;
+
     for _ in 0..ATTEMPTS {
         let before = parsed(stored.as_deref());
         let mut tags = before.clone();
@@ -93,13 +104,14 @@ async fn update(
             return Ok(());
         }
         check(&tags)?;
-        let until = if tags.is_empty() {
+
+        let expires_at = if tags.is_empty() {
             call.services.clock.shared()
         } else {
             KvStore::FOREVER
         };
         let text = Value::Object(tags).to_string();
-        stored = store.swap(&key, stored, text.clone(), until).await?;
+        stored = store.swap(&key, stored, text.clone(), expires_at).await?;
         if stored == Some(text) {
             return Ok(());
         }

@@ -101,8 +101,8 @@ impl MockAuthenticator {
     }
 }
 
-fn unauthenticated<T>(why: &'static str) -> Result<T, AuthenticationError> {
-    Err(AuthenticationError::Unauthenticated(why.into()))
+fn unauthenticated<T>(reason: &'static str) -> Result<T, AuthenticationError> {
+    Err(AuthenticationError::Unauthenticated(reason.into()))
 }
 
 impl Gatekeeper for MockAuthenticator {

@@ -13,23 +13,24 @@ const LAMP: &str = "/api/v1/devices/lamp/heartbeat";
 
 #[tokio::test]
 async fn device_sends_only_its_own_heartbeat() {
-    let door = SecureApi::new().await;
-    let lamp = door.as_device("lamp");
+    let api = SecureApi::new().await;
+    let lamp = api.as_device("lamp");
     let send = async |uri: &str| call(&lamp, "POST", uri, &[JSON], "{}".to_owned()).await;
     assert_eq!(
         send(LAMP).await.status,
         200,
         "the device need not be registered"
     );
-    door.node.add_device("door", "{}").await;
+
+    api.node.add_device("door", "{}").await;
     let refused = send("/api/v1/devices/door/heartbeat").await;
     let refused = refused.assert_problem(403, "forbidden");
     let detail = "a device certificate gives access only to the resources of that device";
     assert_eq!(refused["detail"], detail);
+
     let state = async |id: &str| {
-        let found = door.node.services.devices.get(&device(id)).await;
-        found
-            .expect("readable")
+        let view = api.node.services.devices.get(&device(id)).await;
+        view.expect("readable")
             .expect("a device")
             .record
             .presence
@@ -43,18 +44,19 @@ async fn device_sends_only_its_own_heartbeat() {
 
 #[tokio::test]
 async fn other_callers_need_write_permission() {
-    let door = SecureApi::new().await;
-    door.node.add_device("lamp", "{}").await;
-    send_request(&door, "POST", LAMP, &[JSON], "{}")
+    let api = SecureApi::new().await;
+    api.node.add_device("lamp", "{}").await;
+    send_request(&api, "POST", LAMP, &[JSON], "{}")
         .await
         .assert_problem(401, "unauthorized");
+
     for (name, status) in [("viewer", 403), ("operator", 200)] {
-        let token = door.people.token(name, role(name));
+        let token = api.people.token(name, role(name));
         let token = (token.0, token.1.as_str());
-        let answer = send_request(&door, "POST", LAMP, &[token, JSON], "{}").await;
-        assert_eq!(answer.status, status, "{name}");
+        let response = send_request(&api, "POST", LAMP, &[token, JSON], "{}").await;
+        assert_eq!(response.status, status, "{name}");
         let unknown = "/api/v1/devices/nowhere/heartbeat";
-        let answer = send_request(&door, "POST", unknown, &[token, JSON], "{}").await;
-        assert_eq!(answer.status, if status == 200 { 404 } else { 403 });
+        let response = send_request(&api, "POST", unknown, &[token, JSON], "{}").await;
+        assert_eq!(response.status, if status == 200 { 404 } else { 403 });
     }
 }

@@ -29,13 +29,13 @@ use crate::{
 type Header<'a> = (&'a str, &'a str);
 
 async fn send_request(
-    door: &SecureApi,
+    api: &SecureApi,
     method: &str,
     uri: &str,
     headers: &[Header<'_>],
     body: &str,
 ) -> TestResponse {
-    call(&door.router, method, uri, headers, body.to_owned()).await
+    call(&api.router, method, uri, headers, body.to_owned()).await
 }
 
 fn names(answer: &TestResponse) -> Vec<String> {
@@ -46,50 +46,56 @@ fn names(answer: &TestResponse) -> Vec<String> {
 
 #[tokio::test]
 async fn missing_credentials_are_401() {
-    let door = SecureApi::new().await;
+    let api = SecureApi::new().await;
     for uri in ["/api/v1/devices", "/api/v1/me", "/metrics"] {
-        let refused = send_request(&door, "GET", uri, &[], "").await;
+        let refused = send_request(&api, "GET", uri, &[], "").await;
         refused.assert_problem(401, "unauthorized");
         assert_eq!(refused.header("www-authenticate"), "Bearer");
     }
+
     let wrong = [("authorization", "Bearer umbel_pat_nobody")];
-    let refused = send_request(&door, "GET", "/api/v1/devices", &wrong, "").await;
+    let refused = send_request(&api, "GET", "/api/v1/devices", &wrong, "").await;
     let refused = refused.assert_problem(401, "unauthorized");
     assert_eq!(refused["detail"], "there is no such token");
+
     // Probes need no credentials, and an unknown path is 404 for every caller.
     assert_eq!(
-        send_request(&door, "GET", "/livez", &[], "").await.status,
+        send_request(&api, "GET", "/livez", &[], "").await.status,
         200
     );
-    let nowhere = send_request(&door, "GET", "/api/v1/nowhere", &[], "").await;
-    nowhere.assert_problem(404, "not-found");
+    let not_found = send_request(&api, "GET", "/api/v1/nowhere", &[], "").await;
+    not_found.assert_problem(404, "not-found");
 }
 
 #[tokio::test]
 async fn token_just_created_on_another_node_is_not_rejected() {
-    let door = SecureApi::new().await;
-    let late = [("authorization", "Bearer umbel_pat_late")];
-    let hears = |heard| *door.people.late.lock().expect("no panic") = Some(heard);
-    hears(Err(AuthenticationError::Catalog(Refused::NoQuorum)));
-    let asked = send_request(&door, "GET", "/api/v1/devices", &late, "").await;
-    asked.assert_problem(503, "no-quorum");
-    assert!(!asked.header("retry-after").is_empty());
-    hears(Ok(None));
-    let asked = send_request(&door, "GET", "/api/v1/devices", &late, "").await;
-    asked.assert_problem(401, "unauthorized");
-    hears(Ok(Some("late")));
-    let asked = send_request(&door, "GET", "/api/v1/devices", &late, "").await;
-    assert_eq!(asked.status, 200);
+    let api = SecureApi::new().await;
+    let headers = [("authorization", "Bearer umbel_pat_late")];
+    let set_lookup = |result| *api.people.late.lock().expect("no panic") = Some(result);
+
+    set_lookup(Err(AuthenticationError::Catalog(Refused::NoQuorum)));
+    let response = send_request(&api, "GET", "/api/v1/devices", &headers, "").await;
+    response.assert_problem(503, "no-quorum");
+    assert!(!response.header("retry-after").is_empty());
+
+    set_lookup(Ok(None));
+    let response = send_request(&api, "GET", "/api/v1/devices", &headers, "").await;
+    response.assert_problem(401, "unauthorized");
+
+    set_lookup(Ok(Some("late")));
+    let response = send_request(&api, "GET", "/api/v1/devices", &headers, "").await;
+    assert_eq!(response.status, 200);
 }
 
 #[tokio::test]
 async fn viewer_is_read_only() {
-    let door = SecureApi::new().await;
-    door.node.add_device("lamp", "{}").await;
-    let token = door.people.token("watch", role("viewer"));
+    let api = SecureApi::new().await;
+    api.node.add_device("lamp", "{}").await;
+    let token = api.people.token("watch", role("viewer"));
     let token = (token.0, token.1.as_str());
-    let device = send_request(&door, "GET", "/api/v1/devices/lamp", &[token], "").await;
+    let device = send_request(&api, "GET", "/api/v1/devices/lamp", &[token], "").await;
     assert_eq!(device.status, 200);
+
     for (method, uri) in [
         ("PATCH", "/api/v1/devices/lamp"),
         ("DELETE", "/api/v1/devices/lamp"),
@@ -97,7 +103,7 @@ async fn viewer_is_read_only() {
         ("POST", "/api/v1/cluster/tokens"),
         ("GET", "/api/v1/cluster/backup"),
     ] {
-        let refused = send_request(&door, method, uri, &[token, JSON], "{}").await;
+        let refused = send_request(&api, method, uri, &[token, JSON], "{}").await;
         let refused = refused.assert_problem(403, "forbidden");
         let detail = refused["detail"].as_str().expect("text");
         assert!(
@@ -105,7 +111,8 @@ async fn viewer_is_read_only() {
             "{detail}"
         );
     }
-    let me = send_request(&door, "GET", "/api/v1/me", &[token], "")
+
+    let me = send_request(&api, "GET", "/api/v1/me", &[token], "")
         .await
         .json();
     assert_eq!(me["name"], "token:watch");
@@ -114,21 +121,23 @@ async fn viewer_is_read_only() {
 
 #[tokio::test]
 async fn site_scope_limits_device_access() {
-    let door = SecureApi::new().await;
-    door.node.add_device("here", r#"{"site":"hq"}"#).await;
-    door.node.add_device("there", r#"{"site":"plant"}"#).await;
+    let api = SecureApi::new().await;
+    api.node.add_device("here", r#"{"site":"hq"}"#).await;
+    api.node.add_device("there", r#"{"site":"plant"}"#).await;
     for client in ["here", "there", "an app"] {
-        door.node.connect(client).await;
+        api.node.connect(client).await;
     }
-    let token = door.people.token("hq", hq_operator());
+
+    let token = api.people.token("hq", hq_operator());
     let token = (token.0, token.1.as_str());
-    let get = async |uri: &str| send_request(&door, "GET", uri, &[token], "").await;
+    let get = async |uri: &str| send_request(&api, "GET", uri, &[token], "").await;
     assert_eq!(names(&get("/api/v1/devices").await), ["here"]);
     assert_eq!(names(&get("/api/v1/clients").await), ["here"]);
     for count in ["count?q=*", "counts?by=site"] {
-        let counted = get(&format!("/api/v1/devices/{count}")).await.json();
-        assert_eq!(counted["count"], 1, "{count}");
+        let body = get(&format!("/api/v1/devices/{count}")).await.json();
+        assert_eq!(body["count"], 1, "{count}");
     }
+
     // A device outside the scope is indistinguishable from a missing one.
     for name in ["there", "nowhere"] {
         for path in ["devices/{}", "devices/{}/shadows/$classic", "clients/{}"] {
@@ -137,10 +146,11 @@ async fn site_scope_limits_device_access() {
             assert_eq!(hidden["detail"], format!("there is no device `{name}`"));
         }
     }
+
     let change = async |method: &str, name: &str, body: &str| {
-        let kind = if method == "PUT" { JSON } else { MERGE };
+        let content_type = if method == "PUT" { JSON } else { MERGE };
         let uri = format!("/api/v1/devices/{name}");
-        send_request(&door, method, &uri, &[token, kind], body).await
+        send_request(&api, method, &uri, &[token, content_type], body).await
     };
     assert_eq!(
         change("PATCH", "here", r#"{"type":"lamp"}"#).await.status,
@@ -149,6 +159,7 @@ async fn site_scope_limits_device_access() {
     change("PATCH", "there", "{}")
         .await
         .assert_problem(404, "not-found");
+
     // A caller cannot move or create a device outside its scope.
     for (method, name) in [("PATCH", "here"), ("PUT", "here"), ("PUT", "new")] {
         let refused = change(method, name, r#"{"site":"plant"}"#).await;
@@ -160,47 +171,58 @@ async fn site_scope_limits_device_access() {
 
 #[tokio::test]
 async fn site_scope_limits_site_access() {
-    let door = SecureApi::new().await;
-    let admin = door.people.token("admin", role("admin"));
-    let hq = door.people.token("hq", hq_operator());
+    let api = SecureApi::new().await;
+    let admin = api.people.token("admin", role("admin"));
+    let hq = api.people.token("hq", hq_operator());
     let (admin, hq) = ((admin.0, admin.1.as_str()), (hq.0, hq.1.as_str()));
     let body = r#"{"spec":{"description":"x"}}"#;
     for site in ["hq", "plant"] {
         let uri = format!("/api/v1/sites/{site}");
-        let made = send_request(&door, "PUT", &uri, &[admin, JSON], body).await;
-        assert_eq!(made.status, 201);
+        let creation = send_request(&api, "PUT", &uri, &[admin, JSON], body).await;
+        assert_eq!(creation.status, 201);
     }
-    let sites = send_request(&door, "GET", "/api/v1/sites", &[hq], "")
+
+    let sites = send_request(&api, "GET", "/api/v1/sites", &[hq], "")
         .await
         .json();
     assert_eq!(sites["items"].as_array().map(Vec::len), Some(1));
     assert_eq!(sites["items"][0]["name"], "hq");
-    let changed = r#"{"spec":{"description":"y"}}"#;
-    for (method, kind) in [
+
+    let new_spec = r#"{"spec":{"description":"y"}}"#;
+    for (method, content_type) in [
         ("GET", JSON),
         ("PUT", JSON),
         ("PATCH", MERGE),
         ("DELETE", JSON),
     ] {
-        let hidden = send_request(&door, method, "/api/v1/sites/plant", &[hq, kind], changed).await;
+        let hidden = send_request(
+            &api,
+            method,
+            "/api/v1/sites/plant",
+            &[hq, content_type],
+            new_spec,
+        )
+        .await;
         hidden.assert_problem(404, "not-found");
     }
-    let change = send_request(&door, "PUT", "/api/v1/sites/hq", &[hq, JSON], changed).await;
+    let change = send_request(&api, "PUT", "/api/v1/sites/hq", &[hq, JSON], new_spec).await;
     assert_eq!(change.status, 200);
-    let made = r#"{"name":"quay","spec":{}}"#;
-    let refused = send_request(&door, "POST", "/api/v1/sites", &[hq, JSON], made).await;
+
+    let creation = r#"{"name":"quay","spec":{}}"#;
+    let refused = send_request(&api, "POST", "/api/v1/sites", &[hq, JSON], creation).await;
     refused.assert_problem(403, "forbidden");
 }
 
 #[tokio::test]
 async fn event_stream_follows_permission_changes() {
-    let door = SecureApi::new().await;
-    door.node.add_device("here", r#"{"site":"hq"}"#).await;
-    door.node.add_device("there", r#"{"site":"plant"}"#).await;
-    let token = door.people.token("hq", hq_operator());
+    let api = SecureApi::new().await;
+    api.node.add_device("here", r#"{"site":"hq"}"#).await;
+    api.node.add_device("there", r#"{"site":"plant"}"#).await;
+    let token = api.people.token("hq", hq_operator());
     let headers = [(token.0, token.1.as_str())];
+
     let stream = call_streaming(
-        &door.router,
+        &api.router,
         "GET",
         "/api/v1/events",
         &headers,
@@ -208,6 +230,7 @@ async fn event_stream_follows_permission_changes() {
     )
     .await;
     assert_eq!(stream.status(), 200);
+
     let mut stream = stream.into_body().into_data_stream();
     let mut text = String::new();
     let mut read_until = async |end: &str| {
@@ -220,38 +243,42 @@ async fn event_stream_follows_permission_changes() {
         }
         (text.clone(), false)
     };
+
     read_until(": umbel").await;
-    door.node.update_shadow("there").await;
-    door.node.update_shadow("here").await;
-    let (seen, _) = read_until("\"here\"").await;
-    assert!(!seen.contains("there"), "{seen}");
+    api.node.update_shadow("there").await;
+    api.node.update_shadow("here").await;
+    let (received, _) = read_until("\"here\"").await;
+    assert!(!received.contains("there"), "{received}");
+
     // A permission change applies to the open stream.
-    door.people.token("hq", role("viewer"));
-    door.node.update_shadow("there").await;
+    api.people.token("hq", role("viewer"));
+    api.node.update_shadow("there").await;
     read_until("\"there\"").await;
-    door.people.revoke("hq");
+    api.people.revoke("hq");
     assert!(read_until("never").await.1, "the stream has ended");
 }
 
 #[tokio::test]
 async fn session_writes_require_a_csrf_token() {
-    let door = SecureApi::new().await;
+    let api = SecureApi::new().await;
     let login = |password: &str| json!({ "name": "anna", "password": password }).to_string();
-    let ask = async |method: &str, uri: &str, headers: &[Header<'_>], body: &str| {
-        send_request(&door, method, uri, headers, body).await
+    let send = async |method: &str, uri: &str, headers: &[Header<'_>], body: &str| {
+        send_request(&api, method, uri, headers, body).await
     };
-    let wrong = ask("POST", "/api/v1/login", &[JSON], &login("horse")).await;
+
+    let wrong = send("POST", "/api/v1/login", &[JSON], &login("horse")).await;
     wrong.assert_problem(401, "unauthorized");
-    let come = ask("POST", "/api/v1/login", &[JSON], &login(PASSWORD)).await;
-    assert_eq!(come.status, 200, "{come:?}");
-    let cookie = come.header("set-cookie");
+    let logged_in = send("POST", "/api/v1/login", &[JSON], &login(PASSWORD)).await;
+    assert_eq!(logged_in.status, 200, "{logged_in:?}");
+
+    let cookie = logged_in.header("set-cookie");
     let (pair, rest) = cookie.split_once(';').expect("attributes");
     assert!(pair.starts_with("__Host-umbel="), "{cookie}");
     assert_eq!(
         rest,
         " Path=/; Max-Age=3600; Secure; HttpOnly; SameSite=Strict"
     );
-    let (cookie, me) = (("cookie", pair), come.json());
+    let (cookie, me) = (("cookie", pair), logged_in.json());
     assert_eq!(
         (&me["name"], &me["by"]),
         (&json!("anna"), &json!("session"))
@@ -259,22 +286,25 @@ async fn session_writes_require_a_csrf_token() {
 
     let device = "/api/v1/devices/lamp";
     assert_eq!(
-        ask("GET", "/api/v1/devices", &[cookie], "").await.status,
+        send("GET", "/api/v1/devices", &[cookie], "").await.status,
         200
     );
-    let forged = ask("PUT", device, &[cookie, JSON], "{}").await;
+    let forged = send("PUT", device, &[cookie, JSON], "{}").await;
     forged.assert_problem(403, "forbidden");
     let guessed = ("x-csrf-token", "one-tokem");
-    let guessed = ask("PUT", device, &[cookie, JSON, guessed], "{}").await;
+    let guessed = send("PUT", device, &[cookie, JSON, guessed], "{}").await;
     guessed.assert_problem(403, "forbidden");
+
     let csrf = ("x-csrf-token", me["csrf"].as_str().expect("a token"));
     assert_eq!(
-        ask("PUT", device, &[cookie, JSON, csrf], "{}").await.status,
+        send("PUT", device, &[cookie, JSON, csrf], "{}")
+            .await
+            .status,
         201
     );
 
     let passwords = json!({ "present": PASSWORD, "next": "short" }).to_string();
-    let short = ask(
+    let short = send(
         "PUT",
         "/api/v1/me/password",
         &[cookie, JSON, csrf],
@@ -284,110 +314,120 @@ async fn session_writes_require_a_csrf_token() {
     let short = short.assert_problem(400, "invalid-request");
     assert_eq!(short["errors"][0]["pointer"], "#/next");
 
-    let sessions = ask("GET", "/api/v1/sessions", &[cookie], "").await.json();
+    let sessions = send("GET", "/api/v1/sessions", &[cookie], "").await.json();
     assert_eq!(sessions["items"][0]["is_this"], true);
-    let out = ask("POST", "/api/v1/logout", &[cookie, csrf], "").await;
-    assert_eq!(out.status, 204);
-    assert!(out.header("set-cookie").contains("Max-Age=0"));
-    let over = ask("GET", "/api/v1/devices", &[cookie], "").await;
-    over.assert_problem(401, "unauthorized");
+    let logout = send("POST", "/api/v1/logout", &[cookie, csrf], "").await;
+    assert_eq!(logout.status, 204);
+    assert!(logout.header("set-cookie").contains("Max-Age=0"));
+    let after_logout = send("GET", "/api/v1/devices", &[cookie], "").await;
+    after_logout.assert_problem(401, "unauthorized");
 }
 
 #[tokio::test]
 async fn admin_lists_and_ends_sessions_with_their_streams() {
-    let door = SecureApi::new().await;
+    let api = SecureApi::new().await;
     let mut cookies = Vec::new();
     for name in ["anna", "ben"] {
         let login = json!({ "name": name, "password": PASSWORD }).to_string();
-        let come = send_request(&door, "POST", "/api/v1/login", &[JSON], &login).await;
-        let cookie = come.header("set-cookie").split(';').next();
+        let response = send_request(&api, "POST", "/api/v1/login", &[JSON], &login).await;
+        let cookie = response.header("set-cookie").split(';').next();
         cookies.push(cookie.expect("a pair").to_owned());
     }
+
     let anna = [("cookie", cookies[0].as_str())];
-    let stream = call_streaming(&door.router, "GET", "/api/v1/events", &anna, Body::empty()).await;
+    let stream = call_streaming(&api.router, "GET", "/api/v1/events", &anna, Body::empty()).await;
     let mut stream = stream.into_body().into_data_stream();
 
-    let viewer = door.people.token("watch", role("viewer"));
+    let viewer = api.people.token("watch", role("viewer"));
     let viewer = [(viewer.0, viewer.1.as_str())];
-    let refused = send_request(&door, "GET", "/api/v1/user-sessions", &viewer, "").await;
+    let refused = send_request(&api, "GET", "/api/v1/user-sessions", &viewer, "").await;
     refused.assert_problem(403, "forbidden");
-    let admin = door.people.token("boss", role("admin"));
+
+    let admin = api.people.token("boss", role("admin"));
     let admin = [(admin.0, admin.1.as_str())];
-    let first = send_request(&door, "GET", "/api/v1/user-sessions?limit=1", &admin, "").await;
+    let first = send_request(&api, "GET", "/api/v1/user-sessions?limit=1", &admin, "").await;
     let first = first.json();
     assert_eq!(first["items"][0]["user"], "anna");
     let next = first["next"].as_str().expect("a second page");
     let uri = format!("/api/v1/user-sessions?limit=1&cursor={next}");
-    let second = send_request(&door, "GET", &uri, &admin, "").await.json();
+    let second = send_request(&api, "GET", &uri, &admin, "").await.json();
     assert_eq!(
         (&second["items"][0]["user"], second.get("next")),
         (&json!("ben"), None)
     );
-    let one = send_request(&door, "GET", "/api/v1/user-sessions?user=anna", &admin, "").await;
-    let one = one.json();
-    assert_eq!(one["items"].as_array().map(Vec::len), Some(1));
+
+    let filtered = send_request(&api, "GET", "/api/v1/user-sessions?user=anna", &admin, "").await;
+    let filtered = filtered.json();
+    assert_eq!(filtered["items"].as_array().map(Vec::len), Some(1));
 
     let uri = format!(
         "/api/v1/user-sessions/{}",
-        one["items"][0]["id"].as_str().expect("an id")
+        filtered["items"][0]["id"].as_str().expect("an id")
     );
-    let refused = send_request(&door, "DELETE", &uri, &viewer, "").await;
+    let refused = send_request(&api, "DELETE", &uri, &viewer, "").await;
     refused.assert_problem(403, "forbidden");
     assert_eq!(
-        send_request(&door, "DELETE", &uri, &admin, "").await.status,
+        send_request(&api, "DELETE", &uri, &admin, "").await.status,
         204
     );
-    let again = send_request(&door, "DELETE", &uri, &admin, "").await;
-    again.assert_problem(404, "not-found");
-    let over = async { while stream.next().await.is_some() {} };
-    let over = timeout(Duration::from_secs(10), over).await;
-    over.expect("the stream ends with the session");
-    let out = send_request(&door, "GET", "/api/v1/me", &anna, "").await;
-    out.assert_problem(401, "unauthorized");
+    let repeated = send_request(&api, "DELETE", &uri, &admin, "").await;
+    repeated.assert_problem(404, "not-found");
+
+    let stream_end = async { while stream.next().await.is_some() {} };
+    let stream_end = timeout(Duration::from_secs(10), stream_end).await;
+    stream_end.expect("the stream ends with the session");
+    let after_logout = send_request(&api, "GET", "/api/v1/me", &anna, "").await;
+    after_logout.assert_problem(401, "unauthorized");
 }
 
 #[tokio::test]
 async fn session_secret_is_rotated() {
-    let door = SecureApi::new().await;
+    let api = SecureApi::new().await;
     let login = json!({ "name": "anna", "password": PASSWORD }).to_string();
-    let come = send_request(&door, "POST", "/api/v1/login", &[JSON], &login).await;
-    let pair = come.header("set-cookie").split(';').next().expect("a pair");
-    let get = async || send_request(&door, "GET", "/api/v1/devices", &[("cookie", pair)], "").await;
+    let response = send_request(&api, "POST", "/api/v1/login", &[JSON], &login).await;
+    let pair = response
+        .header("set-cookie")
+        .split(';')
+        .next()
+        .expect("a pair");
+
+    let get = async || send_request(&api, "GET", "/api/v1/devices", &[("cookie", pair)], "").await;
     assert_eq!(get().await.header("set-cookie"), "");
-    door.people.is_due.store(true, Ordering::Relaxed);
-    let fresh = get().await;
-    let fresh = fresh.header("set-cookie");
+    api.people.is_due.store(true, Ordering::Relaxed);
+    let rotated = get().await;
+    let rotated = rotated.header("set-cookie");
     assert!(
-        fresh.starts_with("__Host-umbel=") && !fresh.contains(pair),
-        "{fresh}"
+        rotated.starts_with("__Host-umbel=") && !rotated.contains(pair),
+        "{rotated}"
     );
 }
 
 #[tokio::test]
 async fn failed_logins_are_throttled() {
-    let door = SecureApi::new().await;
+    let api = SecureApi::new().await;
     let login = json!({ "name": "anna", "password": "?" }).to_string();
     for _ in 0..3 {
-        let wrong = send_request(&door, "POST", "/api/v1/login", &[JSON], &login).await;
+        let wrong = send_request(&api, "POST", "/api/v1/login", &[JSON], &login).await;
         wrong.assert_problem(401, "unauthorized");
     }
-    let late = send_request(&door, "POST", "/api/v1/login", &[JSON], &login).await;
-    late.assert_problem(429, "too-many-requests");
-    assert_eq!(late.header("retry-after"), "8");
+    let throttled = send_request(&api, "POST", "/api/v1/login", &[JSON], &login).await;
+    throttled.assert_problem(429, "too-many-requests");
+    assert_eq!(throttled.header("retry-after"), "8");
 }
 
 #[tokio::test]
 async fn device_accesses_only_its_own_resources() {
-    let door = SecureApi::new().await;
-    door.node.add_device("lamp", "{}").await;
-    door.node.add_device("door", "{}").await;
-    let lamp = door.as_device("lamp");
+    let api = SecureApi::new().await;
+    api.node.add_device("lamp", "{}").await;
+    api.node.add_device("door", "{}").await;
+    let lamp = api.as_device("lamp");
+
     let state = r#"{"reported":{"on":true}}"#;
-    let own = "/api/v1/devices/lamp/shadows/$classic";
+    let own_shadow = "/api/v1/devices/lamp/shadows/$classic";
     for (method, uri, headers, body, status) in [
         ("GET", "/api/v1/devices/lamp", &[][..], "", 200),
-        ("PATCH", own, &[MERGE], state, 200),
-        ("GET", own, &[], "", 200),
+        ("PATCH", own_shadow, &[MERGE], state, 200),
+        ("GET", own_shadow, &[], "", 200),
         (
             "GET",
             "/api/v1/devices/lamp/shadows/$classic/versions",
@@ -402,24 +442,26 @@ async fn device_accesses_only_its_own_resources() {
         ("GET", "/api/v1/devices", &[], "", 403),
         ("GET", "/api/v1/events", &[], "", 403),
     ] {
-        let answer = call(&lamp, method, uri, headers, body).await;
-        assert_eq!(answer.status, status, "{method} {uri}: {answer:?}");
+        let response = call(&lamp, method, uri, headers, body).await;
+        assert_eq!(response.status, status, "{method} {uri}: {response:?}");
     }
+
     let me = call(&lamp, "GET", "/api/v1/me", &[], "").await.json();
     assert_eq!(me["name"], "device:lamp");
 }
 
 #[tokio::test]
 async fn rate_limit_returns_retry_after() {
-    let door = SecureApi::with_quota(60).await;
-    let token = door.people.token("eager", role("viewer"));
+    let api = SecureApi::with_quota(60).await;
+    let token = api.people.token("eager", role("viewer"));
     let headers = [(token.0, token.1.as_str())];
-    let first = send_request(&door, "GET", "/api/v1/me", &headers, "").await;
+    let first = send_request(&api, "GET", "/api/v1/me", &headers, "").await;
     assert_eq!(first.header("ratelimit-policy"), "\"default\";q=60;w=60");
     assert_eq!(first.header("ratelimit"), "\"default\";r=59;t=1");
+
     let mut last = first;
     for _ in 0..200 {
-        last = send_request(&door, "GET", "/api/v1/me", &headers, "").await;
+        last = send_request(&api, "GET", "/api/v1/me", &headers, "").await;
         if last.status != 200 {
             break;
         }
@@ -427,10 +469,11 @@ async fn rate_limit_returns_retry_after() {
     last.assert_problem(429, "too-many-requests");
     assert_eq!(last.header("retry-after"), "1");
     assert!(last.header("ratelimit").contains("r=0"));
-    let other = door.people.token("calm", role("viewer"));
+
+    let other = api.people.token("calm", role("viewer"));
     let other = [(other.0, other.1.as_str())];
     assert_eq!(
-        send_request(&door, "GET", "/api/v1/me", &other, "")
+        send_request(&api, "GET", "/api/v1/me", &other, "")
             .await
             .status,
         200
@@ -439,15 +482,9 @@ async fn rate_limit_returns_retry_after() {
 
 #[tokio::test]
 async fn security_headers_are_set() {
-    let door = SecureApi::new().await;
-    let answer = send_request(
-        &door,
-        "GET",
-        "/livez",
-        &[("host", "fleet.example:8444")],
-        "",
-    )
-    .await;
+    let api = SecureApi::new().await;
+    let response = send_request(&api, "GET", "/livez", &[("host", "fleet.example:8444")], "").await;
+
     for (name, value) in [
         (
             "content-security-policy",
@@ -456,10 +493,10 @@ async fn security_headers_are_set() {
         ("x-content-type-options", "nosniff"),
         ("referrer-policy", "no-referrer"),
     ] {
-        assert_eq!(answer.header(name), value);
+        assert_eq!(response.header(name), value);
     }
     // HSTS would apply to all ports of the host, including those without TLS.
-    assert_eq!(answer.header("strict-transport-security"), "");
+    assert_eq!(response.header("strict-transport-security"), "");
 }
 
 #[tokio::test]

@@ -29,10 +29,11 @@ impl Format {
         headers: &HeaderMap,
     ) -> Result<Self, Problem> {
         let accept = headers.get(header::ACCEPT);
-        let wants_lines = accept.is_some_and(|one| one.as_bytes().starts_with(NDJSON.as_bytes()));
-        let said = parameters.one("format").map(str::to_ascii_lowercase);
-        match said.as_deref() {
-            None if wants_lines => Ok(Self::Ndjson),
+        let wants_ndjson =
+            accept.is_some_and(|value| value.as_bytes().starts_with(NDJSON.as_bytes()));
+        let requested = parameters.one("format").map(str::to_ascii_lowercase);
+        match requested.as_deref() {
+            None if wants_ndjson => Ok(Self::Ndjson),
             None | Some("csv") => Ok(Self::Csv),
             Some("ndjson") => Ok(Self::Ndjson),
             Some(_) => {
@@ -71,11 +72,17 @@ impl Format {
         }
     }
 
-    pub(super) fn lines(self, answer: &QueryResult, devices: &[Target]) -> String {
+    pub(super) fn lines(self, result: &QueryResult, devices: &[Target]) -> String {
         let mut out = String::new();
-        let name = |index: u32| devices.get(index as usize).map_or("", |one| &one.device);
-        for sample in &answer.samples {
-            let (position, value) = (sample.position, json!(sample.value));
+        let name = |index: u32| {
+            devices
+                .get(index as usize)
+                .map_or("", |target| &target.device)
+        };
+
+        for sample in &result.samples {
+            let position = sample.position;
+            let value = json!(sample.value);
             self.begin(&mut out, name(position.device), &sample.metric, position.at);
             let received = Moment(position.received);
             let written = match self {
@@ -84,11 +91,12 @@ impl Format {
             };
             written.unwrap_or_default();
         }
-        for bucket in &answer.buckets {
+
+        for bucket in &result.buckets {
             self.begin(&mut out, name(bucket.device), &bucket.metric, bucket.at);
-            let all = Aggregate::from(bucket.summary);
-            let ([avg, min, max], count) =
-                ([all.avg, all.min, all.max].map(Value::from), all.count);
+            let aggregate = Aggregate::from(bucket.summary);
+            let [avg, min, max] = [aggregate.avg, aggregate.min, aggregate.max].map(Value::from);
+            let count = aggregate.count;
             let written = match self {
                 Self::Csv => write!(out, ",{avg},{min},{max},{count}\r\n"),
                 Self::Ndjson => {
@@ -108,7 +116,8 @@ impl Format {
         let written = match self {
             Self::Csv => write!(out, "{},{},{at}", field(device), field(metric)),
             Self::Ndjson => {
-                let (device, metric) = (json!(device), json!(metric));
+                let device = json!(device);
+                let metric = json!(metric);
                 write!(out, r#"{{"device":{device},"metric":{metric},"at":"{at}""#)
             },
         };
@@ -118,11 +127,11 @@ impl Format {
 
 /// Escapes a name as a CSV field. Metric names are untrusted device input.
 fn field(name: &str) -> Cow<'_, str> {
-    let guarded = spreadsheet::escape_formulas(name);
-    if guarded == name && !name.contains([',', ';', '"', '\t', '\r', '\n']) {
-        return guarded;
+    let escaped = spreadsheet::escape_formulas(name);
+    if escaped == name && !name.contains([',', ';', '"', '\t', '\r', '\n']) {
+        return escaped;
     }
-    format!("\"{}\"", guarded.replace('"', "\"\"")).into()
+    format!("\"{}\"", escaped.replace('"', "\"\"")).into()
 }
 
 #[cfg(test)]

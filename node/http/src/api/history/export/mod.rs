@@ -94,10 +94,9 @@ pub(super) async fn download(
     let filter = parse_device_filter_with(&parameters, &["metric"], &services.catalog)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::step(&parameters, range, "raw")?;
-    let (format, metrics) = (
-        Format::from_request(&parameters, &headers)?,
-        input::metrics(&parameters)?,
-    );
+    let format = Format::from_request(&parameters, &headers)?;
+    let metrics = input::metrics(&parameters)?;
+
     let runs: Vec<_> = match step {
         Some(step) if input::zone(&parameters)?.is_some() => {
             let (_, runs) = input::split_into_steps(&parameters, range, step)?;
@@ -111,12 +110,14 @@ pub(super) async fn download(
         Some(id) => Some(Subject::new(services.as_ref(), id, &scope, false).await?),
         None => None,
     };
-    let whole = TimeRange {
+
+    let full_range = TimeRange {
         from: runs.first().map_or(range.from, |(first, _)| first.from),
         to: runs.last().map_or(range.to, |(last, _)| last.to),
     };
-    let fleet = TargetPager::new(DevicePager::new(filter, None), &scope);
-    let fleet = fleet.with_deleted(&services, &parameters, whole)?;
+    let pager = TargetPager::new(DevicePager::new(filter, None), &scope);
+    let pager = pager.with_deleted(&services, &parameters, full_range)?;
+
     let mut export = Export {
         _permit: context.stream_slot(&principal)?,
         context,
@@ -125,13 +126,14 @@ pub(super) async fn download(
         format,
         metrics,
         runs,
-        fleet: subject.is_none().then_some(fleet),
+        fleet: subject.is_none().then_some(pager),
         parts: Vec::new(),
         gaps: Gaps::default(),
     };
     if let Some(subject) = &subject {
         export.add(std::slice::from_ref(&subject.target));
     }
+
     // Read the first chunk while an error status can still be returned.
     let mut first = export.next().await?.unwrap_or_default();
     while first.is_empty() && subject.is_some() && !export.parts.is_empty() {
@@ -139,9 +141,10 @@ pub(super) async fn download(
     }
     if let Some(subject) = &subject {
         let has_history = !first.is_empty();
-        let known = subject.ensure_exists(services.as_ref(), has_history, &export.gaps);
-        known.await?;
+        let existence_check = subject.ensure_exists(services.as_ref(), has_history, &export.gaps);
+        existence_check.await?;
     }
+
     let headers = head(format, subject.as_ref(), &export.gaps);
     let first = Bytes::from(format.head(step.is_some()).to_owned() + &first);
     let body = stream::iter([Ok(first)]).chain(export.rest());
@@ -149,20 +152,21 @@ pub(super) async fn download(
 }
 
 fn device(parameters: &Parameters, filter: &Filter) -> Result<Option<DeviceId>, Problem> {
-    let wrong = |detail: String| Problem::invalid("query:device", "malformed", detail);
+    let invalid = |detail: String| Problem::invalid("query:device", "malformed", detail);
     let id = parameters.one("device").map(DeviceId::parse).transpose();
-    let id = id.map_err(|error| wrong(error.to_string()))?;
+    let id = id.map_err(|error| invalid(error.to_string()))?;
     if id.is_some() && *filter != Filter::default() {
-        return Err(wrong("specify either `device` or a filter".to_owned()));
+        return Err(invalid("specify either `device` or a filter".to_owned()));
     }
     Ok(id)
 }
 
 fn head(format: Format, subject: Option<&Subject>, gaps: &Gaps) -> HeaderMap {
-    let whose = subject.map_or("history", |subject| subject.id.as_str());
+    let stem = subject.map_or("history", |subject| subject.id.as_str());
     // Also mark the file name, because browsers do not show headers.
-    let mark = if gaps.is_empty() { "" } else { "-incomplete" };
-    let name = format!("{}{mark}.{}", whose.replace(':', "_"), format.extension());
+    let suffix = if gaps.is_empty() { "" } else { "-incomplete" };
+    let name = format!("{}{suffix}.{}", stem.replace(':', "_"), format.extension());
+
     let nodes = &(&gaps.missing_nodes | &gaps.damaged_nodes) | &gaps.lost_nodes;
     let nodes: Vec<_> = nodes.iter().map(u64::to_string).collect();
     let texts = [
@@ -173,8 +177,9 @@ fn head(format: Format, subject: Option<&Subject>, gaps: &Gaps) -> HeaderMap {
         ),
         (INCOMPLETE, nodes.join(", ")),
     ];
-    let said = texts.into_iter().filter(|(_, text)| !text.is_empty());
-    said.filter_map(|(name, text)| Some((name, HeaderValue::try_from(text).ok()?)))
+    let non_empty = texts.into_iter().filter(|(_, text)| !text.is_empty());
+    non_empty
+        .filter_map(|(name, text)| Some((name, HeaderValue::try_from(text).ok()?)))
         .collect()
 }
 
@@ -190,7 +195,8 @@ impl PendingQuery {
     /// Splits the query in two: by devices or, for a single device, by time.
     fn split(mut self) -> Option<[Self; 2]> {
         let step = self.step?;
-        let (mut range, steps) = (self.range, input::length(self.range) / step);
+        let mut range = self.range;
+        let steps = input::length(self.range) / step;
         let devices = if self.devices.len() > 1 {
             self.devices.split_off(self.devices.len() / 2)
         } else if steps > 1 {
@@ -200,6 +206,7 @@ impl PendingQuery {
         } else {
             return None;
         };
+
         let later = Self {
             devices,
             range,
@@ -229,8 +236,8 @@ struct Export {
 impl Export {
     fn add(&mut self, devices: &[Target]) {
         // Lines are ordered by device first, so several runs are read one device at a time.
-        let together = if self.runs.len() > 1 { 1 } else { usize::MAX };
-        for devices in devices.chunks(together).rev() {
+        let batch_size = if self.runs.len() > 1 { 1 } else { usize::MAX };
+        for devices in devices.chunks(batch_size).rev() {
             self.parts
                 .extend(self.runs.iter().rev().map(|(range, step)| PendingQuery {
                     devices: devices.to_vec(),
@@ -245,51 +252,60 @@ impl Export {
     async fn next(&mut self) -> Result<Option<String>, Problem> {
         let services = Arc::clone(&self.context.services);
         if self.parts.is_empty()
-            && let Some(fleet) = &mut self.fleet
-            && let Some(devices) = fleet
+            && let Some(pager) = &mut self.fleet
+            && let Some(devices) = pager
                 .next(services.as_ref(), &self.scope, &mut self.gaps)
                 .await?
         {
             self.add(&devices);
         }
-        while let Some(part) = self.parts.pop() {
-            let mut inquiry = HistoryReader::new(services.as_ref());
-            inquiry.gaps = std::mem::take(&mut self.gaps);
-            let answer = inquiry.try_query(self.query(&part)).await;
-            self.gaps = inquiry.gaps;
-            let Some(answer) = answer? else {
-                let halves = part.split().ok_or_else(too_large)?;
+
+        while let Some(pending) = self.parts.pop() {
+            let mut reader = HistoryReader::new(services.as_ref());
+            reader.gaps = std::mem::take(&mut self.gaps);
+            let result = reader.try_query(self.query(&pending)).await;
+            self.gaps = reader.gaps;
+            let Some(result) = result? else {
+                let halves = pending.split().ok_or_else(too_large)?;
                 self.parts.extend(halves.into_iter().rev());
                 continue;
             };
-            let lines = self.format.lines(&answer, &part.devices);
-            self.parts.extend(answer.cut.map(|cut| PendingQuery {
-                // Skip the finished devices.
-                devices: part.devices.into_iter().skip(cut.device as usize).collect(),
-                range: part.range,
-                step: part.step,
-                after: Some(Position { device: 0, ..cut }),
+
+            let lines = self.format.lines(&result, &pending.devices);
+            self.parts.extend(result.cut.map(|cut| {
+                PendingQuery {
+                    // Skip the finished devices.
+                    devices: pending
+                        .devices
+                        .into_iter()
+                        .skip(cut.device as usize)
+                        .collect(),
+                    range: pending.range,
+                    step: pending.step,
+                    after: Some(Position { device: 0, ..cut }),
+                }
             }));
             return Ok(Some(lines));
         }
         Ok(None)
     }
 
-    fn query(&self, part: &PendingQuery) -> Query {
-        let (devices, metrics) = (part.devices.clone(), self.metrics.clone());
-        match part.step {
+    fn query(&self, pending: &PendingQuery) -> Query {
+        let devices = pending.devices.clone();
+        let metrics = self.metrics.clone();
+        match pending.step {
             Some(step) => Query::Series {
                 devices,
                 metrics,
-                range: part.range,
+                range: pending.range,
                 step,
                 by_device: true,
             },
             None => Query::Samples {
                 devices,
                 metrics,
-                range: part.range,
-                after: part.after,
+                range: pending.range,
+                after: pending.after,
                 limit: SAMPLES_MAX,
             },
         }
@@ -303,9 +319,9 @@ impl Export {
             match export.next_checked().await {
                 Ok(Some(lines)) => Ok(Some((Bytes::from(lines), Some(export)))),
                 Ok(None) => Ok(Some((export.format.tail(&export.gaps).into(), None))),
-                Err(why) => {
-                    tracing::warn!(why, "history export failed");
-                    Err(io::Error::other(why))
+                Err(error) => {
+                    tracing::warn!(why = error, "history export failed");
+                    Err(io::Error::other(error))
                 },
             }
         })
@@ -317,18 +333,21 @@ impl Export {
             return Err("the node is stopping".to_owned());
         }
         if !matches!(self.principal.by, AuthMethod::Local | AuthMethod::Anonymous) {
-            let now = self.context.gatekeeper.revalidate(&self.principal).ok();
-            let reach = now.map(|now| now.rights.scope(Area::Devices, Verb::Read));
-            if reach.as_ref() != Some(&self.scope.0) {
+            let principal = self.context.gatekeeper.revalidate(&self.principal).ok();
+            let scope =
+                principal.map(|principal| principal.rights.scope(Area::Devices, Verb::Read));
+            if scope.as_ref() != Some(&self.scope.0) {
                 return Err("the caller's permissions have changed".to_owned());
             }
         }
+
         let before = self.gaps.clone();
         let lines = self.next().await;
         let lines = lines.map_err(|problem| problem.kind.title().to_owned())?;
         if self.gaps.truncated && !before.truncated {
             tracing::warn!("a history export omits metrics: a device has too many in one step");
         }
+
         let before = Gaps {
             truncated: self.gaps.truncated,
             ..before
