@@ -70,21 +70,25 @@ impl Fleet {
     }
 
     fn minute(&mut self, minute: u64) -> Outcome<Vec<Report>> {
-        let mut draw = |below: u16| {
+        let mut random = |bound: u16| {
             self.chance = self
                 .chance
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
-            (self.chance >> 48) as u16 % below
+            (self.chance >> 48) as u16 % bound
         };
-        let (mut reports, count) = (Vec::new(), self.values.len() as u64);
+
+        let mut reports = Vec::new();
+        let count = self.values.len() as u64;
         for (number, values) in (0..).zip(&mut self.values) {
             let mut readings = Readings::default();
             for (name, value) in METRICS.iter().zip(values) {
-                *value += i32::from(draw(11)) - 5;
+                *value += i32::from(random(11)) - 5;
                 readings.push(name, f64::from(*value) / 100.0)?;
             }
-            let received = START + minute * MINUTE + number * 59_000 / count + u64::from(draw(250));
+
+            let received =
+                START + minute * MINUTE + number * 59_000 / count + u64::from(random(250));
             let delay = if number % 100 == 99 { 30 * MINUTE } else { 0 };
             reports.push(Report {
                 device: name(number),
@@ -111,6 +115,7 @@ fn main() -> Outcome<()> {
     let folder = args
         .next()
         .map_or_else(tempfile::tempdir, tempfile::tempdir_in)?;
+
     println!("{devices} devices, {minutes} minutes, 5 metrics a report");
     history(&folder.path().join("history"), devices, minutes)?;
     baseline(folder.path(), devices, minutes.min(BASELINE_MINUTES_MAX))
@@ -128,34 +133,41 @@ fn history(folder: &Path, devices: usize, minutes: u64) -> Outcome<()> {
         memory_bytes_max: 256 << 20,
     };
     let history = History::start(config, Arc::clone(&clock) as _)?;
+
     let mut fleet = Fleet::new(devices);
-    let mut play = |minute: u64, devices: usize| {
+    let mut simulate = |minute: u64, devices: usize| {
         fleet.values.truncate(devices);
         let reports = fleet.minute(minute)?;
         clock.0.store(START + minute * MINUTE, Ordering::Relaxed);
-        let began = cpu();
+        let cpu_start = cpu();
         for reports in reports.chunks(REPORTS_PER_SYNC) {
             for report in reports {
                 history.record(&report.device, report.at, report.received, &report.readings);
             }
             history.settle();
         }
-        Outcome::Ok(cpu() - began)
+        Outcome::Ok(cpu() - cpu_start)
     };
-    let mut writing = (0..minutes)
-        .map(|minute| play(minute, devices))
+
+    let mut write_cpu = (0..minutes)
+        .map(|minute| simulate(minute, devices))
         .sum::<Outcome<f64>>()?;
     let end = START + minutes * MINUTE;
-    for site in [devices.div_ceil(10), devices] {
-        let what = format!("the last hour of {site} devices, by the minute");
-        time(&history, &what, &series(site, (end - HOUR, end), MINUTE))?;
+    for device_count in [devices.div_ceil(10), devices] {
+        let label = format!("the last hour of {device_count} devices, by the minute");
+        time(
+            &history,
+            &label,
+            &series(device_count, (end - HOUR, end), MINUTE),
+        )?;
     }
+
     // Continue until every slot is flushed.
-    writing += (minutes..minutes + 31)
-        .map(|minute| play(minute, 1))
+    write_cpu += (minutes..minutes + 31)
+        .map(|minute| simulate(minute, 1))
         .sum::<Outcome<f64>>()?;
     for minute in minutes + 31..1440 {
-        play(minute, 1)?;
+        simulate(minute, 1)?;
     }
     let day = (START, START + DAY);
     time(
@@ -164,18 +176,18 @@ fn history(folder: &Path, devices: usize, minutes: u64) -> Outcome<()> {
         &series(1, day, MINUTE),
     )?;
 
-    let began = cpu();
+    let cpu_start = cpu();
     clock.0.store(START + DAY + HOUR, Ordering::Relaxed);
     history.settle();
-    let rolling_up = cpu() - began;
-    let what = format!("a day of {devices} devices, by the hour");
-    time(&history, &what, &series(devices, day, HOUR))?;
+    let rollup_cpu = cpu() - cpu_start;
+    let label = format!("a day of {devices} devices, by the hour");
+    time(&history, &label, &series(devices, day, HOUR))?;
 
     let reports = devices as f64 * minutes as f64;
     println!(
         "history: {:.2} CPU s per million reports, and {:.2} more for hourly values",
-        writing / reports * 1e6,
-        rolling_up / reports * 1e6
+        write_cpu / reports * 1e6,
+        rollup_cpu / reports * 1e6
     );
     println!(
         "history: {:.1} bytes on disk per report; hourly values {:.0} bytes per device",
@@ -194,10 +206,12 @@ fn baseline(folder: &Path, devices: usize, minutes: u64) -> Outcome<()> {
         "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA cache_size = -65536;
          CREATE TABLE reports (device TEXT, at INTEGER, a, b, c, d, e, PRIMARY KEY (device, at)) WITHOUT ROWID",
     )?;
-    let (mut fleet, mut writing) = (Fleet::new(devices), 0.0);
+
+    let mut fleet = Fleet::new(devices);
+    let mut write_cpu = 0.0;
     for minute in 0..minutes {
         let reports = fleet.minute(minute)?;
-        let began = cpu();
+        let cpu_start = cpu();
         for reports in reports.chunks(REPORTS_PER_SYNC) {
             let transaction = database.transaction()?;
             let mut insert =
@@ -217,13 +231,14 @@ fn baseline(folder: &Path, devices: usize, minutes: u64) -> Outcome<()> {
             drop(insert);
             transaction.commit()?;
         }
-        writing += cpu() - began;
+        write_cpu += cpu() - cpu_start;
     }
     drop(database);
+
     let reports = devices as f64 * minutes as f64;
     println!(
         "a row a report ({minutes} minutes): {:.2} CPU s per million reports, {:.1} bytes on disk per report",
-        writing / reports * 1e6,
+        write_cpu / reports * 1e6,
         bytes(&folder)? / reports
     );
     Ok(())
@@ -247,20 +262,22 @@ fn series(devices: usize, (from, to): (u64, u64), step: u64) -> Query {
 }
 
 /// Runs a query five times and prints the median duration.
-fn time(history: &History, what: &str, query: &Query) -> Outcome<()> {
-    let (mut times, mut samples) = ([Duration::ZERO; 5], 0);
+fn time(history: &History, label: &str, query: &Query) -> Outcome<()> {
+    let mut times = [Duration::ZERO; 5];
+    let mut samples = 0;
     for time in &mut times {
-        let began = Instant::now();
-        let answer = history.query(query).ok_or("no answer")?;
-        *time = began.elapsed();
-        samples = answer
+        let started = Instant::now();
+        let result = history.query(query).ok_or("no answer")?;
+        *time = started.elapsed();
+        samples = result
             .buckets
             .iter()
-            .map(|one| one.summary.count)
+            .map(|bucket| bucket.summary.count)
             .sum::<u64>();
     }
+
     times.sort();
-    println!("{what}: {:.1?} for {samples} samples", times[2]);
+    println!("{label}: {:.1?} for {samples} samples", times[2]);
     Ok(())
 }
 

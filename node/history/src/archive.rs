@@ -57,6 +57,7 @@ impl ClosedFile {
             Query::FirstChanges { after, .. } => (&[Part::Changes], (after.millis(), u64::MAX)),
             Query::Outages { range, .. } => (&[Part::Changes], (range.from.millis(), u64::MAX)),
         };
+
         parts.contains(&path.part) && self.times.0 < to && self.times.1 > from
     }
 }
@@ -65,14 +66,18 @@ impl Inherited {
     /// Lists the closed files by relative path. Leaves out samples and hourly rows during a rollup,
     /// so that the hourly rows of an archive cover its samples.
     pub fn closed_files(&self, origin: Option<u64>) -> io::Result<BTreeMap<String, ClosedFile>> {
-        let (root, manifest) = (self.root(origin), self.manifest(origin)?);
+        let root = self.root(origin);
+        let manifest = self.manifest(origin)?;
         let today = self.environment().now().millis() / DAY;
-        let (mut closed, mut is_rolling_up) = (Vec::new(), false);
+
+        let mut closed = Vec::new();
+        let mut is_rolling_up = false;
         for (name, (_, modified)) in &manifest {
             let path = FilePath::parse(name)?;
             let Some(period) = path.period(&root).filter(|period| !period.is_set_aside) else {
                 continue;
             };
+
             let times = if path.part == Part::Hourly {
                 (period.first_day * DAY, period.end_day * DAY)
             } else if period.end_day > today {
@@ -85,10 +90,12 @@ impl Inherited {
                 // The snapshot of this file reports the cause.
                 (0, u64::MAX)
             };
+
             let log = manifest.get(&format!("{name}-wal"));
-            let modified = *log.map_or(modified, |(_, logged)| logged.max(modified));
+            let modified = *log.map_or(modified, |(_, log_modified)| log_modified.max(modified));
             closed.push((path, ClosedFile { modified, times }));
         }
+
         closed.retain(|(path, _)| {
             let is_changing = is_rolling_up && matches!(path.part, Part::Samples | Part::Hourly);
             !is_changing && !self.is_expired(path)
@@ -101,7 +108,8 @@ impl Inherited {
 
     /// Returns whether the retention period of a file has ended. Does no I/O.
     pub fn is_expired(&self, path: &FilePath) -> bool {
-        let (config, now) = (self.config(), self.environment().now().millis());
+        let config = self.config();
+        let now = self.environment().now().millis();
         let first_day = first_day(config.retention(path.part), now);
         path.period(&config.folder)
             .is_some_and(|period| period.end_day <= first_day)

@@ -124,7 +124,7 @@ impl Event {
         let mut reader = Reader(bytes);
         match reader.unsigned()? {
             PRESENCE => {
-                let mut standing = || match reader.size()? {
+                let mut read_snapshot = || match reader.size()? {
                     0 => Some(None),
                     number => Some(Some(PresenceSnapshot {
                         state: *STATES.get(number - 1)?,
@@ -133,8 +133,8 @@ impl Event {
                     })),
                 };
                 Some(Self::Presence {
-                    before: standing()?,
-                    after: standing()?,
+                    before: read_snapshot()?,
+                    after: read_snapshot()?,
                 })
             },
             NOTE => Some(Self::Note {
@@ -155,16 +155,16 @@ pub(crate) const STATES: [Presence; 4] = [
     Presence::Offline,
 ];
 
-fn encode_presence(standing: Option<&PresenceSnapshot>, out: &mut Vec<u8>) {
-    let Some(standing) = standing else {
+fn encode_presence(snapshot: Option<&PresenceSnapshot>, out: &mut Vec<u8>) {
+    let Some(snapshot) = snapshot else {
         return out.put_unsigned(0);
     };
-    out.put_unsigned(match standing.state {
+    out.put_unsigned(match snapshot.state {
         Presence::Never => 1,
         Presence::Online => 2,
         Presence::Stale => 3,
         Presence::Offline => 4,
     });
-    out.put_bytes(standing.reason.as_bytes());
-    out.put_unsigned(standing.since.millis());
+    out.put_bytes(snapshot.reason.as_bytes());
+    out.put_unsigned(snapshot.since.millis());
 }

@@ -92,6 +92,7 @@ impl Folder {
         } else {
             (day, day + 1, "2026-12-05".len())
         };
+
         let name = date.get(..length).unwrap_or_default();
         Period {
             first_day,
@@ -111,13 +112,13 @@ impl Folder {
 
     /// Returns `None` unless `name` is the file of a day or a month.
     pub(crate) fn parse_period(&self, name: &str) -> Option<Period> {
-        let aside = name.strip_suffix(DAMAGED_SUFFIX);
-        let date = aside.unwrap_or(name).strip_suffix(DB_SUFFIX)?;
+        let undamaged_name = name.strip_suffix(DAMAGED_SUFFIX);
+        let date = undamaged_name.unwrap_or(name).strip_suffix(DB_SUFFIX)?;
         let day = if self.part == Part::Hourly { "-01" } else { "" };
         let start = Timestamp::parse(&format!("{date}{day}T00:00:00Z"))?;
         Some(Period {
             path: self.path.join(name),
-            is_set_aside: aside.is_some(),
+            is_set_aside: undamaged_name.is_some(),
             ..self.period(start.millis() / DAY)
         })
     }
@@ -192,8 +193,8 @@ pub(crate) fn numbered_entries(directory: &Path) -> io::Result<Vec<u64>> {
 
 /// Removes a database and its auxiliary files, if they exist.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
-    for ending in std::iter::once("").chain(SQLITE_AUX_SUFFIXES) {
-        match fs::remove_file(with_suffix(path, ending)) {
+    for suffix in std::iter::once("").chain(SQLITE_AUX_SUFFIXES) {
+        match fs::remove_file(with_suffix(path, suffix)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {},
         }
@@ -201,14 +202,14 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-pub(crate) fn with_suffix(path: &Path, ending: &str) -> PathBuf {
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(ending);
+    name.push(suffix);
     name.into()
 }
 
 fn first_of_month(day: u64) -> u64 {
     let date = Timestamp::from_millis(day.saturating_mul(DAY)).rfc3339();
-    let of_month = date.get(8..10).and_then(|text| text.parse::<u64>().ok());
-    (day + 1).saturating_sub(of_month.unwrap_or(1))
+    let day_of_month = date.get(8..10).and_then(|text| text.parse::<u64>().ok());
+    (day + 1).saturating_sub(day_of_month.unwrap_or(1))
 }

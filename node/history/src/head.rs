@@ -28,39 +28,41 @@ pub(crate) struct Buffer {
 impl Buffer {
     /// Appends a record and returns the growth in bytes.
     fn push(&mut self, layout: &Arc<str>, record: Record<'_>) -> usize {
-        let mut grown = 0;
+        let mut added_bytes = 0;
         let mut latest = self
             .layouts
             .iter()
             .enumerate()
             .rev()
             .take(LAYOUT_SEARCH_DEPTH);
-        let known = latest.find(|(_, known)| Arc::ptr_eq(known, layout));
-        let number = known.map_or(self.layouts.len(), |(number, _)| number);
+        let existing = latest.find(|(_, existing)| Arc::ptr_eq(existing, layout));
+        let number = existing.map_or(self.layouts.len(), |(number, _)| number);
         if number == self.layouts.len() {
             // Charge the layout's size to its first buffer. The other two references are the intern
             // set and the batch.
             let is_first = Arc::strong_count(layout) <= 2;
-            grown += size_of::<Arc<str>>() + if is_first { layout.len() } else { 0 };
+            added_bytes += size_of::<Arc<str>>() + if is_first { layout.len() } else { 0 };
             // Most devices have one layout, and `push` would reserve four.
             self.layouts.reserve_exact(usize::from(number == 0));
             self.layouts.push(Arc::clone(layout));
         }
+
         let capacity = self.records.capacity();
         let needed = record.body.len() + 16;
         if capacity - self.records.len() < needed {
             // Doubling would leave a quarter of all memory unused. The first record often stays
             // alone, such as the connect of an idle device.
-            let ahead = if capacity == 0 { needed } else { needed * 3 };
-            self.records.reserve_exact(ahead.max(capacity / 3));
+            let reserve = if capacity == 0 { needed } else { needed * 3 };
+            self.records.reserve_exact(reserve.max(capacity / 3));
         }
+
         let record = Record {
             layout: number,
             ..record
         };
         record.put(&mut self.records, self.last_received);
         self.last_received = record.received;
-        grown + self.records.capacity() - capacity
+        added_bytes + self.records.capacity() - capacity
     }
 }
 
@@ -96,12 +98,14 @@ impl Head {
                 layout
             })
         };
+
         batch::read(bytes, intern, |device, layout, record| {
             let number = Key::for_device(device).slot();
             let slot = slots.get_mut(number);
             let Some(slot) = slot.filter(|slot| slot.flushed < journal) else {
                 return;
             };
+
             if slot.first_journal.is_none() {
                 slot.first_journal = Some(journal);
                 slot.due = Some(next_flush_time(number, record.received.min(now)));

@@ -95,7 +95,8 @@ impl Inherited {
 
     /// Starts the store of a complete copy, unless it is running. `None` if it has no files.
     pub fn open(&self, origin: u64) -> io::Result<Option<Arc<History>>> {
-        let (mut open, folder) = (self.open.lock(), self.root(Some(origin)));
+        let mut open = self.open.lock();
+        let folder = self.root(Some(origin));
         if !open.contains_key(&origin) && folder.try_exists()? {
             let config = Config {
                 folder,
@@ -119,7 +120,8 @@ impl Inherited {
 
     /// Lists the files that a copy needs.
     pub fn manifest(&self, origin: Option<u64>) -> io::Result<Manifest> {
-        let (root, mut manifest) = (self.root(origin), Manifest::new());
+        let root = self.root(origin);
+        let mut manifest = Manifest::new();
         for path in FilePath::list(&root)? {
             let file = match fs::metadata(path.resolve(&root)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -141,7 +143,8 @@ impl Inherited {
         offset: u64,
         bytes: u64,
     ) -> io::Result<Vec<u8>> {
-        let (mut file, mut chunk) = (File::open(self.locate(origin, path)?.1)?, Vec::new());
+        let mut file = File::open(self.locate(origin, path)?.1)?;
+        let mut chunk = Vec::new();
         file.seek(io::SeekFrom::Start(offset))?;
         file.take(bytes).read_to_end(&mut chunk)?;
         Ok(chunk)
@@ -172,13 +175,14 @@ impl Inherited {
     pub fn seal(&self, origin: u64, files: &BTreeMap<String, u64>) -> io::Result<()> {
         let open = self.open.lock();
         ensure_closed(&open, origin)?;
-        let found = self.manifest(Some(origin))?;
-        for path in found.keys().filter(|path| !files.contains_key(*path)) {
+        let actual = self.manifest(Some(origin))?;
+        for path in actual.keys().filter(|path| !files.contains_key(*path)) {
             fs::remove_file(self.locate(Some(origin), path)?.1)?;
         }
+
         let mut folders = BTreeSet::new();
         for (path, bytes) in files {
-            if found.get(path).map(|(found, _)| found) != Some(bytes) {
+            if actual.get(path).map(|(actual, _)| actual) != Some(bytes) {
                 return Err(io::Error::other(format!(
                     "the copy of {path} is incomplete"
                 )));
@@ -188,17 +192,22 @@ impl Inherited {
             let depth = path.split('/').count() + 3;
             folders.extend(folder.path.ancestors().take(depth).map(PathBuf::from));
         }
+
         let mut folders = folders.iter().filter(|folder| folder.is_dir());
         folders.try_for_each(|folder| File::open(folder)?.sync_all())
     }
 
     pub(crate) fn root(&self, origin: Option<u64>) -> PathBuf {
-        let own = &self.config.folder;
-        origin.map_or_else(|| own.clone(), |id| own.join(format!("{INHERITED}/{id}")))
+        let own_folder = &self.config.folder;
+        origin.map_or_else(
+            || own_folder.clone(),
+            |id| own_folder.join(format!("{INHERITED}/{id}")),
+        )
     }
 
     fn locate(&self, origin: Option<u64>, path: &str) -> io::Result<(Folder, PathBuf)> {
-        let (root, path) = (self.root(origin), FilePath::parse(path)?);
+        let root = self.root(origin);
+        let path = FilePath::parse(path)?;
         Ok((path.folder(&root), path.resolve(&root)))
     }
 }

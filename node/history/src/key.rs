@@ -53,10 +53,10 @@ impl Key {
 
     /// Builds an hourly row ID from the day of the month, the source day file and the collision
     /// index `twin`.
-    pub(crate) const fn hourly_id(self, day_of_month: u64, source: u64, twin: u64) -> i64 {
-        let place = (day_of_month << KEY_BITS) | self.0;
-        let row = (place << SOURCE_BITS) | (source % (1 << SOURCE_BITS));
-        ((row << COLLISION_BITS) | (twin % (1 << COLLISION_BITS))).cast_signed()
+    pub(crate) const fn hourly_id(self, day_of_month: u64, source: u64, collision: u64) -> i64 {
+        let prefix = (day_of_month << KEY_BITS) | self.0;
+        let row = (prefix << SOURCE_BITS) | (source % (1 << SOURCE_BITS));
+        ((row << COLLISION_BITS) | (collision % (1 << COLLISION_BITS))).cast_signed()
     }
 
     /// Returns the inclusive ID range of this key's hourly rows for a day.
@@ -134,8 +134,12 @@ impl KeyRange {
 
 /// Returns the next flush time of a slot after `now`.
 pub(crate) const fn next_flush_time(slot: usize, now: u64) -> u64 {
-    let turn = now - now % WINDOW + slot as u64 * MINUTE;
-    if turn > now { turn } else { turn + WINDOW }
+    let flush_time = now - now % WINDOW + slot as u64 * MINUTE;
+    if flush_time > now {
+        flush_time
+    } else {
+        flush_time + WINDOW
+    }
 }
 
 /// Returns the half-open time range that a chunk of this window may cover without being late. Its

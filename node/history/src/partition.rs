@@ -64,16 +64,18 @@ impl Partition {
         if !path.exists() {
             // Create it under a temporary name, so that a file without tables always indicates
             // corruption.
-            let new = folder.path.join("new.tmp");
-            files::remove(&new)?;
-            let file = folder.create(&new)?;
-            connect(&new)?.execute_batch(SCHEMA)?;
+            let temp_path = folder.path.join("new.tmp");
+            files::remove(&temp_path)?;
+            let file = folder.create(&temp_path)?;
+            connect(&temp_path)?.execute_batch(SCHEMA)?;
             file.sync_all()?;
             drop(file);
+
             files::remove(path)?;
-            fs::rename(&new, path)?;
+            fs::rename(&temp_path, path)?;
             folder.sync()?;
         }
+
         Self::open(path, "PRAGMA synchronous = FULL; BEGIN IMMEDIATE")
     }
 
@@ -85,6 +87,7 @@ impl Partition {
     pub(crate) fn begin_rewrite(path: &Path) -> Result<Self, FileError> {
         let begin = "PRAGMA synchronous = FULL; PRAGMA secure_delete = ON; BEGIN IMMEDIATE";
         let partition = Self::open(path, begin)?;
+
         // Free pages can have old rows too. These rows occupy them, so that the deletion covers them.
         let free_pages: i64 =
             partition
@@ -120,6 +123,7 @@ impl Partition {
         if format != FORMAT {
             return Err(FileError::Format);
         }
+
         let mut dictionary = Dictionary::default();
         {
             let mut names = connection.prepare("SELECT name FROM names ORDER BY number")?;
@@ -127,6 +131,7 @@ impl Partition {
                 dictionary.add(&name?);
             }
         }
+
         let mut partition = Self {
             connection,
             stored_names: dictionary.names().len(),
@@ -158,9 +163,10 @@ impl Partition {
         (first, last): (u64, u64),
         row: &[u8],
     ) -> Result<(), FileError> {
-        let usual = key::on_time_range(window);
-        let is_late = first < usual.0 || last >= usual.1;
+        let on_time = key::on_time_range(window);
+        let is_late = first < on_time.0 || last >= on_time.1;
         let mut id = key.chunk_id(window) | if is_late { LATE } else { 0 };
+
         let insert = "INSERT OR IGNORE INTO data VALUES (?1, ?2)";
         if self.execute(insert, params![id, row])? == 0 {
             let next = "SELECT max(id) + 1 FROM data WHERE id BETWEEN ?1 AND ?2";
@@ -168,6 +174,7 @@ impl Partition {
             id = next.query_row([id, id + (LATE - 2)], |row| row.get(0))?;
             self.execute("INSERT INTO data VALUES (?1, ?2)", params![id, row])?;
         }
+
         if is_late {
             let entry = [key.number(), id, first.cast_signed(), last.cast_signed()];
             self.execute("INSERT INTO late VALUES (?1, ?2, ?3, ?4)", entry)?;
@@ -210,16 +217,16 @@ impl Partition {
         if !self.late.is_some_and(overlaps) {
             return Ok(Vec::new());
         }
+
         let select = "SELECT id, first, last FROM late WHERE key BETWEEN ?1 AND ?2 AND last >= ?3 AND first < ?4";
         let mut select = self.connection.prepare_cached(select)?;
-        let (keys, time) = (keys.sql_bounds(), |time| {
-            i64::try_from(time).unwrap_or(i64::MAX)
-        });
-        let found = select.query_map([keys.0, keys.1, time(from), time(to)], |row| {
+        let keys = keys.sql_bounds();
+        let time = |time| i64::try_from(time).unwrap_or(i64::MAX);
+        let chunks = select.query_map([keys.0, keys.1, time(from), time(to)], |row| {
             let time = |index: usize| row.get(index).map(i64::cast_unsigned);
             Ok((row.get(0)?, time(1)?, time(2)?))
         })?;
-        Ok(found.collect::<Result<_, _>>()?)
+        Ok(chunks.collect::<Result<_, _>>()?)
     }
 
     /// The first and the last window of the day that has chunks.

@@ -32,7 +32,9 @@ impl FilePath {
                 [part, name] => (None, part, name),
                 _ => return None,
             };
-            let part = Part::ALL.into_iter().find(|known| known.name() == part)?;
+            let part = Part::ALL
+                .into_iter()
+                .find(|candidate| candidate.name() == part)?;
             let name = name.to_owned();
             (name != "..").then_some(Self {
                 restored,
@@ -40,12 +42,14 @@ impl FilePath {
                 name,
             })
         };
+
         parse().ok_or_else(|| io::Error::other(format!("`{path}` is not a history file")))
     }
 
     /// Lists all files of the history in `root`.
     pub(crate) fn list(root: &Path) -> io::Result<Vec<Self>> {
-        let (stores, mut paths) = (numbered_entries(&root.join(RESTORED))?, Vec::new());
+        let stores = numbered_entries(&root.join(RESTORED))?;
+        let mut paths = Vec::new();
         for restored in stores.into_iter().map(Some).chain([None]) {
             for part in Part::ALL {
                 let mut names = Folder::new(&store_root(root, restored), part).names()?;

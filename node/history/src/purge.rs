@@ -46,8 +46,11 @@ pub(crate) struct PurgeProgress {
 impl History {
     /// Returns the position in the erasure log up to which no file has erased records.
     pub fn purged(&self) -> u64 {
-        let own = self.shared.purge.files.load(SeqCst);
-        self.restored.iter().map(Self::purged).fold(own, u64::min)
+        let own_position = self.shared.purge.files.load(SeqCst);
+        self.restored
+            .iter()
+            .map(Self::purged)
+            .fold(own_position, u64::min)
     }
 
     /// Advances [`Self::purged`] as far as possible. A file that fails does not stop the others.
@@ -91,7 +94,7 @@ impl History {
         for part in Part::ALL {
             for period in shared.folder(part).periods()? {
                 match purge.purge_file(part, &period) {
-                    Ok(reached) => position = position.min(reached),
+                    Ok(file_position) => position = position.min(file_position),
                     // Retention has deleted the file.
                     Err(_) if !period.path.exists() => {},
                     Err(error) => outcome = Err(describe(&period.path, &error)),
@@ -99,6 +102,7 @@ impl History {
             }
         }
         outcome?;
+
         if shared.purge.files.fetch_max(position, SeqCst) < position {
             // A lost or partial write only repeats the check after the next start.
             drop(fs::write(position_file, position.to_string()));
@@ -109,15 +113,15 @@ impl History {
     /// Flushes one slot at a time, so that the writer acknowledges reports in between.
     fn retire_journals(&self, table: &Table) -> io::Result<()> {
         self.settle();
-        let mut old = table.folder.names()?;
-        old.retain(|name| name.ends_with(JOURNAL_SUFFIX));
+        let mut old_journals = table.folder.names()?;
+        old_journals.retain(|name| name.ends_with(JOURNAL_SUFFIX));
 
         // Until the first flush rotates the journal, a slot that was empty can get records in it.
         for number in (0..SLOTS).chain(0..SLOTS) {
             let mut head = table.head.write();
             let slot = head.slots.get_mut(number).filter(|slot| {
                 slot.first_journal
-                    .is_some_and(|first| old.contains(&format!("{first}{JOURNAL_SUFFIX}")))
+                    .is_some_and(|first| old_journals.contains(&format!("{first}{JOURNAL_SUFFIX}")))
             });
             if let Some(slot) = slot {
                 slot.due = Some(0);
@@ -127,7 +131,12 @@ impl History {
         }
 
         self.settle();
-        if table.folder.names()?.iter().any(|name| old.contains(name)) {
+        if table
+            .folder
+            .names()?
+            .iter()
+            .any(|name| old_journals.contains(name))
+        {
             let folder = table.folder.path.display();
             return Err(io::Error::other(format!(
                 "cannot flush the journals in {folder}"
@@ -193,6 +202,7 @@ impl<'a> Purge<'a> {
         let _rollups =
             matches!(part, Part::Samples | Part::Hourly).then(|| self.shared.rollup_lock.lock());
         let _guard = table.map(|table| table.flush_lock.lock());
+
         let mut position = u64::MAX;
         if let Some(first) = first {
             if table.is_some() && fs::metadata(&period.path)?.len() > OPEN_FILE_BYTES_MAX {
@@ -247,6 +257,7 @@ impl<'a> Purge<'a> {
         let mut dictionary = file.dictionary.clone();
         let cutoff = |device: &str| self.shared.cutoff(device).millis();
         let mut first = None::<u64>;
+
         for ids in steps() {
             self.ensure_running()?;
             file.rows(ids, |_, row| {
@@ -272,6 +283,7 @@ impl<'a> Purge<'a> {
         // New reports, and the archive's copy of a file, need space at the same time.
         let margin = config.free_bytes_min / 4;
         config.check_space(environment.as_ref(), 2 * fs::metadata(path)?.len() + margin)?;
+
         let mut target = Partition::begin_rewrite(path)?;
         let source = open(path)?;
         let cutoff = |device: &str| self.shared.cutoff(device).millis();
@@ -279,15 +291,15 @@ impl<'a> Purge<'a> {
         for ids in steps() {
             self.ensure_running()?;
             config.check_space(environment.as_ref(), margin)?;
-            let mut written = Ok(());
+            let mut result = Ok(());
             source.rows(ids, |id, row| {
-                if written.is_ok()
+                if result.is_ok()
                     && let Some(row) = erase_row(part, row, &mut target.dictionary, cutoff)
                 {
-                    written = target.put(id, &row);
+                    result = target.put(id, &row);
                 }
             })?;
-            written?;
+            result?;
         }
 
         drop(source);

@@ -178,7 +178,7 @@ impl FirstChange {
     pub(crate) fn merge(&mut self, other: Self) {
         let is_deleted = self.is_deleted || other.is_deleted;
         // Changes in the same millisecond are ordered by the start of their previous state.
-        let order = |one: &Self| (one.at, one.before.as_ref().map(|before| before.since));
+        let order = |change: &Self| (change.at, change.before.as_ref().map(|before| before.since));
         if order(&other) < order(self) {
             *self = other;
         }
@@ -242,6 +242,7 @@ impl QueryResult {
     pub fn merge(&mut self, other: Self, query: &Query) {
         self.is_damaged |= other.is_damaged;
         self.exceeded = self.exceeded.max(other.exceeded);
+
         match query {
             Query::Samples { limit, .. } => {
                 self.samples.extend(other.samples);
@@ -326,12 +327,13 @@ impl QueryResult {
         fn place(bucket: &Bucket) -> (u32, Timestamp, &str) {
             (bucket.device, bucket.at, &bucket.metric)
         }
+
         let buckets = &mut self.buckets;
-        buckets.sort_by(|one, other| place(one).cmp(&place(other)));
-        buckets.dedup_by(|next, kept| {
-            let is_same = place(next) == place(kept);
+        buckets.sort_by(|bucket, other| place(bucket).cmp(&place(other)));
+        buckets.dedup_by(|next, previous| {
+            let is_same = place(next) == place(previous);
             if is_same {
-                kept.summary.merge(next.summary);
+                previous.summary.merge(next.summary);
             }
             is_same
         });
@@ -345,7 +347,7 @@ impl QueryResult {
 
     pub(crate) fn add_first_change(&mut self, device: &str, change: FirstChange) {
         match self.first_changes.get_mut(device) {
-            Some(known) => known.merge(change),
+            Some(existing) => existing.merge(change),
             None => drop(self.first_changes.insert(device.to_owned(), change)),
         }
     }

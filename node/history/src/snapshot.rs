@@ -53,7 +53,8 @@ impl Inherited {
 
     /// Opens a listed file. A database needs disk space for a copy until the snapshot is dropped.
     pub fn snapshot(&self, origin: Option<u64>, path: &str) -> io::Result<Snapshot> {
-        let (root, path) = (self.root(origin), FilePath::parse(path)?);
+        let root = self.root(origin);
+        let path = FilePath::parse(path)?;
         let source = path.resolve(&root);
         let opened = match path.period(&root) {
             Some(period) if period.is_set_aside => return Ok(Snapshot::Damaged),
@@ -61,6 +62,7 @@ impl Inherited {
             // A journal only grows, and its replay ignores an incomplete last batch.
             None => File::open(&source).map_err(FileError::from),
         };
+
         match opened {
             Ok(file) => Ok(Snapshot::Open(file)),
             Err(_) if !source.try_exists()? => Ok(Snapshot::Deleted),
@@ -70,10 +72,12 @@ impl Inherited {
     }
 
     fn copy_database(&self, path: &FilePath, root: &Path) -> Result<File, FileError> {
-        let _turn = self.snapshotting.lock();
-        let (source, target) = (path.resolve(root), self.root(None).join("snapshot.tmp"));
+        let _guard = self.snapshotting.lock();
+        let source = path.resolve(root);
+        let target = self.root(None).join("snapshot.tmp");
         files::remove(&target)?;
         self.check_space(fs::metadata(&source)?.len())?;
+
         let partition = Partition::read(&source)?;
         let partition = partition.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
         path.folder(root).create(&target)?;

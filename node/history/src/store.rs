@@ -62,9 +62,9 @@ impl Config {
     pub(crate) fn check_space(&self, environment: &dyn Environment, bytes: u64) -> io::Result<()> {
         let usable = environment.free_bytes().saturating_sub(self.free_bytes_min);
         if bytes > usable {
-            let why =
+            let reason =
                 format!("the history needs {bytes} bytes, and the disk has {usable} to spare");
-            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+            return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
         }
         Ok(())
     }
@@ -129,6 +129,7 @@ impl Shared {
                 flush_lock: Mutex::default(),
             })
         };
+
         Self {
             samples: table(Part::Samples),
             changes: table(Part::Changes),
@@ -220,10 +221,11 @@ impl History {
             };
             restored.push(Self::start(config, Arc::clone(&environment))?);
         }
+
         let shared = Arc::new(Shared::new(config, environment));
-        let running = WriterThread(Arc::clone(&shared));
+        let writer = WriterThread(Arc::clone(&shared));
         let thread = thread::Builder::new().name("history".to_owned());
-        let thread = thread.spawn(move || run_critical("history_writer", || running.run()))?;
+        let thread = thread.spawn(move || run_critical("history_writer", || writer.run()))?;
         Ok(Self {
             shared,
             thread: Mutex::new(Some(thread)),
@@ -241,7 +243,9 @@ impl History {
             has_dropped: false,
         };
         fill(&mut appender);
-        let (tables, has_dropped) = (appender.tables, appender.has_dropped);
+        let tables = appender.tables;
+        let has_dropped = appender.has_dropped;
+
         let mut must_wake = std::mem::take(&mut queue.is_waiting);
         match on_stored {
             Some(on_stored) if has_dropped || queue.state == State::Stopped => {
@@ -261,12 +265,16 @@ impl History {
 
     /// Queues one report, as [`Appender::record`] does.
     pub fn record(&self, device: &str, at: Timestamp, received: Timestamp, readings: &Readings) {
-        self.append(None, |all| all.record(device, at, received, readings));
+        self.append(None, |appender| {
+            appender.record(device, at, received, readings)
+        });
     }
 
     /// Queues one event, as [`Appender::record_event`] does.
     pub fn record_event(&self, device: &str, at: Timestamp, received: Timestamp, event: &Event) {
-        self.append(None, |all| all.record_event(device, at, received, event));
+        self.append(None, |appender| {
+            appender.record_event(device, at, received, event)
+        });
     }
 
     /// Runs a blocking query on memory and disk. Returns `None` if journal replay does not finish
@@ -274,8 +282,8 @@ impl History {
     pub fn query(&self, query: &Query) -> Option<QueryResult> {
         let mut queue = self.shared.queue.lock();
         let is_replaying = |queue: &mut Queue| queue.state == State::Replaying;
-        let done = &self.shared.done;
-        done.wait_while_for(&mut queue, is_replaying, REPLAY_TIMEOUT);
+        let progress = &self.shared.done;
+        progress.wait_while_for(&mut queue, is_replaying, REPLAY_TIMEOUT);
         let is_running = queue.state == State::Running;
         drop(queue);
         let mut result = is_running.then(|| read::execute_query(&self.shared, query))?;
@@ -290,10 +298,10 @@ impl History {
         self.restored.iter().for_each(Self::settle);
         let mut queue = self.shared.queue.lock();
         queue.settles_asked += 1;
-        let asked = queue.settles_asked;
+        let requested = queue.settles_asked;
         self.shared.work.notify_one();
         self.shared.done.wait_while(&mut queue, |queue| {
-            queue.settles_done < asked && queue.state != State::Stopped
+            queue.settles_done < requested && queue.state != State::Stopped
         });
     }
 
@@ -371,6 +379,7 @@ impl Appender<'_> {
             return counter!(DROPPED, "reason" => QUEUE_FULL).increment(1);
         };
         *is_used = true;
+
         scratch.clear();
         write(scratch);
         let millis = |time: Timestamp| time.millis().min(TIME_MAX);
@@ -384,25 +393,32 @@ struct WriterThread(Arc<Shared>);
 impl WriterThread {
     fn run(self) {
         let Shared {
-            queue, work, done, ..
+            queue,
+            work: work_available,
+            done: progress,
+            ..
         } = self.0.as_ref();
         let mut writer = Writer::start(Arc::clone(&self.0));
         queue.lock().state = State::Running;
-        done.notify_all();
+        progress.notify_all();
+
         loop {
-            let mut waiting = queue.lock();
+            let mut guard = queue.lock();
             let is_idle = |queue: &mut Queue| {
                 let is_empty = queue.batches.iter().all(|batch| batch.count() == 0);
                 queue.is_waiting = is_empty && !queue.is_urgent();
                 queue.is_waiting
             };
-            work.wait_while_for(&mut waiting, is_idle, writer.idle_timeout());
-            let batches = std::mem::take(&mut waiting.batches);
-            let waiters = std::mem::take(&mut waiting.waiters);
-            let (asked, is_last) = (waiting.settles_asked, waiting.is_stopping);
-            let is_thorough = asked > waiting.settles_done;
-            drop(waiting);
-            writer.run_once(&batches, is_thorough, |written| {
+            work_available.wait_while_for(&mut guard, is_idle, writer.idle_timeout());
+
+            let batches = std::mem::take(&mut guard.batches);
+            let waiters = std::mem::take(&mut guard.waiters);
+            let settles_requested = guard.settles_asked;
+            let is_last = guard.is_stopping;
+            let is_settling = settles_requested > guard.settles_done;
+            drop(guard);
+
+            writer.run_once(&batches, is_settling, |written| {
                 for (tables, on_stored) in waiters {
                     let mut tables = tables.into_iter().zip(written);
                     let is_stored = tables.all(|(is_used, is_written)| is_written || !is_used);
@@ -412,10 +428,11 @@ impl WriterThread {
             if is_last {
                 return writer.sync();
             }
-            let mut waiting = queue.lock();
-            waiting.settles_done = asked;
-            done.notify_all();
-            work.wait_while_for(&mut waiting, |queue| !queue.is_urgent(), LINGER);
+
+            let mut guard = queue.lock();
+            guard.settles_done = settles_requested;
+            progress.notify_all();
+            work_available.wait_while_for(&mut guard, |queue| !queue.is_urgent(), LINGER);
         }
     }
 }

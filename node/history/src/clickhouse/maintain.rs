@@ -117,12 +117,12 @@ impl Maintenance {
 
         let mut statements = Vec::new();
         for partition in &status.partitions {
-            let kept_from = match partition.table.as_str() {
+            let first_kept_day = match partition.table.as_str() {
                 "reports" => status.expired_before,
                 "hourly" => first_day(self.config.keep_hourly, now),
                 _ => first_day(self.config.keep_events, now),
             };
-            if partition.end_day <= kept_from {
+            if partition.end_day <= first_kept_day {
                 statements.push(
                     Statement::new(DROP_PARTITION)
                         .text("table", &partition.table)

@@ -37,7 +37,7 @@ pub struct ReadStep<'a> {
 
 impl<'a> ReadStep<'a> {
     pub fn plan(query: &'a Query) -> Vec<Self> {
-        let all = match query {
+        let all_targets = match query {
             Query::Samples { devices, .. }
             | Query::Series { devices, .. }
             | Query::FirstChanges {
@@ -66,9 +66,10 @@ impl<'a> ReadStep<'a> {
         } else {
             0
         };
-        let remaining = all.get(offset as usize..).unwrap_or_default();
+        let remaining = all_targets.get(offset as usize..).unwrap_or_default();
+
         let mut steps = Vec::new();
-        for run in remaining.chunk_by(|one, next| one.device < next.device) {
+        for run in remaining.chunk_by(|target, next| target.device < next.device) {
             for targets in run.chunks(TARGETS_MAX) {
                 steps.push(Self {
                     query,
@@ -142,6 +143,7 @@ impl<'a> ReadStep<'a> {
                 .text("after", after.as_deref().unwrap_or_default())
                 .number("limit", u64::from(*limit)),
         };
+
         self.with_targets(statement)
     }
 
@@ -188,11 +190,11 @@ impl<'a> ReadStep<'a> {
     /// if the response is malformed.
     pub fn merge(&self, response: &[u8], result: &mut QueryResult) -> Option<ControlFlow<()>> {
         let mut rows = RowReader::new(response);
-        let mut part = QueryResult::default();
+        let mut partial = QueryResult::default();
         while !rows.is_empty() {
-            self.read_row(&mut rows, &mut part)?;
+            self.read_row(&mut rows, &mut partial)?;
         }
-        result.merge(part, self.query);
+        result.merge(partial, self.query);
 
         if self.names_max().is_some()
             && let Some(omitted) = result.buckets.get(BUCKETS_MAX)
@@ -215,19 +217,19 @@ impl<'a> ReadStep<'a> {
         })
     }
 
-    fn read_row(&self, row: &mut RowReader<'_>, part: &mut QueryResult) -> Option<()> {
+    fn read_row(&self, row: &mut RowReader<'_>, partial: &mut QueryResult) -> Option<()> {
         match self.query {
-            Query::Samples { .. } => part.samples.push(read_sample(row, self.offset)?),
+            Query::Samples { .. } => partial.samples.push(read_sample(row, self.offset)?),
             Query::Series { by_device, .. } => {
                 let bucket = read_bucket(row, if *by_device { self.offset } else { 0 })?;
                 let is_omitted = row.u8()? != 0;
                 if is_omitted {
-                    part.cut = Some(position_of(&bucket));
+                    partial.cut = Some(position_of(&bucket));
                 } else {
-                    part.buckets.push(bucket);
+                    partial.buckets.push(bucket);
                 }
             },
-            Query::Timeline { .. } => part.entries.push(read_entry(row)?),
+            Query::Timeline { .. } => partial.entries.push(read_entry(row)?),
             Query::FirstChanges { .. } => {
                 let device = row.text()?;
                 let change = FirstChange {
@@ -235,7 +237,7 @@ impl<'a> ReadStep<'a> {
                     before: read_presence(row)?,
                     is_deleted: row.u8()? != 0,
                 };
-                part.add_first_change(device, change);
+                partial.add_first_change(device, change);
             },
             Query::Outages { .. } => {
                 let start = read_time(row)?;
@@ -244,9 +246,9 @@ impl<'a> ReadStep<'a> {
                     came: row.u64()?,
                     deleted: row.u64()?,
                 };
-                part.outages.insert(start, outage);
+                partial.outages.insert(start, outage);
             },
-            Query::Devices { .. } => part.add_device(row.text()?),
+            Query::Devices { .. } => partial.add_device(row.text()?),
         }
         Some(())
     }

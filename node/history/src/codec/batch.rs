@@ -41,7 +41,8 @@ impl<'a> Record<'a> {
 
     /// Concatenates the records of one device.
     pub(crate) fn encode_all(records: &[Self]) -> Vec<u8> {
-        let (mut out, mut previous) = (Vec::new(), 0);
+        let mut out = Vec::new();
+        let mut previous = 0;
         for record in records {
             record.put(&mut out, previous);
             previous = record.received;
@@ -51,7 +52,8 @@ impl<'a> Record<'a> {
 
     /// Decodes the concatenated records of one device.
     pub(crate) fn decode_all(bytes: &'a [u8]) -> impl Iterator<Item = Self> {
-        let (mut reader, mut previous) = (Reader(bytes), 0);
+        let mut reader = Reader(bytes);
+        let mut previous = 0;
         std::iter::from_fn(move || {
             let record = Self::read(&mut reader, previous)?;
             previous = record.received;
@@ -73,15 +75,16 @@ pub(crate) struct Batch {
 
 impl Batch {
     pub(crate) fn push(&mut self, device: &str, times: (u64, u64), layout: &str, body: &[u8]) {
-        let known = self.layouts.len();
-        if known == 0 || self.last_layout.0 != layout {
-            let number = self.layouts.get(layout).copied().unwrap_or(known);
-            if number == known {
+        let layout_count = self.layouts.len();
+        if layout_count == 0 || self.last_layout.0 != layout {
+            let number = self.layouts.get(layout).copied().unwrap_or(layout_count);
+            if number == layout_count {
                 self.layouts.insert(layout.to_owned(), number);
             }
             layout.clone_into(&mut self.last_layout.0);
             self.last_layout.1 = number;
         }
+
         let record = Record {
             at: times.0,
             received: times.1,
@@ -90,7 +93,7 @@ impl Batch {
         };
         self.bytes.put_bytes(device.as_bytes());
         record.put(&mut self.bytes, self.last_received);
-        if record.layout == known {
+        if record.layout == layout_count {
             self.bytes.put_bytes(layout.as_bytes());
         }
         self.last_received = record.received;
@@ -113,7 +116,9 @@ pub(crate) fn read<L>(
     mut intern: impl FnMut(&str) -> L,
     mut visit: impl FnMut(&str, &L, Record<'_>),
 ) -> Option<()> {
-    let (mut reader, mut layouts, mut previous) = (Reader(bytes), Vec::new(), 0);
+    let mut reader = Reader(bytes);
+    let mut layouts = Vec::new();
+    let mut previous = 0;
     while !reader.is_empty() {
         let device = reader.text()?;
         let record = Record::read(&mut reader, previous)?;

@@ -37,20 +37,20 @@ impl Column<'_> {
 /// measurement. Without a device timestamp, duplicates cannot be detected.
 pub(crate) fn sort_and_dedup(mut records: Vec<Record<'_>>) -> Vec<Record<'_>> {
     records.sort_by_key(|record| record.at);
-    let mut kept: Vec<Record<'_>> = Vec::with_capacity(records.len());
+    let mut unique: Vec<Record<'_>> = Vec::with_capacity(records.len());
     for record in records {
-        let before = kept.iter().rev().take(DEDUP_WINDOW);
-        let is_repeat = before
+        let recent = unique.iter().rev().take(DEDUP_WINDOW);
+        let is_duplicate = recent
             .take_while(|other| other.at == record.at)
             .any(|other| {
                 let has_own_time = record.at != record.received || other.at != other.received;
                 has_own_time && other.layout == record.layout && other.body == record.body
             });
-        if !is_repeat {
-            kept.push(record);
+        if !is_duplicate {
+            unique.push(record);
         }
     }
-    kept
+    unique
 }
 
 /// Reports with the same layout.
@@ -68,7 +68,8 @@ impl<'a> Group<'a> {
     ) -> impl Iterator<Item = Self> + use<'a> {
         records.sort_by_key(|record| record.layout);
         let records: &'a [Record<'a>] = records;
-        let groups = records.chunk_by(|one, other| one.layout == other.layout);
+        let groups = records.chunk_by(|record, other| record.layout == other.layout);
+
         groups.filter_map(|records| {
             let layout = layouts.get(records.first()?.layout)?;
             let width = layout.split_terminator('\n').count();
@@ -79,6 +80,7 @@ impl<'a> Group<'a> {
                     numbers.push(Number::read(&mut reader)?);
                 }
             }
+
             Some(Self {
                 layout,
                 records,
@@ -106,16 +108,22 @@ pub(crate) fn encode(
     layouts: &[Arc<str>],
     dictionary: &mut Dictionary,
 ) -> Vec<u8> {
-    let (mut out, mut column) = (Vec::with_capacity(256), Vec::with_capacity(64));
+    let mut out = Vec::with_capacity(256);
+    let mut column = Vec::with_capacity(64);
     for group in Group::all(records, layouts) {
         out.put_size(group.records.len());
         out.put_size(group.width());
+
         let records = group.records.iter();
-        let mut times: Vec<_> = records.clone().map(|one| one.at.cast_signed()).collect();
+        let mut times: Vec<_> = records
+            .clone()
+            .map(|record| record.at.cast_signed())
+            .collect();
         put_integers(&mut out, &times);
         times.clear();
-        times.extend(records.map(|one| one.received.wrapping_sub(one.at).cast_signed()));
+        times.extend(records.map(|record| record.received.wrapping_sub(record.at).cast_signed()));
         put_integers(&mut out, &times);
+
         for (name, numbers) in group.columns() {
             column.clear();
             put_numbers(&mut column, numbers);
@@ -130,7 +138,7 @@ pub(crate) fn encode(
 pub(crate) fn read(
     bytes: &[u8],
     dictionary: &Dictionary,
-    wants: impl Fn(&str) -> bool,
+    is_selected: impl Fn(&str) -> bool,
     mut visit: impl FnMut(Column<'_>),
 ) -> Option<()> {
     let mut reader = Reader(bytes);
@@ -142,9 +150,11 @@ pub(crate) fn read(
         for (delay, at) in received.iter_mut().zip(&at) {
             *delay = delay.wrapping_add(*at);
         }
+
         for _ in 0..width {
-            let (metric, column) = (dictionary.read(&mut reader)?, reader.bytes()?);
-            if wants(metric) {
+            let metric = dictionary.read(&mut reader)?;
+            let column = reader.bytes()?;
+            if is_selected(metric) {
                 visit(Column {
                     metric,
                     at: &at,
@@ -192,6 +202,7 @@ pub(crate) fn erase(bytes: &[u8], dictionary: &Dictionary, cutoff: u64) -> Optio
             out.put_size(width);
             put_integers(&mut out, &at);
             put_integers(&mut out, &select(&delays, &mask));
+
             for (encoded_name, column) in columns {
                 let values = select(&read_values(&mut Reader(column), count)?, &mask);
                 let mut column = Vec::new();
@@ -215,14 +226,17 @@ fn select<T: Copy>(items: &[T], mask: &[bool]) -> Vec<T> {
 pub(crate) fn read_records(
     records: &[u8],
     layouts: &[Arc<str>],
-    wants: impl Fn(&str) -> bool,
+    is_selected: impl Fn(&str) -> bool,
     mut visit: impl FnMut(Column<'_>),
 ) {
     let mut records = sort_and_dedup(Record::decode_all(records).collect());
     for group in Group::all(&mut records, layouts) {
-        let times = group.records.iter().map(|one| (one.at, one.received));
+        let times = group
+            .records
+            .iter()
+            .map(|record| (record.at, record.received));
         let (at, received): (Vec<_>, Vec<_>) = times.unzip();
-        for (metric, numbers) in group.columns().filter(|(metric, _)| wants(metric)) {
+        for (metric, numbers) in group.columns().filter(|(metric, _)| is_selected(metric)) {
             visit(Column {
                 metric,
                 at: &at,

@@ -87,16 +87,20 @@ pub(crate) fn put_integers(out: &mut Vec<u8>, integers: &[i64]) {
         return;
     };
     out.put_signed(*first);
+
     let pairs = integers.iter().zip(integers.iter().skip(1));
-    let differences = pairs.map(|(before, next)| next.wrapping_sub(*before));
-    let Some(least) = differences.clone().min() else {
+    let differences = pairs.map(|(previous, next)| next.wrapping_sub(*previous));
+    let Some(min_difference) = differences.clone().min() else {
         return;
     };
-    let excesses = differences.map(|difference| difference.wrapping_sub(least).cast_unsigned());
+    let excesses =
+        differences.map(|difference| difference.wrapping_sub(min_difference).cast_unsigned());
     let width = 64 - excesses.clone().max().unwrap_or(0).leading_zeros();
-    out.put_signed(least);
+    out.put_signed(min_difference);
     out.put_unsigned(width.into());
-    let (mut pending, mut bits) = (0_u128, 0);
+
+    let mut pending = 0_u128;
+    let mut bits = 0;
     for excess in excesses {
         pending |= u128::from(excess) << bits;
         bits += width;
@@ -115,21 +119,25 @@ pub(crate) fn put_integers(out: &mut Vec<u8>, integers: &[i64]) {
 pub(crate) fn read_integers<T>(
     reader: &mut Reader<'_>,
     count: usize,
-    make: impl Fn(i64) -> T,
+    convert: impl Fn(i64) -> T,
 ) -> Option<Vec<T>> {
-    let mut all = Vec::with_capacity(count);
+    let mut values = Vec::with_capacity(count);
     if count == 0 {
-        return Some(all);
+        return Some(values);
     }
+
     let mut integer = reader.signed()?;
-    all.push(make(integer));
+    values.push(convert(integer));
     if count == 1 {
-        return Some(all);
+        return Some(values);
     }
-    let least = reader.signed()?;
+
+    let min_difference = reader.signed()?;
     let width = reader.size().filter(|width| *width <= 64)?;
     let mut bytes = reader.take(((count - 1) * width).div_ceil(8))?.iter();
-    let (mut pending, mut bits) = (0_u128, 0);
+
+    let mut pending = 0_u128;
+    let mut bits = 0;
     for _ in 1..count {
         while bits < width {
             pending |= u128::from(*bytes.next()?) << bits;
@@ -138,10 +146,12 @@ pub(crate) fn read_integers<T>(
         let excess = u64::try_from(pending & ((1 << width) - 1)).ok()?;
         pending >>= width;
         bits -= width;
-        integer = integer.wrapping_add(least).wrapping_add_unsigned(excess);
-        all.push(make(integer));
+        integer = integer
+            .wrapping_add(min_difference)
+            .wrapping_add_unsigned(excess);
+        values.push(convert(integer));
     }
-    Some(all)
+    Some(values)
 }
 
 /// Writes the numbers as decimals at their largest scale if possible, otherwise as floats.
@@ -158,6 +168,7 @@ pub(crate) fn put_numbers(out: &mut Vec<u8>, numbers: impl Iterator<Item = Numbe
         integers.clear();
         integers.extend(numbers.map(|number| Number::float(number.value()).integer));
     }
+
     out.push(if are_decimals { digits } else { FLOAT });
     put_integers(out, &integers);
 }

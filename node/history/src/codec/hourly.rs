@@ -40,6 +40,7 @@ impl Day {
         let times = self.first_received.iter().flatten();
         let times: Vec<_> = times.map(|time| time.cast_signed()).collect();
         put_integers(&mut out, &times);
+
         for (metric, hours) in &self.metrics {
             let mut columns = Vec::new();
             columns.put_unsigned(mask(hours.iter().map(|hour| hour.count > 0)));
@@ -55,6 +56,7 @@ impl Day {
                 hours.clone().map(|hour| Number::from_f64(hour.max)),
             );
             put_numbers(&mut columns, hours.map(|hour| round_sum(hour.sum)));
+
             dictionary.put(&mut out, metric);
             out.put_bytes(&columns);
         }
@@ -63,15 +65,15 @@ impl Day {
 }
 
 /// Removes floating-point error from a sum of decimals. Storing the error would cost six bytes.
-fn round_sum(added: f64) -> Number {
-    let rounded = (added * 1e6).round() / 1e6;
-    let is_error = (rounded - added).abs() <= added.abs() * 1e-13;
-    Number::from_f64(if is_error { rounded } else { added })
+fn round_sum(sum: f64) -> Number {
+    let rounded = (sum * 1e6).round() / 1e6;
+    let is_rounding_error = (rounded - sum).abs() <= sum.abs() * 1e-13;
+    Number::from_f64(if is_rounding_error { rounded } else { sum })
 }
 
 fn mask(hours: impl Iterator<Item = bool>) -> u64 {
     let bits = hours.enumerate();
-    bits.map(|(hour, is_there)| u64::from(is_there) << hour)
+    bits.map(|(hour, is_present)| u64::from(is_present) << hour)
         .sum()
 }
 
@@ -84,26 +86,32 @@ fn hours_of(mask: u64) -> Vec<u64> {
 pub(crate) fn read(
     bytes: &[u8],
     dictionary: &Dictionary,
-    wants: impl Fn(&str) -> bool,
+    is_selected: impl Fn(&str) -> bool,
     mut visit: impl FnMut(&str, &[Hour]),
 ) -> Option<()> {
     let mut reader = Reader(bytes);
-    let all = hours_of(reader.unsigned()?);
-    let times = read_integers(&mut reader, all.len(), i64::cast_unsigned)?;
+    let all_hours = hours_of(reader.unsigned()?);
+    let times = read_integers(&mut reader, all_hours.len(), i64::cast_unsigned)?;
+
     while !reader.is_empty() {
-        let (metric, columns) = (dictionary.read(&mut reader)?, reader.bytes()?);
-        if !wants(metric) {
+        let metric = dictionary.read(&mut reader)?;
+        let columns = reader.bytes()?;
+        if !is_selected(metric) {
             continue;
         }
+
         let columns = &mut Reader(columns);
         let numbers = hours_of(columns.unsigned()?);
         let counts = read_integers(columns, numbers.len(), i64::cast_unsigned)?;
         let mut values = || read_values(columns, numbers.len());
-        let (mins, maxes, sums) = (values()?, values()?, values()?);
+        let mins = values()?;
+        let maxes = values()?;
+        let sums = values()?;
+
         let hours = numbers.iter().enumerate().map(|(index, number)| {
             Some(Hour {
                 number: *number,
-                first_received: *times.get(all.binary_search(number).ok()?)?,
+                first_received: *times.get(all_hours.binary_search(number).ok()?)?,
                 summary: Summary {
                     count: *counts.get(index)?,
                     min: *mins.get(index)?,
@@ -129,9 +137,8 @@ pub(crate) fn erase(bytes: &[u8], dictionary: &mut Dictionary, cutoff: u64) -> O
                 continue;
             }
             let summaries = day.metrics.entry(metric.to_owned()).or_default();
-            let mut places = summaries.iter_mut().zip(&mut day.first_received);
-            if let Some((summary, first)) =
-                places.nth(usize::try_from(hour.number).unwrap_or(HOURS))
+            let mut slots = summaries.iter_mut().zip(&mut day.first_received);
+            if let Some((summary, first)) = slots.nth(usize::try_from(hour.number).unwrap_or(HOURS))
             {
                 *summary = hour.summary;
                 *first = Some(hour.first_received);

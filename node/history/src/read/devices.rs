@@ -81,6 +81,7 @@ impl Page<'_> {
     fn add_head(&mut self) {
         let shared = self.shared;
         let (from, to) = self.range.millis();
+
         // The writer can take the lock between two slots.
         for number in 0..SLOTS {
             let head = shared.samples.head.read();

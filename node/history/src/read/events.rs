@@ -23,33 +23,36 @@ pub(super) fn timeline(
     range: TimeRange,
     (until, limit): (Option<(Timestamp, Timestamp)>, u32),
 ) -> QueryResult {
-    let (trouble, mut answer) = (QueryContext::new(), QueryResult::default());
+    let context = QueryContext::new();
+    let mut result = QueryResult::default();
     let (from, to) = range.millis();
     let to = until.map_or(to, |(at, _)| to.min(at.millis().saturating_add(1)));
-    let wanted = Cell::new((from, to));
+    let scan_range = Cell::new((from, to));
+
     let is_wanted = |kind: Kind| kinds.is_empty() || kinds.contains(&kind);
     let events = is_wanted(Kind::Event).then_some(&shared.events);
     for table in std::iter::once(&shared.changes).chain(events) {
-        let scan = Scan::for_devices(table, std::slice::from_ref(target), (from, to), &trouble);
-        scan.visit_device(&target.device, &wanted, true, |found| {
-            let mut found = decode_entries(found, &wanted, target.since)?;
-            found.retain(|entry| {
+        let scan = Scan::for_devices(table, std::slice::from_ref(target), (from, to), &context);
+        scan.visit_device(&target.device, &scan_range, true, |records| {
+            let mut records = decode_entries(records, &scan_range, target.since)?;
+            records.retain(|entry| {
                 let is_before = until.is_none_or(|until| (entry.at, entry.received) <= until);
                 is_before && is_wanted(entry.event.kind())
             });
             // Newest first, also within one millisecond.
-            answer.entries.extend(found.into_iter().rev());
-            if answer.entries.len() >= limit as usize {
-                answer.trim_entries(limit);
-                let oldest = answer.entries.last();
-                wanted.set((oldest.map_or(to, |oldest| oldest.at.millis()), to));
+            result.entries.extend(records.into_iter().rev());
+            if result.entries.len() >= limit as usize {
+                result.trim_entries(limit);
+                let oldest = result.entries.last();
+                scan_range.set((oldest.map_or(to, |oldest| oldest.at.millis()), to));
             }
             Some(())
         });
     }
-    answer.trim_entries(limit);
-    answer.exceeded = is_timeline_too_large(&answer.entries).then_some(LimitExceeded::Size);
-    trouble.finish(answer)
+
+    result.trim_entries(limit);
+    result.exceeded = is_timeline_too_large(&result.entries).then_some(LimitExceeded::Size);
+    context.finish(result)
 }
 
 pub(crate) fn is_timeline_too_large(entries: &[Entry]) -> bool {
@@ -63,24 +66,26 @@ pub(crate) fn is_timeline_too_large(entries: &[Entry]) -> bool {
 }
 
 pub(super) fn first_changes(shared: &Shared, devices: &Devices, after: Timestamp) -> QueryResult {
-    let (trouble, mut answer) = (QueryContext::new(), QueryResult::default());
+    let context = QueryContext::new();
+    let mut result = QueryResult::default();
     visit_presence_changes(
         shared,
         (devices, after),
-        &trouble,
+        &context,
         |device, at, (before, after)| {
             let change = FirstChange {
                 at,
                 before,
                 is_deleted: after.is_none(),
             };
-            answer.add_first_change(device, change);
-            answer.first_changes.len() <= FIRST_CHANGES_MAX
+            result.add_first_change(device, change);
+            result.first_changes.len() <= FIRST_CHANGES_MAX
         },
     );
-    answer.exceeded =
-        (answer.first_changes.len() > FIRST_CHANGES_MAX).then_some(LimitExceeded::Size);
-    trouble.finish(answer)
+
+    result.exceeded =
+        (result.first_changes.len() > FIRST_CHANGES_MAX).then_some(LimitExceeded::Size);
+    context.finish(result)
 }
 
 pub(super) fn outages(
@@ -89,12 +94,14 @@ pub(super) fn outages(
     range: TimeRange,
     step: u64,
 ) -> QueryResult {
-    let (trouble, mut answer) = (QueryContext::new(), QueryResult::default());
+    let context = QueryContext::new();
+    let mut result = QueryResult::default();
     let (from, to) = range.millis();
+
     visit_presence_changes(
         shared,
         (devices, range.from),
-        &trouble,
+        &context,
         |_, at, (before, after)| {
             // A change exactly at the start of a bucket belongs to that bucket's initial state.
             let at = at.millis() - 1;
@@ -103,9 +110,10 @@ pub(super) fn outages(
             } else {
                 to
             };
-            let outage = answer.outages.entry(Timestamp::from_millis(start));
+            let outage = result.outages.entry(Timestamp::from_millis(start));
             let outage = outage.or_default();
-            let is_offline = |standing: PresenceSnapshot| standing.state == Presence::Offline;
+
+            let is_offline = |snapshot: PresenceSnapshot| snapshot.state == Presence::Offline;
             match (before.is_some_and(is_offline), after.map(is_offline)) {
                 (false, Some(true)) => outage.went += 1,
                 (true, Some(false)) => outage.came += 1,
@@ -115,39 +123,43 @@ pub(super) fn outages(
             true
         },
     );
-    trouble.finish(answer)
+
+    context.finish(result)
 }
 
 /// Visits presence changes later than `after` until the visitor returns `false`.
 fn visit_presence_changes(
     shared: &Shared,
     (devices, after): (&Devices, Timestamp),
-    trouble: &QueryContext,
+    context: &QueryContext,
     mut visit: impl FnMut(&str, Timestamp, (Option<PresenceSnapshot>, Option<PresenceSnapshot>)) -> bool,
 ) {
     let times = (after.millis().saturating_add(1), u64::MAX);
-    let wanted = Cell::new(times);
-    let mut read = |device: &str, since: Timestamp, found: RecordBlock<'_>| {
-        for entry in decode_entries(found, &wanted, since)? {
+    let scan_range = Cell::new(times);
+    let mut read = |device: &str, since: Timestamp, block: RecordBlock<'_>| {
+        for entry in decode_entries(block, &scan_range, since)? {
             if let Event::Presence { before, after } = entry.event
                 && !visit(device, entry.at, (before, after))
             {
-                wanted.set((0, 0));
+                scan_range.set((0, 0));
             }
         }
         Some(())
     };
+
     match devices {
         Devices::Named(targets) => {
-            let scan = Scan::for_devices(&shared.changes, targets, times, trouble);
+            let scan = Scan::for_devices(&shared.changes, targets, times, context);
             for Target { device, since } in targets {
-                scan.visit_device(device, &wanted, false, |found| read(device, *since, found));
+                scan.visit_device(device, &scan_range, false, |block| {
+                    read(device, *since, block)
+                });
             }
         },
         Devices::Share(keys) => {
-            let scan = Scan::for_key_range(&shared.changes, *keys, times, trouble);
-            scan.visit_all(*keys, &wanted, |device, found| {
-                read(device, shared.cutoff(device), found)
+            let scan = Scan::for_key_range(&shared.changes, *keys, times, context);
+            scan.visit_all(*keys, &scan_range, |device, block| {
+                read(device, shared.cutoff(device), block)
             });
         },
     }
@@ -155,18 +167,19 @@ fn visit_presence_changes(
 
 /// Decodes the entries in the `wanted` range, in recording order.
 fn decode_entries(
-    found: RecordBlock<'_>,
-    wanted: &ScanRange,
+    block: RecordBlock<'_>,
+    scan_range: &ScanRange,
     since: Timestamp,
 ) -> Option<Vec<Entry>> {
-    let bytes = match found {
+    let bytes = match block {
         RecordBlock::Buffer(buffer) => buffer.records.as_slice(),
         RecordBlock::Chunk(bytes, _) => bytes,
     };
-    let (from, to) = wanted.get();
+
+    let (from, to) = scan_range.get();
     let records = Record::decode_all(bytes);
-    let records =
-        records.filter(|one| (from..to).contains(&one.at) && one.received >= since.millis());
+    let records = records
+        .filter(|record| (from..to).contains(&record.at) && record.received >= since.millis());
     let entries = records.map(|record| {
         Some(Entry {
             at: Timestamp::from_millis(record.at),

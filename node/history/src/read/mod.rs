@@ -67,5 +67,5 @@ fn aliases(metrics: &[String]) -> BTreeMap<Cow<'_, str>, &str> {
 
 /// Returns whether the query selects `metric`. An empty list selects all metrics.
 fn is_wanted(metrics: &[String], metric: &str) -> bool {
-    metrics.is_empty() || metrics.iter().any(|wanted| wanted == metric)
+    metrics.is_empty() || metrics.iter().any(|name| name == metric)
 }

@@ -20,20 +20,21 @@ pub(super) fn page(
     range: TimeRange,
     (after, limit): (Option<Position>, u32),
 ) -> QueryResult {
-    let trouble = QueryContext::new();
-    let scan = Scan::for_devices(&shared.samples, devices, range.millis(), &trouble);
-    let mut answer = QueryResult::default();
+    let context = QueryContext::new();
+    let scan = Scan::for_devices(&shared.samples, devices, range.millis(), &context);
+    let mut result = QueryResult::default();
     let mut trim_at = 2 * limit as usize;
+
     for (device, target) in (0..).zip(devices) {
         let from = match after {
             Some(after) if after.device > device => continue,
             Some(after) if after.device == device => after.at.max(range.from),
             Some(_) | None => range.from,
         };
-        let wanted = Cell::new((from.millis(), range.to.millis()));
-        scan.visit_device(&target.device, &wanted, false, |found| {
-            let read = visit_columns(found, metrics, |column| {
-                let ((from, to), metric) = (wanted.get(), Arc::<str>::from(column.metric));
+        let scan_range = Cell::new((from.millis(), range.to.millis()));
+        scan.visit_device(&target.device, &scan_range, false, |block| {
+            let decoded = visit_columns(block, metrics, |column| {
+                let ((from, to), metric) = (scan_range.get(), Arc::<str>::from(column.metric));
                 let samples = column.samples().filter(|(at, ..)| (from..to).contains(at));
                 let samples = samples.map(|(at, received, value)| Sample {
                     position: Position {
@@ -44,38 +45,40 @@ pub(super) fn page(
                     metric: Arc::clone(&metric),
                     value,
                 });
-                answer
+                result
                     .samples
                     .extend(samples.filter(|Sample { position, .. }| {
                         position.received >= target.since && Some(*position) > after
                     }));
             });
-            if answer.samples.len() > trim_at {
-                answer.trim_samples(limit);
-                trim_at = 2 * answer.samples.len();
-                let cut = answer.cut.filter(|cut| cut.device == device);
-                wanted.set((from.millis(), cut.map_or(0, |cut| cut.at.millis() + 1)));
+
+            if result.samples.len() > trim_at {
+                result.trim_samples(limit);
+                trim_at = 2 * result.samples.len();
+                let cut = result.cut.filter(|cut| cut.device == device);
+                scan_range.set((from.millis(), cut.map_or(0, |cut| cut.at.millis() + 1)));
             }
-            read
+            decoded
         });
-        if answer.cut.is_some() || answer.samples.len() > limit as usize {
+        if result.cut.is_some() || result.samples.len() > limit as usize {
             break;
         }
     }
-    answer.trim_samples(limit);
-    trouble.finish(answer)
+
+    result.trim_samples(limit);
+    context.finish(result)
 }
 
 /// Visits the columns of the selected metrics. An alias counts in reports that lack the exact name.
 pub(super) fn visit_columns(
-    found: RecordBlock<'_>,
+    block: RecordBlock<'_>,
     metrics: &[String],
     mut visit: impl FnMut(Column<'_>),
 ) -> Option<()> {
-    let wants = |metric: &str| is_wanted(metrics, metric);
+    let is_selected = |metric: &str| is_wanted(metrics, metric);
     let aliases = aliases(metrics);
     if aliases.is_empty() {
-        return read_columns(found, wants, visit);
+        return read_columns(block, is_selected, visit);
     }
 
     // The columns of the same reports have the same times.
@@ -87,13 +90,13 @@ pub(super) fn visit_columns(
         )
     };
     let mut exact = BTreeSet::new();
-    read_columns(found, wants, |column| {
+    read_columns(block, is_selected, |column| {
         exact.insert(key(column));
         visit(column);
     })?;
 
     let is_alias = |metric: &str| aliases.contains_key(metric);
-    read_columns(found, is_alias, |column| {
+    read_columns(block, is_alias, |column| {
         if let Some(metric) = aliases.get(column.metric) {
             let renamed = Column { metric, ..column };
             if !exact.contains(&key(renamed)) {
@@ -104,15 +107,15 @@ pub(super) fn visit_columns(
 }
 
 fn read_columns(
-    found: RecordBlock<'_>,
-    wants: impl Fn(&str) -> bool,
+    block: RecordBlock<'_>,
+    is_selected: impl Fn(&str) -> bool,
     visit: impl FnMut(Column<'_>),
 ) -> Option<()> {
-    match found {
+    match block {
         RecordBlock::Buffer(buffer) => {
-            chunk::read_records(&buffer.records, &buffer.layouts, wants, visit);
+            chunk::read_records(&buffer.records, &buffer.layouts, is_selected, visit);
             Some(())
         },
-        RecordBlock::Chunk(bytes, dictionary) => chunk::read(bytes, dictionary, wants, visit),
+        RecordBlock::Chunk(bytes, dictionary) => chunk::read(bytes, dictionary, is_selected, visit),
     }
 }

@@ -63,12 +63,13 @@ impl QueryContext {
     pub(super) fn check<T>(
         &self,
         (folder, path): (&Folder, &PathBuf),
-        read: Result<T, FileError>,
+        result: Result<T, FileError>,
     ) -> Option<T> {
-        let error = match read {
+        let error = match result {
             Ok(value) => return Some(value),
             Err(error) => error,
         };
+
         self.is_damaged.set(true);
         if error.is_corruption() {
             folder.report_corruption(path, &error);
@@ -89,12 +90,13 @@ impl QueryContext {
         &self,
         folder: &Folder,
         (from, to): (u64, u64),
-        wanted: impl Fn(&Period) -> bool,
+        is_selected: impl Fn(&Period) -> bool,
     ) -> Vec<OpenPartition> {
         let periods = folder.periods().map_err(FileError::from);
         let periods = self.check((folder, &folder.path), periods);
-        let periods = periods.into_iter().flatten().filter(wanted);
-        let open = periods.filter_map(|period| {
+        let periods = periods.into_iter().flatten().filter(is_selected);
+
+        let partitions = periods.filter_map(|period| {
             if period.is_set_aside {
                 let overlaps = period.first_day * DAY < to && period.end_day * DAY > from;
                 self.is_damaged.set(self.is_damaged.get() || overlaps);
@@ -108,7 +110,7 @@ impl QueryContext {
                 partition,
             })
         });
-        open.collect()
+        partitions.collect()
     }
 
     /// Visits the rows in an ID range. The visitor returns `None` for a row that it cannot decode.
@@ -118,24 +120,24 @@ impl QueryContext {
         ids: (i64, i64),
         mut visit: impl FnMut(i64, Row<'_>) -> Option<()>,
     ) {
-        let read = file.partition.rows(ids, |id, bytes| {
+        let result = file.partition.rows(ids, |id, bytes| {
             let visited = Row::decode(bytes).and_then(|row| visit(id, row));
             self.check((folder, &file.path), visited.ok_or(FileError::Checksum));
         });
-        self.check((folder, &file.path), read);
+        self.check((folder, &file.path), result);
     }
 
-    pub(super) fn finish(&self, answer: QueryResult) -> QueryResult {
-        let late = self.is_late.get().then_some(LimitExceeded::Time);
+    pub(super) fn finish(&self, result: QueryResult) -> QueryResult {
+        let time_exceeded = self.is_late.get().then_some(LimitExceeded::Time);
         let is_damaged = self.is_damaged.get();
-        match answer.exceeded.max(late) {
+        match result.exceeded.max(time_exceeded) {
             Some(exceeded) => QueryResult {
                 exceeded: Some(exceeded),
                 ..QueryResult::default()
             },
             None => QueryResult {
                 is_damaged,
-                ..answer
+                ..result
             },
         }
     }
@@ -157,7 +159,7 @@ impl<'a> Scan<'a> {
         table: &'a Table,
         devices: &[Target],
         times: (u64, u64),
-        trouble: &'a QueryContext,
+        context: &'a QueryContext,
     ) -> Self {
         let head = table.head.read();
         let buffers = devices.iter().filter_map(|target| {
@@ -168,7 +170,8 @@ impl<'a> Scan<'a> {
         let buffers = buffers.collect();
         let first_journals = head.slots.each_ref().map(|slot| slot.first_journal);
         drop(head);
-        Self::new(table, (buffers, first_journals), times, trouble)
+
+        Self::new(table, (buffers, first_journals), times, context)
     }
 
     /// Creates a scan of all devices in a key range.
@@ -176,7 +179,7 @@ impl<'a> Scan<'a> {
         table: &'a Table,
         keys: KeyRange,
         times: (u64, u64),
-        trouble: &'a QueryContext,
+        context: &'a QueryContext,
     ) -> Self {
         let head = table.head.read();
         let buffers = head.slots.iter().flat_map(|slot| &slot.buffers);
@@ -185,25 +188,26 @@ impl<'a> Scan<'a> {
         let buffers = buffers.collect();
         let first_journals = head.slots.each_ref().map(|slot| slot.first_journal);
         drop(head);
-        Self::new(table, (buffers, first_journals), times, trouble)
+        Self::new(table, (buffers, first_journals), times, context)
     }
 
     fn new(
         table: &'a Table,
         (buffers, first_journals): (HashMap<Box<str>, Buffer>, [Option<u64>; SLOTS]),
         times: (u64, u64),
-        trouble: &'a QueryContext,
+        context: &'a QueryContext,
     ) -> Self {
         let folder = &table.folder;
         // Any file may hold late chunks for this time range.
-        let files = trouble.open(folder, times, |_| true).into_iter();
+        let files = context.open(folder, times, |_| true).into_iter();
         let files = files.filter_map(|file| {
-            let windows = trouble.check((folder, &file.path), file.partition.windows())??;
+            let windows = context.check((folder, &file.path), file.partition.windows())??;
             Some((file, windows))
         });
+
         Self {
             folder,
-            trouble,
+            trouble: context,
             buffers,
             first_journals,
             files: files.collect(),
@@ -215,7 +219,7 @@ impl<'a> Scan<'a> {
     pub(super) fn visit_device(
         &self,
         device: &str,
-        wanted: &ScanRange,
+        scan_range: &ScanRange,
         backwards: bool,
         mut visit: impl FnMut(RecordBlock<'_>) -> Option<()>,
     ) {
@@ -223,14 +227,16 @@ impl<'a> Scan<'a> {
         if let Some(buffer) = buffer.filter(|_| backwards) {
             visit(buffer);
         }
+
         let keys = KeyRange::single(Key::for_device(device));
-        self.chunks(keys, wanted, backwards, |whose, found| {
-            if whose == device {
-                visit(found)
+        self.chunks(keys, scan_range, backwards, |row_device, block| {
+            if row_device == device {
+                visit(block)
             } else {
                 Some(())
             }
         });
+
         if let Some(buffer) = buffer.filter(|_| !backwards) {
             visit(buffer);
         }
@@ -240,10 +246,10 @@ impl<'a> Scan<'a> {
     pub(super) fn visit_all(
         &self,
         keys: KeyRange,
-        wanted: &ScanRange,
+        scan_range: &ScanRange,
         mut visit: impl FnMut(&str, RecordBlock<'_>) -> Option<()>,
     ) {
-        self.chunks(keys, wanted, false, &mut visit);
+        self.chunks(keys, scan_range, false, &mut visit);
         for (device, buffer) in &self.buffers {
             visit(device, RecordBlock::Buffer(buffer));
         }
@@ -252,14 +258,15 @@ impl<'a> Scan<'a> {
     fn chunks(
         &self,
         keys: KeyRange,
-        wanted: &ScanRange,
+        scan_range: &ScanRange,
         backwards: bool,
         mut visit: impl FnMut(&str, RecordBlock<'_>) -> Option<()>,
     ) {
         let overlaps = |(first, end): (u64, u64)| {
-            let (from, to) = wanted.get();
+            let (from, to) = scan_range.get();
             from < to && end > from && first < to && !self.trouble.is_timed_out()
         };
+
         for (file, (first, last)) in ordered(self.files.iter(), backwards) {
             let mut read = |ids: (i64, i64), late: i64| {
                 self.trouble.rows((self.folder, file), ids, |id, row| {
@@ -272,6 +279,7 @@ impl<'a> Scan<'a> {
                     )
                 });
             };
+
             for window in ordered(*first..=*last, backwards) {
                 if overlaps(key::on_time_range(
                     file.first_day * WINDOWS_PER_DAY + window,
@@ -279,7 +287,8 @@ impl<'a> Scan<'a> {
                     read(keys.chunk_ids(window), 0);
                 }
             }
-            let late = file.partition.late_chunks(keys, wanted.get());
+
+            let late = file.partition.late_chunks(keys, scan_range.get());
             let late = self.trouble.check((self.folder, &file.path), late);
             for (id, first, last) in ordered(late.into_iter().flatten(), backwards) {
                 if overlaps((first, last.saturating_add(1))) {
@@ -296,14 +305,14 @@ impl<'a> Scan<'a> {
 }
 
 fn ordered<T>(
-    mut all: impl DoubleEndedIterator<Item = T>,
+    mut items: impl DoubleEndedIterator<Item = T>,
     backwards: bool,
 ) -> impl Iterator<Item = T> {
     std::iter::from_fn(move || {
         if backwards {
-            all.next_back()
+            items.next_back()
         } else {
-            all.next()
+            items.next()
         }
     })
 }

@@ -38,20 +38,23 @@ pub(super) fn buckets(
     (range, step): (TimeRange, u64),
     by_device: bool,
 ) -> QueryResult {
-    let (trouble, (from, to)) = (QueryContext::new(), range.millis());
-    let mut scan = Scan::for_devices(&shared.samples, devices, (from, to), &trouble);
+    let context = QueryContext::new();
+    let (from, to) = range.millis();
+    let mut scan = Scan::for_devices(&shared.samples, devices, (from, to), &context);
     if [from, to, step].iter().all(|time| time % HOUR == 0) {
         let is_rolled_up = |file: &OpenPartition| file.partition.is_rolled_up().unwrap_or(false);
         scan.files.retain(|(file, _)| !is_rolled_up(file));
     }
-    let months = HourlyReader {
+
+    let hourly_reader = HourlyReader {
         folder: &shared.hourly,
-        files: trouble.open(&shared.hourly, (from, to), |month| {
+        files: context.open(&shared.hourly, (from, to), |month| {
             month.first_day * DAY < to && month.end_day * DAY > from
         }),
         read_raw: scan.files.iter().map(|(file, _)| file.first_day).collect(),
-        trouble: &trouble,
+        trouble: &context,
     };
+
     let mut totals = Totals {
         range: (from, to),
         step: step.max(1),
@@ -61,28 +64,31 @@ pub(super) fn buckets(
         cut: None,
     };
     let names_max = names_max(devices.len(), range, step, by_device);
+
     let mut devices: Vec<_> = (0..).zip(devices).collect();
     // Key order matches the order on disk.
     devices.sort_by_cached_key(|(_, target)| Key::for_device(&target.device));
-    let wanted = Cell::new((from, to));
+    let scan_range = Cell::new((from, to));
+
     for (index, target) in devices {
         let device = if by_device { index } else { 0 };
         totals.names_left =
-            names_max.map_or(usize::MAX, |most| most.min(BUCKETS_MAX - totals.count));
-        scan.visit_device(&target.device, &wanted, false, |found| {
-            visit_columns(found, metrics, |column| {
-                let own = column.samples();
-                let own = own.filter(|(_, received, _)| *received >= target.since.millis());
-                let own = own.map(|(at, _, value)| (at, Summary::from_sample(value)));
-                totals.add(device, column.metric, own);
+            names_max.map_or(usize::MAX, |limit| limit.min(BUCKETS_MAX - totals.count));
+        scan.visit_device(&target.device, &scan_range, false, |block| {
+            visit_columns(block, metrics, |column| {
+                let samples = column.samples();
+                let samples = samples.filter(|(_, received, _)| *received >= target.since.millis());
+                let samples = samples.map(|(at, _, value)| (at, Summary::from_sample(value)));
+                totals.add(device, column.metric, samples);
             })
         });
-        months.add(target, metrics, device, &mut totals);
-        if totals.count > BUCKETS_MAX || trouble.is_timed_out() {
+        hourly_reader.add(target, metrics, device, &mut totals);
+        if totals.count > BUCKETS_MAX || context.is_timed_out() {
             break;
         }
     }
-    trouble.finish(totals.into_answer())
+
+    context.finish(totals.into_answer())
 }
 
 /// Returns the number of names at which a device is truncated. `None` means that the caller can
@@ -112,7 +118,8 @@ struct HourlyReader<'a> {
 
 impl HourlyReader<'_> {
     fn add(&self, target: &Target, metrics: &[String], device: u32, totals: &mut Totals) {
-        let (key, (from, to)) = (Key::for_device(&target.device), totals.range);
+        let key = Key::for_device(&target.device);
+        let (from, to) = totals.range;
         for file in &self.files {
             for day in file.first_day.max(from / DAY)..file.end_day.min(to.div_ceil(DAY)) {
                 let ids = key.hourly_ids(day - file.first_day);
@@ -125,12 +132,12 @@ impl HourlyReader<'_> {
                         &file.partition.dictionary,
                         metrics,
                         |metric, hours| {
-                            let own = hours.iter();
-                            let own =
-                                own.filter(|hour| hour.first_received >= target.since.millis());
-                            let own =
-                                own.map(|hour| (day * DAY + hour.number * HOUR, hour.summary));
-                            totals.add(device, metric, own);
+                            let summaries = hours.iter();
+                            let summaries = summaries
+                                .filter(|hour| hour.first_received >= target.since.millis());
+                            let summaries = summaries
+                                .map(|hour| (day * DAY + hour.number * HOUR, hour.summary));
+                            totals.add(device, metric, summaries);
                         },
                     )
                 });
@@ -146,14 +153,14 @@ fn visit_hours(
     metrics: &[String],
     mut visit: impl FnMut(&str, &[Hour]),
 ) -> Option<()> {
-    let wants = |metric: &str| is_wanted(metrics, metric);
+    let is_selected = |metric: &str| is_wanted(metrics, metric);
     let aliases = aliases(metrics);
     if aliases.is_empty() {
-        return hourly::read(row, dictionary, wants, visit);
+        return hourly::read(row, dictionary, is_selected, visit);
     }
 
     let mut exact = BTreeSet::new();
-    hourly::read(row, dictionary, wants, |metric, hours| {
+    hourly::read(row, dictionary, is_selected, |metric, hours| {
         exact.extend(hours.iter().map(|hour| (metric.to_owned(), hour.number)));
         visit(metric, hours);
     })?;
@@ -187,8 +194,9 @@ impl Totals {
         if values.peek().is_none() || self.count > BUCKETS_MAX {
             return;
         }
+
         if !self.metrics.contains_key(metric) {
-            let Some(left) = self.names_left.checked_sub(1) else {
+            let Some(names_left) = self.names_left.checked_sub(1) else {
                 let at = Timestamp::from_millis(from);
                 self.cut = Some(Position {
                     device,
@@ -197,9 +205,10 @@ impl Totals {
                 });
                 return;
             };
-            self.names_left = left;
+            self.names_left = names_left;
             self.metrics.insert(metric.into(), BTreeMap::new());
         }
+
         let Some(buckets) = self.metrics.get_mut(metric) else {
             return;
         };
@@ -226,13 +235,14 @@ impl Totals {
                     summary,
                 })
         });
-        let mut answer = QueryResult {
+
+        let mut result = QueryResult {
             buckets: buckets.collect(),
             cut: self.cut,
             exceeded: (self.count > BUCKETS_MAX).then_some(LimitExceeded::Size),
             ..QueryResult::default()
         };
-        answer.sort_buckets();
-        answer
+        result.sort_buckets();
+        result
     }
 }

@@ -222,15 +222,16 @@ fn pages_of_two_nodes_merge_without_a_gap_or_a_repeat() {
 
 #[test]
 fn high_metric_cardinality_does_not_affect_other_devices() {
-    let bed = Fixture::new();
+    let fixture = Fixture::new();
     for number in 0..21_000 {
-        bed.send("rogue", START, &[(&format!("m{number}"), 1.0)]);
+        fixture.send("rogue", START, &[(&format!("m{number}"), 1.0)]);
     }
-    bed.set_time(START + HOUR);
-    bed.send("a", bed.now(), &[("t", 1.0)]);
-    bed.set_time(START + 2 * HOUR);
-    let ask = |devices: &[&str], by_device| {
-        bed.query(&Query::Series {
+    fixture.set_time(START + HOUR);
+    fixture.send("a", fixture.now(), &[("t", 1.0)]);
+    fixture.set_time(START + 2 * HOUR);
+
+    let query = |devices: &[&str], by_device| {
+        fixture.query(&Query::Series {
             devices: devices.iter().copied().map(target).collect(),
             metrics: Vec::new(),
             range: range(START, START + DAY),
@@ -238,16 +239,20 @@ fn high_metric_cardinality_does_not_affect_other_devices() {
             by_device,
         })
     };
-    let names = ask(&["rogue", "a"], false);
-    assert_eq!((names.buckets.len(), names.cut.is_some()), (1001, true));
+    let merged = query(&["rogue", "a"], false);
+    assert_eq!((merged.buckets.len(), merged.cut.is_some()), (1001, true));
     assert_eq!(
-        ask(&["rogue", "a"], true).exceeded,
+        query(&["rogue", "a"], true).exceeded,
         Some(LimitExceeded::Size)
     );
-    let alone = ask(&["rogue"], true);
-    assert_eq!((alone.buckets.len(), alone.cut.is_some()), (20_000, true));
-    bed.set_time(START + 20 * DAY);
-    assert_eq!(bed.hours("a"), [(START + HOUR, 1.0, 1.0, 1.0, 1)]);
+    let rogue_only = query(&["rogue"], true);
+    assert_eq!(
+        (rogue_only.buckets.len(), rogue_only.cut.is_some()),
+        (20_000, true)
+    );
+
+    fixture.set_time(START + 20 * DAY);
+    assert_eq!(fixture.hours("a"), [(START + HOUR, 1.0, 1.0, 1.0, 1)]);
 }
 
 #[test]

@@ -61,6 +61,7 @@ impl Journal {
             folder.sync()?;
             file
         };
+
         let length = u32::try_from(batch.len()).map_err(io::Error::other)?;
         let checksum = crc32fast::hash(batch);
         file.write_all([MAGIC, length.to_le_bytes(), checksum.to_le_bytes()].as_flattened())?;
@@ -92,10 +93,14 @@ impl Journal {
     }
 
     /// Deletes the files before `needed`; all if none is needed.
-    pub(super) fn trim(&mut self, folder: &Folder, needed: Option<u64>) -> io::Result<()> {
+    pub(super) fn trim(&mut self, folder: &Folder, first_needed: Option<u64>) -> io::Result<()> {
         let open = self.open.as_ref().map(|_| self.last);
-        let needed = needed.or(open).unwrap_or(u64::MAX);
-        while let Some(oldest) = self.numbers.front().filter(|oldest| **oldest < needed) {
+        let first_needed = first_needed.or(open).unwrap_or(u64::MAX);
+        while let Some(oldest) = self
+            .numbers
+            .front()
+            .filter(|oldest| **oldest < first_needed)
+        {
             files::remove(&path(folder, *oldest))?;
             self.numbers.pop_front();
         }
@@ -110,22 +115,24 @@ pub(super) fn replay(folder: &Folder, number: u64, mut visit: impl FnMut(&[u8]) 
         Ok(bytes) => bytes,
         Err(error) => return folder.report_corruption(&path, &error),
     };
+
     let mut rest = bytes.as_slice();
     while !rest.is_empty() {
-        let found = parse_frame(rest);
-        if let Frame::Complete(batch, behind) = found
+        let frame = parse_frame(rest);
+        if let Frame::Complete(batch, tail) = frame
             && visit(batch).is_some()
         {
-            rest = behind;
+            rest = tail;
             continue;
         }
-        let behind = rest.get(1..).unwrap_or_default();
-        let next = behind.windows(MAGIC.len()).position(|some| some == MAGIC);
+
+        let tail = rest.get(1..).unwrap_or_default();
+        let next = tail.windows(MAGIC.len()).position(|window| window == MAGIC);
         // A truncated last frame is normal after a crash.
-        if next.is_some() || !matches!(found, Frame::Truncated) {
+        if next.is_some() || !matches!(frame, Frame::Truncated) {
             folder.report_corruption(&path, &"a batch does not match its checksum");
         }
-        rest = next.and_then(|next| behind.get(next..)).unwrap_or_default();
+        rest = next.and_then(|next| tail.get(next..)).unwrap_or_default();
     }
 }
 
@@ -144,6 +151,7 @@ fn parse_frame(bytes: &[u8]) -> Frame<'_> {
     if *magic != MAGIC {
         return Frame::Corrupt;
     }
+
     let content = bytes.get(12..).unwrap_or_default();
     match content.split_at_checked(u32::from_le_bytes(*length) as usize) {
         Some((batch, rest)) if crc32fast::hash(batch) == u32::from_le_bytes(*checksum) => {

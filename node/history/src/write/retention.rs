@@ -32,20 +32,20 @@ impl SpaceState {
 }
 
 /// Returns the first day within the retention period.
-pub(crate) fn first_day(keep: Duration, now: u64) -> u64 {
-    let keep = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
-    now.saturating_sub(keep) / DAY
+pub(crate) fn first_day(retention: Duration, now: u64) -> u64 {
+    let retention = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
+    now.saturating_sub(retention) / DAY
 }
 
 /// Deletes the files whose last moment is older than `keep`, except those that are `needed`.
 pub(super) fn expire(
     folder: &Folder,
-    keep: Duration,
+    retention: Duration,
     now: u64,
-    needed: impl Fn(&Period) -> bool,
+    is_needed: impl Fn(&Period) -> bool,
 ) -> io::Result<()> {
     for period in folder.periods()? {
-        if period.end_day <= first_day(keep, now) && !needed(&period) {
+        if period.end_day <= first_day(retention, now) && !is_needed(&period) {
             files::remove(&period.path)?;
         }
     }
@@ -59,13 +59,13 @@ pub(super) fn reclaim_space(
     config: &Config,
     environment: &dyn Environment,
     now: u64,
-    needed: impl Fn(Part, &Period) -> bool,
+    is_needed: impl Fn(Part, &Period) -> bool,
 ) -> io::Result<SpaceState> {
     loop {
         let mut sizes = folders.map(|folder| (folder.measure(), folder));
         let total: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
         let free = environment.free_bytes();
-        let room = if free < config.free_bytes_min {
+        let space = if free < config.free_bytes_min {
             SpaceState::DiskFull
         } else if total >= config.bytes_max {
             SpaceState::Full
@@ -74,33 +74,37 @@ pub(super) fn reclaim_space(
         } else {
             return Ok(SpaceState::Enough);
         };
+
         // If one day's flood is the largest part, stop recording it and keep the other parts. Evict
         // from all parts only if something else keeps filling the disk.
         sizes.sort_by_key(|(bytes, _)| Reverse(*bytes));
         let is_urgent = free < config.free_bytes_min / 4 * 3;
         if !is_urgent && total < config.bytes_max - config.bytes_max / 16 {
             // A filling disk rejects new reports before it costs acknowledged ones.
-            return Ok(room);
+            return Ok(space);
         }
+
         let parts = sizes.iter().take(if is_urgent { sizes.len() } else { 1 });
         let mut oldest = parts.filter_map(|(_, folder)| {
             let oldest = folder.periods().ok()?.into_iter().next()?;
-            let is_over = oldest.end_day <= now / DAY || oldest.is_set_aside;
-            (is_over && (is_urgent || !needed(folder.part, &oldest))).then_some(oldest)
+            let is_closed = oldest.end_day <= now / DAY || oldest.is_set_aside;
+            (is_closed && (is_urgent || !is_needed(folder.part, &oldest))).then_some(oldest)
         });
         let Some(oldest) = oldest.next() else {
-            return Ok(room);
+            return Ok(space);
         };
+
         files::remove(&oldest.path)?;
         counter!(EVICTED).increment(1);
-        let (path, why) = (oldest.path.display(), describe_space(room));
-        tracing::warn!(%path, why, "deleted a history file before the end of its retention period");
+        let path = oldest.path.display();
+        let reason = describe_space(space);
+        tracing::warn!(%path, why = reason, "deleted a history file before the end of its retention period");
     }
 }
 
 /// Describes the state for log messages.
-pub(super) const fn describe_space(room: SpaceState) -> &'static str {
-    match room {
+pub(super) const fn describe_space(space: SpaceState) -> &'static str {
+    match space {
         SpaceState::Enough => "enough space is available",
         SpaceState::PresenceOnly | SpaceState::Full => "the history has reached history.max_size",
         SpaceState::DiskFull => {

@@ -70,7 +70,7 @@ impl Rollup {
                 samples.quarantine(&path, &error)?;
                 Ok(true)
             },
-            stepped => stepped,
+            result => result,
         }
     }
 
@@ -81,9 +81,11 @@ impl Rollup {
         if source.is_rolled_up()? {
             return Ok(true);
         }
-        let (began, mut share) = (Instant::now(), self.next_share);
-        let mut months = HourlyWriter::new(hourly);
-        while share < KEY_RANGES && (share == self.next_share || began.elapsed() < STEP_BUDGET) {
+
+        let started = Instant::now();
+        let mut share = self.next_share;
+        let mut writer = HourlyWriter::new(hourly);
+        while share < KEY_RANGES && (share == self.next_share || started.elapsed() < STEP_BUDGET) {
             let mut keys = BTreeSet::new();
             self.chunks(
                 &source,
@@ -94,19 +96,23 @@ impl Rollup {
                 },
             )?;
             for key in keys {
-                for (twin, (device, totals)) in (0..).zip(self.aggregate(&source, samples, key)?) {
+                for (collision, (device, totals)) in
+                    (0..).zip(self.aggregate(&source, samples, key)?)
+                {
                     for (day, values) in totals.days {
-                        months.put((day, self.day()), (key, twin), &device, &values)?;
+                        writer.put((day, self.day()), (key, collision), &device, &values)?;
                     }
                 }
             }
             share += 1;
         }
-        months.commit()?;
+
+        writer.commit()?;
         self.next_share = share;
         if share < KEY_RANGES {
             return Ok(false);
         }
+
         drop(source);
         let source = Partition::write(samples, &self.source.path)?;
         source.set_rolled_up(true)?;
@@ -123,15 +129,15 @@ impl Rollup {
     ) -> Result<(), FileError> {
         let path = &self.source.path;
         for window in 0..WINDOWS_PER_DAY {
-            let read = source.rows(keys.chunk_ids(window), |_, bytes| {
+            let result = source.rows(keys.chunk_ids(window), |_, bytes| {
                 match Row::decode(bytes) {
                     Some(row) => visit(row),
                     None => samples.report_corruption(path, &FileError::Checksum),
                 }
             });
-            match read {
+            match result {
                 Err(error) if error.is_corruption() => samples.report_corruption(path, &error),
-                read => read?,
+                result => result?,
             }
         }
         Ok(())
@@ -152,6 +158,7 @@ impl Rollup {
             let add = |column: Column<'_>| totals.add(column, &self.days, cutoff);
             chunk::read(row.body, &source.dictionary, |_| true, add);
         })?;
+
         for (device, _) in devices.iter().filter(|(_, totals)| totals.is_cut) {
             tracing::warn!(
                 device,
@@ -200,6 +207,7 @@ impl Totals {
             self.metric_days += 1;
             day.metrics.insert(metric.to_owned(), Box::default());
         }
+
         let hour = (at % DAY / HOUR) as usize;
         let hours = day.metrics.get_mut(metric);
         if let Some(total) = hours.and_then(|hours| hours.get_mut(hour)) {
@@ -230,7 +238,7 @@ impl<'a> HourlyWriter<'a> {
     fn put(
         &mut self,
         (day, source): (u64, u64),
-        (key, twin): (Key, u64),
+        (key, collision): (Key, u64),
         device: &str,
         values: &Day,
     ) -> Result<(), FileError> {
@@ -243,16 +251,16 @@ impl<'a> HourlyWriter<'a> {
                 source,
                 body: &values.encode(&mut partition.dictionary),
             };
-            let id = key.hourly_id(day - period.first_day, source, twin);
+            let id = key.hourly_id(day - period.first_day, source, collision);
             partition.put(id, &row.encode())
         };
-        let written = match self.open.entry(period.clone()) {
+
+        let result = match self.open.entry(period.clone()) {
             Entry::Occupied(open) => put(open.into_mut()),
-            Entry::Vacant(closed) => {
-                Partition::write(folder, &period.path).and_then(|new| put(closed.insert(new)))
-            },
+            Entry::Vacant(closed) => Partition::write(folder, &period.path)
+                .and_then(|created| put(closed.insert(created))),
         };
-        written.map_err(|error| {
+        result.map_err(|error| {
             self.open.remove(period);
             quarantine_month(folder, period, error)
         })
@@ -273,6 +281,6 @@ fn quarantine_month(folder: &Folder, period: &Period, error: FileError) -> FileE
     if !error.is_corruption() {
         return error;
     }
-    let failed = folder.quarantine(&period.path, &error).err();
-    FileError::Io(failed.unwrap_or_else(|| std::io::Error::other(error)))
+    let quarantine_error = folder.quarantine(&period.path, &error).err();
+    FileError::Io(quarantine_error.unwrap_or_else(|| std::io::Error::other(error)))
 }

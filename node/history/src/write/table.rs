@@ -43,19 +43,21 @@ impl TableWriter {
                 ..Slot::default()
             };
         }
+
         let highest = flushed.into_iter().max().unwrap_or(0);
         let writer = Self {
             journal: Journal::open(&table.folder, highest)?,
             bytes_max,
             table,
         };
+
         for number in writer.journal.numbers() {
             let Table { folder, head, .. } = writer.table.as_ref();
             journal::replay(folder, number, |batch| {
                 head.write().apply(batch, number, now)
             });
-            let full = head.read().slots_to_evict(bytes_max);
-            if let Err(error) = writer.flush(&full, number, now) {
+            let full_slots = head.read().slots_to_evict(bytes_max);
+            if let Err(error) = writer.flush(&full_slots, number, now) {
                 // The writer's next iteration retries and reports the error.
                 tracing::debug!(%error, "a flush during the replay of the journal");
             }
@@ -88,15 +90,15 @@ impl TableWriter {
             let number = self.journal.rotate()?;
             self.flush(&slots, number, now)?;
         }
-        let needed = self.table.head.read().first_journal();
-        Ok(self.journal.trim(&self.table.folder, needed)?)
+        let first_needed = self.table.head.read().first_journal();
+        Ok(self.journal.trim(&self.table.folder, first_needed)?)
     }
 
-    fn slots(&self, wanted: impl Fn(&Slot) -> bool) -> Vec<usize> {
+    fn slots(&self, selected: impl Fn(&Slot) -> bool) -> Vec<usize> {
         let head = self.table.head.read();
         let slots = head.slots.iter().enumerate();
-        let wanted = slots.filter_map(|(number, slot)| wanted(slot).then_some(number));
-        wanted.collect()
+        let selected = slots.filter_map(|(number, slot)| selected(slot).then_some(number));
+        selected.collect()
     }
 
     /// Writes the buffers of `slots` as chunks. They hold all records up to and including file
@@ -105,9 +107,11 @@ impl TableWriter {
         if slots.is_empty() {
             return Ok(());
         }
+
         let Table { folder, head, .. } = self.table.as_ref();
         let path = folder.period(now / DAY).path;
         let _guard = self.table.flush_lock.lock();
+
         let write = || {
             let mut partition = Partition::write(folder, &path)?;
             // Only this thread adds records, so the read lock rarely blocks another thread.
@@ -122,13 +126,15 @@ impl TableWriter {
             partition.set_rolled_up(false)?;
             partition.commit()
         };
+
         match write() {
             Err(error) if error.is_corruption() => {
                 folder.quarantine(&path, &error)?;
                 write()?;
             },
-            written => written?,
+            result => result?,
         }
+
         for slot in slots {
             let cleared = head.write().clear(*slot, journal);
             drop(cleared);
@@ -174,16 +180,18 @@ fn write_slot(
         .map(|(device, buffer)| (Key::for_device(device), device, buffer))
         .collect();
     buffers.sort_unstable_by_key(|(key, ..)| *key);
+
     for (key, device, buffer) in buffers {
         let mut records = Vec::with_capacity(32);
         let cutoff = table.erasures.read().cutoff(device).millis();
         records
             .extend(Record::decode_all(&buffer.records).filter(|record| record.received >= cutoff));
-        let (mut records, most) = match part {
+        let (mut records, limit) = match part {
             Part::Samples => (chunk::sort_and_dedup(records), RECORDS_MAX),
             Part::Changes | Part::Events | Part::Hourly => (records, EVENTS_MAX),
         };
-        for records in records.chunks_mut(most) {
+
+        for records in records.chunks_mut(limit) {
             let times = records.iter().fold((u64::MAX, 0), |(first, last), record| {
                 (first.min(record.at), last.max(record.at))
             });

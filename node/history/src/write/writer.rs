@@ -74,13 +74,14 @@ impl Writer {
             upkept_at: Instant::now(),
             bytes_since_upkeep: 0,
         };
+
         writer.maintain(writer.shared.environment.now().millis());
         writer
     }
 
     /// Returns how long the writer may sleep if no records arrive.
     pub(crate) fn idle_timeout(&self) -> Duration {
-        let mut writers = self.lanes.iter().flat_map(|lane| &lane.writer);
+        let mut writers = self.lanes.iter().flat_map(|table| &table.writer);
         if self.is_rolling_up() {
             Duration::ZERO
         } else if writers.all(TableWriter::is_synced) {
@@ -95,35 +96,38 @@ impl Writer {
     pub(crate) fn run_once(
         &mut self,
         batches: &[Batch; 3],
-        thorough: bool,
+        is_settling: bool,
         confirm: impl FnOnce([bool; 3]),
     ) {
         let now = self.shared.environment.now().millis();
-        let often = MAINTENANCE_AFTER_BYTES.min(self.shared.config.bytes_max / 32);
-        if thorough
+        let maintenance_bytes = MAINTENANCE_AFTER_BYTES.min(self.shared.config.bytes_max / 32);
+        if is_settling
             || self.upkept_at.elapsed() >= MAINTENANCE_INTERVAL
-            || self.bytes_since_upkeep > often
+            || self.bytes_since_upkeep > maintenance_bytes
         {
             self.maintain(now);
         }
+
         let mut written = [false; 3];
-        for ((lane, batch), is_written) in self.lanes.iter_mut().zip(batches).zip(&mut written) {
-            let bytes = lane.append(batch, self.room, now);
+        for ((table, batch), is_written) in self.lanes.iter_mut().zip(batches).zip(&mut written) {
+            let bytes = table.append(batch, self.room, now);
             self.bytes_since_upkeep += bytes;
             *is_written = bytes > 0;
         }
         confirm(written);
-        for (lane, is_written) in self.lanes.iter_mut().zip(written) {
+
+        for (table, is_written) in self.lanes.iter_mut().zip(written) {
             if is_written {
-                lane.attempt(|writer| writer.flush_due(now));
+                table.attempt(|writer| writer.flush_due(now));
             }
         }
-        if thorough || self.synced_at.elapsed() >= SYNC_INTERVAL {
+        if is_settling || self.synced_at.elapsed() >= SYNC_INTERVAL {
             self.sync();
         }
+
         while self.is_rolling_up() {
             self.roll_up(now);
-            if !thorough {
+            if !is_settling {
                 break;
             }
         }
@@ -131,16 +135,17 @@ impl Writer {
 
     pub(crate) fn sync(&mut self) {
         self.synced_at = Instant::now();
-        for lane in &mut self.lanes {
-            lane.attempt(TableWriter::sync);
+        for table in &mut self.lanes {
+            table.attempt(TableWriter::sync);
         }
     }
 
     fn maintain(&mut self, now: u64) {
-        (self.upkept_at, self.bytes_since_upkeep) = (Instant::now(), 0);
+        self.upkept_at = Instant::now();
+        self.bytes_since_upkeep = 0;
         self.is_rollup_paused = false;
-        for lane in &mut self.lanes {
-            lane.maintain(&self.shared, now);
+        for table in &mut self.lanes {
+            table.maintain(&self.shared, now);
         }
         if let Err(error) = self.apply_retention(now) {
             tracing::warn!(%error, "cannot delete old history files");
@@ -150,29 +155,36 @@ impl Writer {
     /// Enforces the age and size limits, and picks the next day to roll up.
     fn apply_retention(&mut self, now: u64) -> std::io::Result<()> {
         let shared = Arc::clone(&self.shared);
-        let (config, today) = (&shared.config, now / DAY);
+        let config = &shared.config;
+        let today = now / DAY;
         // Today's file still receives chunks, even if the clock was set back to it.
         self.rolled_up.retain(|day| *day < today);
-        let waits =
+        let awaits_rollup =
             |period: &Period| !period.is_set_aside && !self.rolled_up.contains(&period.first_day);
-        let needed = |part: Part, period: &Period| part == Part::Samples && waits(period);
+        let is_needed =
+            |part: Part, period: &Period| part == Part::Samples && awaits_rollup(period);
+
         let folders = Part::ALL.map(|part| shared.folder(part));
         for folder in folders {
-            let keep = config.retention(folder.part);
-            retention::expire(folder, keep, now, |period| needed(folder.part, period))?;
+            let duration = config.retention(folder.part);
+            retention::expire(folder, duration, now, |period| {
+                is_needed(folder.part, period)
+            })?;
         }
-        let room =
-            retention::reclaim_space(folders, config, shared.environment.as_ref(), now, needed)?;
-        if room == SpaceState::Enough && self.room != SpaceState::Enough {
+
+        let space =
+            retention::reclaim_space(folders, config, shared.environment.as_ref(), now, is_needed)?;
+        if space == SpaceState::Enough && self.room != SpaceState::Enough {
             tracing::info!("the history accepts reports again");
-        } else if room != SpaceState::Enough && self.room == SpaceState::Enough {
-            let why = retention::describe_space(room);
-            tracing::warn!(why, "the history stopped accepting reports");
+        } else if space != SpaceState::Enough && self.room == SpaceState::Enough {
+            let reason = retention::describe_space(space);
+            tracing::warn!(why = reason, "the history stopped accepting reports");
         }
-        self.room = room;
+        self.room = space;
+
         if self.rollup.is_none() {
             let mut periods = shared.folder(Part::Samples).periods()?.into_iter();
-            let next = periods.find(|period| period.end_day <= today && waits(period));
+            let next = periods.find(|period| period.end_day <= today && awaits_rollup(period));
             let first_day = retention::first_day(config.keep_hourly, now);
             self.rollup =
                 next.map(|period| Rollup::new(period, first_day, Arc::clone(&shared.erasures)));
@@ -193,10 +205,10 @@ impl Writer {
             return;
         };
         let folder = |part| self.shared.folder(part);
-        let stepped = rollup.step(folder(Part::Samples), folder(Part::Hourly));
+        let result = rollup.step(folder(Part::Samples), folder(Part::Hourly));
         drop(guard);
 
-        match stepped {
+        match result {
             // The disk is nearly full, so check the free space after every step.
             Ok(false) if self.room == SpaceState::DiskFull => self.maintain(now),
             Ok(false) => {},
@@ -215,19 +227,21 @@ impl Writer {
 
 impl TableState {
     /// Appends a batch and returns the number of bytes written.
-    fn append(&mut self, batch: &Batch, room: SpaceState, now: u64) -> u64 {
+    fn append(&mut self, batch: &Batch, space: SpaceState, now: u64) -> u64 {
         if batch.count() == 0 {
             return 0;
         }
-        let dropped = |reason| counter!(DROPPED, "reason" => reason).increment(batch.count());
-        if !room.accepts(self.part) {
-            dropped(NO_ROOM);
+
+        let count_dropped = |reason| counter!(DROPPED, "reason" => reason).increment(batch.count());
+        if !space.accepts(self.part) {
+            count_dropped(NO_ROOM);
             return 0;
         }
         if self.has_failed || !self.attempt(|writer| writer.append(batch.bytes(), now)) {
-            dropped(WRITE_FAILED);
+            count_dropped(WRITE_FAILED);
             return 0;
         }
+
         counter!(WRITTEN, "part" => self.part.name()).increment(batch.count());
         batch.bytes().len() as u64
     }
@@ -247,6 +261,7 @@ impl TableState {
                 Err(error) => self.fail(&error),
             }
         }
+
         if self.attempt(|writer| writer.flush_due(now)) {
             self.has_failed = false;
         }
