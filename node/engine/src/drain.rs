@@ -79,11 +79,13 @@ impl Drainer {
         let Some(reason) = partition else {
             return std::future::pending().await;
         };
+
         sleep(RELEASE_DELAY).await;
         loop {
             if self.broker.connected() > 0 {
                 tracing::warn!(%reason, "disconnecting clients, so that they move to other nodes");
             }
+
             // The quorum is among the nodes that an isolated node cannot reach.
             let is_isolated = reason == Partition::Isolated;
             let peers = self.nodes.peers().into_iter();
@@ -116,16 +118,17 @@ impl Drainer {
 
     /// Waits for the shards to move, then moves clients for as long as the node is draining.
     async fn drain(&self) {
-        let still = || is_draining(&self.meta.map(), self.nodes.me());
-        let moved = async {
-            while still() && self.owns_shards() {
+        let still_draining = || is_draining(&self.meta.map(), self.nodes.me());
+        let shards_moved = async {
+            while still_draining() && self.owns_shards() {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        if timeout(SHARD_MOVE_TIMEOUT, moved).await.is_err() {
+        if timeout(SHARD_MOVE_TIMEOUT, shards_moved).await.is_err() {
             tracing::warn!("timed out moving this node's shards; moving its clients anyway");
         }
-        while still() {
+
+        while still_draining() {
             if let Some(addresses) = self.other_gateways() {
                 let sent = self.broker.drain_connections(self.rate, addresses).await;
                 if sent > 0 {
@@ -146,23 +149,23 @@ impl Drainer {
     /// available.
     fn other_gateways(&self) -> Option<Vec<String>> {
         let peers = self.nodes.peers().into_iter();
-        let reached = peers
+        let reachable = peers
             .filter(|peer| peer.reach == Reachability::Connected)
             .map(|peer| peer.node)
             .collect();
-        gateways(&self.meta.map(), &reached)
+        gateways(&self.meta.map(), &reachable)
     }
 }
 
 /// Returns the advertised client addresses of active, reachable gateways, or `None` if there is no
 /// such gateway.
-fn gateways(map: &ClusterMap, reached: &BTreeSet<NodeId>) -> Option<Vec<String>> {
-    let takes = |id: &NodeId, node: &Node| {
-        reached.contains(id) && node.profile.roles.gateway && node.is_active()
+fn gateways(map: &ClusterMap, reachable: &BTreeSet<NodeId>) -> Option<Vec<String>> {
+    let accepts_clients = |id: &NodeId, node: &Node| {
+        reachable.contains(id) && node.profile.roles.gateway && node.is_active()
     };
     let mut gateways = map
         .members()
-        .filter(|(id, node)| takes(id, node))
+        .filter(|(id, node)| accepts_clients(id, node))
         .peekable();
     gateways.peek()?;
     let addresses = gateways.filter_map(|(_, node)| node.profile.addresses.client.clone());
@@ -179,7 +182,7 @@ fn is_draining(map: &ClusterMap, node: NodeId) -> bool {
 
 /// Transfers every shard that this node owns to another voter, to avoid elections when it stops.
 /// Shards not transferred in time hold an election.
-pub async fn hand_over(shards: &Arc<Shards>, nodes: &Arc<dyn Nodes>, within: Duration) {
+pub async fn hand_over(shards: &Arc<Shards>, nodes: &Arc<dyn Nodes>, time_limit: Duration) {
     let owned: Vec<ShardId> = shards
         .hosted()
         .into_iter()
@@ -188,29 +191,33 @@ pub async fn hand_over(shards: &Arc<Shards>, nodes: &Arc<dyn Nodes>, within: Dur
     if owned.is_empty() {
         return;
     }
+
     let peers = nodes.peers().into_iter();
-    let reached: BTreeSet<NodeId> = peers
+    let reachable: BTreeSet<NodeId> = peers
         .filter(|peer| peer.reach == Reachability::Connected)
         .map(|peer| peer.node)
         .collect();
-    let mut given = BTreeMap::new();
+
+    let mut assigned_counts = BTreeMap::new();
     let permits = Arc::new(Semaphore::new(TRANSFER_CONCURRENCY));
     let mut transfers = JoinSet::new();
     for shard in owned.iter().copied() {
-        let heir = shards
+        let successor = shards
             .members(shard)
-            .and_then(|members| pick_successor(&members, &reached, &mut given));
-        let Some(heir) = heir else { continue };
-        let (shards, permits) = (Arc::clone(shards), Arc::clone(&permits));
+            .and_then(|members| pick_successor(&members, &reachable, &mut assigned_counts));
+        let Some(successor) = successor else { continue };
+        let shards = Arc::clone(shards);
+        let permits = Arc::clone(&permits);
         transfers.spawn(async move {
             let _permit = permits.acquire_owned().await;
             shards
-                .transfer(shard, heir)
+                .transfer(shard, successor)
                 .await
                 .map_err(|error| (shard, error))
         });
     }
-    let done = async {
+
+    let all_transfers = async {
         let mut moved = 0;
         while let Some(transfer) = transfers.join_next().await {
             match transfer {
@@ -223,7 +230,8 @@ pub async fn hand_over(shards: &Arc<Shards>, nodes: &Arc<dyn Nodes>, within: Dur
         }
         moved
     };
-    match timeout(within, done).await {
+
+    match timeout(time_limit, all_transfers).await {
         Ok(moved) => tracing::info!(moved, of = owned.len(), "shard ownership transferred"),
         Err(_elapsed) => tracing::warn!("shard transfer timed out; the rest will elect owners"),
     }
@@ -233,21 +241,22 @@ pub async fn hand_over(shards: &Arc<Shards>, nodes: &Arc<dyn Nodes>, within: Dur
 /// the one given the fewest shards so far.
 fn pick_successor(
     members: &Members,
-    reached: &BTreeSet<NodeId>,
-    given: &mut BTreeMap<NodeId, usize>,
+    reachable: &BTreeSet<NodeId>,
+    assigned_counts: &mut BTreeMap<NodeId, usize>,
 ) -> Option<NodeId> {
-    let candidates = members.voters.intersection(reached);
+    let candidates = members.voters.intersection(reachable);
     let best = candidates.min_by_key(|node| {
-        let is_late = !members.caught_up.contains(node);
+        let is_lagging = !members.caught_up.contains(node);
         (
-            is_late,
-            given.get(node).copied().unwrap_or_default(),
+            is_lagging,
+            assigned_counts.get(node).copied().unwrap_or_default(),
             **node,
         )
     });
-    let heir = *best?;
-    *given.entry(heir).or_default() += 1;
-    Some(heir)
+
+    let successor = *best?;
+    *assigned_counts.entry(successor).or_default() += 1;
+    Some(successor)
 }
 
 #[cfg(test)]

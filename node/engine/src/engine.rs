@@ -41,20 +41,23 @@ impl Engine {
         transport: Option<Arc<dyn Transport>>,
         clock: &Arc<dyn Clock>,
     ) -> Result<Self, StartError> {
-        let (brokers, fleets): (Arc<dyn peers::Peers>, Arc<dyn ports::Peers>) = match &transport {
-            Some(transport) => (
-                Arc::new(BrokerPeers(Arc::clone(transport))),
-                Arc::new(FleetPeers(Arc::clone(transport))),
-            ),
-            None => (Arc::new(peers::NoPeers), Arc::new(ports::NoPeers)),
-        };
+        let (broker_peers, fleet_peers): (Arc<dyn peers::Peers>, Arc<dyn ports::Peers>) =
+            match &transport {
+                Some(transport) => (
+                    Arc::new(BrokerPeers(Arc::clone(transport))),
+                    Arc::new(FleetPeers(Arc::clone(transport))),
+                ),
+                None => (Arc::new(peers::NoPeers), Arc::new(ports::NoPeers)),
+            };
+
         let broker = Broker::new(
             config.broker,
             Arc::clone(&ledger),
             Arc::clone(clock),
             Arc::clone(nodes),
-            brokers,
+            broker_peers,
         );
+
         config.fleet.shedder = broker.shedder().clone();
         let timing = Timing::default().scaled(config.fleet.timeout_scale);
         let outbox = Arc::clone(&broker) as Arc<dyn Outbox>;
@@ -68,9 +71,11 @@ impl Engine {
         .await?;
         let delta_scan = fleet.spawn_delta_scan();
         let change_retention = fleet.spawn_change_retention();
-        let (router, gateway) = FleetRouter::start(fleet, fleets, timing);
+
+        let (router, gateway) = FleetRouter::start(fleet, fleet_peers, timing);
         let router = Arc::new(router);
         broker.attach(Arc::new(Arc::downgrade(&router)));
+
         Ok(Self {
             broker,
             router,
@@ -101,15 +106,16 @@ impl Engine {
     async fn recover_standalone(&self) -> Result<(), JoinError> {
         let broker = Arc::clone(&self.broker);
         spawn_blocking(move || broker.recover()).await?;
-        let (fleet, broker) = (self.router.local().clone(), Arc::clone(&self.broker));
+        let fleet = self.router.local().clone();
+        let broker = Arc::clone(&self.broker);
         fleet.recover().await;
-        let ended = spawn_blocking(move || {
+        let orphan_cleanup = spawn_blocking(move || {
             broker.end_orphans(|client| {
                 let view = fleet.client(client).ok()?;
                 Some(view.is_some_and(|view| view.record.session.is_some()))
             })
         });
-        ended.await.map(drop)
+        orphan_cleanup.await.map(drop)
     }
 
     /// Finishes in-flight work and stops.

@@ -28,18 +28,21 @@ impl Member {
         config: MetaConfig,
     ) -> Result<Self, RowError> {
         let owners = Owners::start(Arc::clone(shards), Arc::clone(transport), control);
-        let (nodes, clock) = (Arc::clone(&owners) as Arc<dyn Nodes>, Arc::clone(clock));
+        let nodes = Arc::clone(&owners) as Arc<dyn Nodes>;
+        let clock = Arc::clone(clock);
         let clocks = ClockOffsets::start(
             Arc::clone(transport),
             Arc::clone(&nodes),
             control,
             (Arc::new(move || clock.wall()), shared_time),
         );
+
         let groups = Arc::new(ShardGroups(Arc::clone(shards)));
         let meta = Meta::start(groups, Arc::clone(transport), Arc::clone(&nodes), config)?;
         owners.follow(meta.watch());
         control.register(Kind::Meta, meta.handler());
         meta.start_link_checks(control);
+
         Ok(Self {
             nodes,
             meta,

@@ -27,14 +27,15 @@ impl peers::Peers for BrokerPeers {
     fn request(
         &self,
         to: NodeId,
-        ask: peers::PeerRequest,
-        within: Duration,
+        request: peers::PeerRequest,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<peers::PeerResponse, PeerError>> {
-        send_request(&self.0, to, Service::Broker, &ask, within)
+        send_request(&self.0, to, Service::Broker, &request, timeout)
     }
 
-    fn notify(&self, to: NodeId, tell: peers::PeerNotification) -> Result<(), PeerError> {
-        self.0.notify(to, Service::Broker, wire::encode(&tell))
+    fn notify(&self, to: NodeId, notification: peers::PeerNotification) -> Result<(), PeerError> {
+        self.0
+            .notify(to, Service::Broker, wire::encode(&notification))
     }
 }
 
@@ -54,9 +55,9 @@ impl Handler for BrokerHandler {
         };
         match wire::decode(&body) {
             // Called synchronously to preserve the request order.
-            Ok(ask) => {
-                let answer = broker.handle_request(from, ask);
-                Box::pin(async move { Ok(wire::encode(&answer.await?)) })
+            Ok(request) => {
+                let response = broker.handle_request(from, request);
+                Box::pin(async move { Ok(wire::encode(&response.await?)) })
             },
             Err(error) => refused(&error.to_string()),
         }
@@ -67,7 +68,7 @@ impl Handler for BrokerHandler {
             return;
         };
         match wire::decode(&body) {
-            Ok(tell) => broker.handle_notification(from, tell),
+            Ok(notification) => broker.handle_notification(from, notification),
             Err(error) => tracing::warn!(peer = from.0, %error, "cannot decode a peer's message"),
         }
     }
@@ -80,14 +81,14 @@ impl ports::Peers for FleetPeers {
     fn call(
         &self,
         to: NodeId,
-        verb: &FleetRequest,
-        within: Duration,
+        request: &FleetRequest,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<FleetResponse, PeerError>> {
-        send_request(&self.0, to, Service::Fleet, verb, within)
+        send_request(&self.0, to, Service::Fleet, request, timeout)
     }
 
-    fn notify(&self, to: NodeId, verb: &FleetRequest) -> Result<(), PeerError> {
-        self.0.notify(to, Service::Fleet, wire::encode(verb))
+    fn notify(&self, to: NodeId, request: &FleetRequest) -> Result<(), PeerError> {
+        self.0.notify(to, Service::Fleet, wire::encode(request))
     }
 }
 
@@ -98,9 +99,9 @@ pub struct FleetHandler(Arc<Mutex<Option<FleetRouter>>>);
 impl FleetHandler {
     /// Registers the handler.
     pub fn open(transport: &Arc<dyn Transport>, router: FleetRouter) -> Self {
-        let door = Self(Arc::new(Mutex::new(Some(router))));
-        transport.serve(Service::Fleet, Arc::new(door.clone()));
-        door
+        let handler = Self(Arc::new(Mutex::new(Some(router))));
+        transport.serve(Service::Fleet, Arc::new(handler.clone()));
+        handler
     }
 
     /// Releases the fleet, which the transport may outlive.
@@ -120,7 +121,9 @@ impl Handler for FleetHandler {
         };
         match wire::decode(&body) {
             // The link polls this immediately, which preserves the request order.
-            Ok(verb) => Box::pin(async move { Ok(wire::encode(&router.serve(from, verb).await)) }),
+            Ok(request) => {
+                Box::pin(async move { Ok(wire::encode(&router.serve(from, request).await)) })
+            },
             Err(error) => refused(&error.to_string()),
         }
     }
@@ -138,8 +141,8 @@ impl Handler for FleetHandler {
         let Some(router) = self.router() else { return };
         match wire::decode(&body) {
             // Notifications need no response and finish quickly.
-            Ok(verb) => drop(tokio::spawn(async move {
-                drop(router.serve(from, verb).await);
+            Ok(request) => drop(tokio::spawn(async move {
+                drop(router.serve(from, request).await);
             })),
             Err(error) => tracing::warn!(peer = from.0, %error, "cannot decode a peer's message"),
         }
@@ -151,17 +154,17 @@ pub fn send_request<A, R>(
     transport: &Arc<dyn Transport>,
     to: NodeId,
     service: Service,
-    ask: &A,
-    within: Duration,
+    request: &A,
+    timeout: Duration,
 ) -> BoxFuture<'static, Result<R, PeerError>>
 where
     A: serde::Serialize,
     R: serde::de::DeserializeOwned + Send + 'static,
 {
     // The message is queued before this returns, so messages arrive in call order.
-    let answer = transport.request(to, service, wire::encode(ask), within);
+    let response = transport.request(to, service, wire::encode(request), timeout);
     Box::pin(async move {
-        let bytes = answer.await?;
+        let bytes = response.await?;
         wire::decode(&bytes).map_err(|error| {
             tracing::warn!(peer = to.0, %error, "cannot decode a response from a peer");
             PeerError::Unknown(to)
@@ -169,6 +172,6 @@ where
     })
 }
 
-pub fn refused(why: &str) -> BoxFuture<'static, Result<Bytes, String>> {
-    Box::pin(std::future::ready(Err(why.to_owned())))
+pub fn refused(reason: &str) -> BoxFuture<'static, Result<Bytes, String>> {
+    Box::pin(std::future::ready(Err(reason.to_owned())))
 }

@@ -13,8 +13,9 @@ pub(crate) async fn disconnect_repaired_shards(meta: Arc<Meta>, broker: Arc<Brok
     while maps.changed().await.is_ok() {
         let map = meta.map();
         for (shard, rebuild) in &map.repairs.shards {
-            let known = previous.repairs.shards.get(shard);
-            if known.is_none_or(|known| known.term != rebuild.term) {
+            let previous_rebuild = previous.repairs.shards.get(shard);
+            if previous_rebuild.is_none_or(|previous_rebuild| previous_rebuild.term != rebuild.term)
+            {
                 let clients = broker.disconnect_shard(*shard).await;
                 tracing::info!(%shard, clients, "disconnected the clients of a repaired shard");
             }
