@@ -25,19 +25,19 @@ pub(crate) fn with_age(text: &str, now: Timestamp) -> String {
     let Some(time) = Timestamp::parse(text) else {
         return text.to_owned();
     };
+
     let seconds = time.seconds().abs_diff(now.seconds());
-    let (length, unit) = UNITS
+    let (unit_seconds, unit) = UNITS
         .into_iter()
-        .find(|(length, _)| seconds >= 2 * length)
+        .find(|(unit_seconds, _)| seconds >= 2 * unit_seconds)
         .unwrap_or((1, 's'));
-    let (shown, count) = (
-        Timestamp::from_millis(time.seconds() * 1000).rfc3339(),
-        seconds / length,
-    );
+    let formatted = Timestamp::from_millis(time.seconds() * 1000).rfc3339();
+    let count = seconds / unit_seconds;
+
     if time.seconds() > now.seconds() {
-        format!("{shown} (in {count}{unit})")
+        format!("{formatted} (in {count}{unit})")
     } else {
-        format!("{shown} ({count}{unit} ago)")
+        format!("{formatted} ({count}{unit} ago)")
     }
 }
 

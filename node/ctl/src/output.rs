@@ -27,7 +27,7 @@ pub fn print(text: &str) -> Result<()> {
     let text = escape_output(text, out.is_terminal());
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        written => written.context("standard output"),
+        result => result.context("standard output"),
     }
 }
 

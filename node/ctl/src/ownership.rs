@@ -16,18 +16,20 @@ pub fn create_folder(folder: &Path) -> io::Result<()> {
         .take_while(|path| !path.as_os_str().is_empty() && !path.exists())
         .collect();
     fs::create_dir_all(folder)?;
-    let above = missing.last().and_then(|top| top.parent());
-    let Some(above) = above.filter(|_| geteuid().is_root()) else {
+
+    let parent = missing.last().and_then(|top| top.parent());
+    let Some(parent) = parent.filter(|_| geteuid().is_root()) else {
         return Ok(());
     };
-    let above = if above.as_os_str().is_empty() {
+    let parent = if parent.as_os_str().is_empty() {
         Path::new(".")
     } else {
-        above
+        parent
     };
-    let owner = fs::metadata(above)?;
-    for made in missing.iter().filter(|_| owner.uid() != 0) {
-        chown(made, Some(owner.uid()), Some(owner.gid()))?;
+
+    let owner = fs::metadata(parent)?;
+    for created_dir in missing.iter().filter(|_| owner.uid() != 0) {
+        chown(created_dir, Some(owner.uid()), Some(owner.gid()))?;
     }
     Ok(())
 }
@@ -48,10 +50,12 @@ pub fn grant_read(reader: Reader, file: &Path) -> io::Result<()> {
         Some(_) | None => Path::new("."),
     };
     let folder = fs::metadata(folder)?;
-    let (user, group) = (folder.uid(), folder.gid());
+    let user = folder.uid();
+    let group = folder.gid();
     if !geteuid().is_root() {
         return Ok(());
     }
+
     if user != 0 {
         chown(file, Some(user), Some(group))?;
     } else if group != 0 && reader == Reader::Server {

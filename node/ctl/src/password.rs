@@ -20,6 +20,7 @@ pub(crate) fn read() -> Result<String> {
         ensure!(!password.is_empty(), "no password was typed");
         return Ok(password);
     }
+
     let input = io::stdin().lock().take(BYTES_MAX);
     let line = first_line(&mut BufReader::new(input)).context("standard input")?;
     // A file saved on Windows may start with a byte-order mark, which is not part of the password.
@@ -34,7 +35,7 @@ pub(crate) fn read() -> Result<String> {
 fn first_line(input: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     while input.read_until(b'\n', &mut line)? > 0 {
-        let is_over = match line.as_slice() {
+        let is_line_end = match line.as_slice() {
             [0xFF, 0xFE, ..] | [1..=0x7F, 0, ..] => {
                 if line.len() % 2 == 1 {
                     input.by_ref().take(1).read_to_end(&mut line)?;
@@ -44,7 +45,7 @@ fn first_line(input: &mut impl BufRead) -> io::Result<Vec<u8>> {
             [0xFE, 0xFF, ..] | [0, 1..=0x7F, ..] => line.len() % 2 == 0 && line.ends_with(b"\0\n"),
             _ => true,
         };
-        if is_over {
+        if is_line_end {
             break;
         }
     }

@@ -29,8 +29,8 @@ pub fn escape_json(json: &str) -> String {
     out
 }
 
-fn push_escaped(out: &mut String, character: char, is_kept: bool) {
-    if is_kept || is_terminal_safe(character) {
+fn push_escaped(out: &mut String, character: char, is_allowed: bool) {
+    if is_allowed || is_terminal_safe(character) {
         return out.push(character);
     }
     for unit in character.encode_utf16(&mut [0; 2]) {
@@ -42,8 +42,8 @@ fn push_escaped(out: &mut String, character: char, is_kept: bool) {
 /// those of JSON, so JSON output keeps its meaning.
 pub fn escape_output(text: &str, keeps_colors: bool) -> String {
     let mut out = String::with_capacity(text.len());
-    for (at, character) in text.char_indices() {
-        let rest = text.get(at..).unwrap_or_default();
+    for (offset, character) in text.char_indices() {
+        let rest = text.get(offset..).unwrap_or_default();
         let is_layout = rest.starts_with(['\n', '\t']) || rest.starts_with("\r\n");
         let is_color = keeps_colors && COLORS.iter().any(|code| rest.starts_with(code));
         push_escaped(&mut out, character, is_layout || is_color);
@@ -62,9 +62,9 @@ impl Escaper {
     pub fn push(&mut self, piece: &[u8]) -> String {
         self.pending.extend_from_slice(piece);
         let last = self.pending.utf8_chunks().last();
-        let cut = last.map_or(0, |chunk| chunk.invalid().len());
-        let held = cut.max(self.pending.ends_with(b"\r").into());
-        let rest = self.pending.split_off(self.pending.len() - held);
+        let incomplete_len = last.map_or(0, |chunk| chunk.invalid().len());
+        let pending_len = incomplete_len.max(self.pending.ends_with(b"\r").into());
+        let rest = self.pending.split_off(self.pending.len() - pending_len);
         let text = self.finish();
         self.pending = rest;
         text

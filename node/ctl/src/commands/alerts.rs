@@ -141,17 +141,16 @@ async fn list_alerts(
     let mut query = vec![("state", args.state)];
     query.extend(args.rule.map(|rule| ("rule", rule)));
     let page = args.page.list(client, &path, query).await?;
-    let mut printed = page.print(style, show_all);
-    let first = client.get(&path, &[("limit", "1".to_owned())]).await?;
-    for problem in items(&first, "problems") {
-        let (rule, detail) = (text(&problem["rule"]), text(&problem["detail"]));
-        writeln!(
-            printed.note,
-            "the rule {rule} has incomplete data: {detail}"
-        )
-        .expect("writing to a String cannot fail");
+    let mut output = page.print(style, show_all);
+
+    let first_page = client.get(&path, &[("limit", "1".to_owned())]).await?;
+    for problem in items(&first_page, "problems") {
+        let rule = text(&problem["rule"]);
+        let detail = text(&problem["detail"]);
+        writeln!(output.note, "the rule {rule} has incomplete data: {detail}")
+            .expect("writing to a String cannot fail");
     }
-    Ok(printed)
+    Ok(output)
 }
 
 pub(super) async fn run(
@@ -164,7 +163,8 @@ pub(super) async fn run(
             "write the options after the verb, such as `alert list --state all`".to_owned(),
         ));
     }
-    let (id, order) = match args.command.unwrap_or(AlertCommand::List(args.filter)) {
+
+    let (id, action) = match args.command.unwrap_or(AlertCommand::List(args.filter)) {
         AlertCommand::List(filter) => return list_alerts(client, filter, style).await,
         AlertCommand::Get { id } => (id, None),
         AlertCommand::Unsilence { id } => {
@@ -189,8 +189,9 @@ pub(super) async fn run(
             )),
         ),
     };
+
     let id = id.to_string();
-    let alert = match order {
+    let alert = match action {
         None => client.get(&["api", "v1", "alerts", &id], &[]).await?,
         Some((verb, body)) => {
             let path = ["api", "v1", "alerts", &id, verb];
@@ -209,20 +210,21 @@ async fn test_channel(
 ) -> Result<CommandOutput, CommandError> {
     let path = ["api", "v1", "channels", name, "test"];
     let delivery = client.send(Method::POST, &path, &[], None, None).await?;
-    let member = |name: &str| delivery.get(name).map(text).unwrap_or_default();
-    if member("status") == "delivered" {
+    let field = |name: &str| delivery.get(name).map(text).unwrap_or_default();
+
+    if field("status") == "delivered" {
         return Ok(stdout_output(
             style.render(&delivery, |_, _| format!("delivered through {name}\n")),
         ));
     }
     Err(CommandError::Unsuccessful {
         shown: style.render(&delivery, |_, _| String::new()),
-        why: format!("not delivered through {name}: {}", member("error")),
+        why: format!("not delivered through {name}: {}", field("error")),
     })
 }
 
-fn state(of: &Value) -> Cell {
-    cell(of, "state").colored(match of["state"].as_str() {
+fn state(item: &Value) -> Cell {
+    cell(item, "state").colored(match item["state"].as_str() {
         Some("firing") => Color::Bad,
         Some("pending" | "acknowledged") => Color::Warning,
         Some("resolved") => Color::Good,
@@ -239,7 +241,7 @@ fn field(alert: &Value, name: &str) -> Cell {
 }
 
 fn show_all(body: &Value, style: Style) -> String {
-    let head = [
+    let headers = [
         "ID", "STATE", "SEVERITY", "RULE", "SINCE", "CAUSE", "SUMMARY",
     ];
     let rows = items(body, "items").map(|alert| {
@@ -249,7 +251,7 @@ fn show_all(body: &Value, style: Style) -> String {
             .chain(rest)
             .collect()
     });
-    columns(&head, rows.collect(), style.is_colored)
+    columns(&headers, rows.collect(), style.is_colored)
 }
 
 fn show_one(alert: &Value, style: Style) -> String {
@@ -264,12 +266,13 @@ fn show_one(alert: &Value, style: Style) -> String {
         ("query", "query"),
         ("silence", "silenced_by"),
     ];
-    let known = names
+    let present = names
         .into_iter()
         .filter(|(_, member)| alert.get(member).is_some());
-    rows.extend(known.map(|(label, member)| (label, field(alert, member))));
+    rows.extend(present.map(|(label, member)| (label, field(alert, member))));
     let examples: Vec<_> = items(alert, "examples").map(text).collect();
     rows.extend((!examples.is_empty()).then(|| ("examples", Cell::new(&examples.join(", ")))));
+
     let steps = items(alert, "timeline").map(|step| {
         vec![
             cell(step, "at"),
@@ -287,7 +290,7 @@ fn show_one(alert: &Value, style: Style) -> String {
 }
 
 fn show_deliveries(body: &Value, style: Style) -> String {
-    let wanted = [
+    let fields = [
         ("ID", "id"),
         ("AT", "created_at"),
         ("CHANNEL", "channel"),
@@ -296,5 +299,5 @@ fn show_deliveries(body: &Value, style: Style) -> String {
         ("TITLE", "title"),
         ("LAST ERROR", "error"),
     ];
-    field_table(body, &wanted, style)
+    field_table(body, &fields, style)
 }

@@ -296,8 +296,8 @@ pub(super) fn replace_after(text: &str) -> Result<ReplaceAfter, String> {
     if text == "never" {
         return Ok(ReplaceAfter::Never);
     }
-    let after = umbel_core::time::parse_span(text).ok_or("write 10m, 6h, 2d or never")?;
-    Ok(ReplaceAfter::Span(after))
+    let delay = umbel_core::time::parse_span(text).ok_or("write 10m, 6h, 2d or never")?;
+    Ok(ReplaceAfter::Span(delay))
 }
 
 pub(super) fn limit(text: &str) -> Result<usize, String> {
@@ -315,22 +315,25 @@ pub(super) fn assignment(text: &str) -> Result<(String, String), String> {
 impl JsonSource {
     /// Reads the JSON object from the argument, a file or standard input.
     pub(super) fn read(&self, section: &str) -> Result<Json, CommandError> {
-        let shown = |place: &dyn Display, error: &dyn Display| {
-            CommandError::Usage(format!("{place}: {error}"))
+        let usage_error = |source: &dyn Display, error: &dyn Display| {
+            CommandError::Usage(format!("{source}: {error}"))
         };
+
         let bytes = match self {
             Self::Json(text) => text.clone().into_bytes(),
             Self::File(path) => {
-                std::fs::read(path).map_err(|error| shown(&path.display(), &error))?
+                std::fs::read(path).map_err(|error| usage_error(&path.display(), &error))?
             },
             Self::Input => {
                 let mut bytes = Vec::new();
-                let read = stdin().read_to_end(&mut bytes);
-                read.map_err(|error| shown(&"standard input", &error))?;
+                let result = stdin().read_to_end(&mut bytes);
+                result.map_err(|error| usage_error(&"standard input", &error))?;
                 bytes
             },
         };
-        let text = text::decode(&bytes).map_err(|error| shown(&format!("--{section}"), &error))?;
+
+        let text =
+            text::decode(&bytes).map_err(|error| usage_error(&format!("--{section}"), &error))?;
         match read_json(text.as_bytes()) {
             Ok(value @ (Json::Object(_) | Json::Null)) => Ok(value),
             Ok(_) => Err(CommandError::Usage(format!(

@@ -77,18 +77,19 @@ pub(super) async fn run(
             if let Some(file) = signature {
                 query.push(("signature", as_base64(&read(&file, SIGNATURE_BYTES_MAX)?)));
             }
-            let stored = client
+
+            let artifact = client
                 .upload(
                     &["api", "v1", "artifacts", &name, "content"],
                     &query,
                     bytes.into(),
                 )
                 .await?;
-            style.render(&stored, |stored, _| {
+            style.render(&artifact, |artifact, _| {
                 format!(
                     "stored {} bytes with the SHA-256 {}\n",
-                    stored["size"],
-                    text(&stored["sha256"])
+                    artifact["size"],
+                    text(&artifact["sha256"])
                 )
             })
         },
@@ -124,16 +125,18 @@ pub(super) async fn add_file_states(client: &Client, artifacts: &mut [Value]) {
 }
 
 fn read(path: &Path, bytes_max: u64) -> Result<Vec<u8>, CommandError> {
-    let (mut bytes, failed) = (Vec::new(), |why: &dyn ToString| {
-        CommandError::Usage(format!("{}: {}", path.display(), why.to_string()))
-    });
+    let mut bytes = Vec::new();
+    let usage_error = |reason: &dyn ToString| {
+        CommandError::Usage(format!("{}: {}", path.display(), reason.to_string()))
+    };
     File::open(path)
         .and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes))
-        .map_err(|error| failed(&error))?;
+        .map_err(|error| usage_error(&error))?;
+
     if (1..=bytes_max).contains(&(bytes.len() as u64)) {
         Ok(bytes)
     } else {
-        Err(failed(&format!(
+        Err(usage_error(&format!(
             "the file must have 1 to {bytes_max} bytes"
         )))
     }

@@ -61,7 +61,7 @@ pub(super) async fn list_entries(
     show: fn(&Value, Style) -> String,
 ) -> Result<CommandOutput, CommandError> {
     let time = |moment: Option<Timestamp>| moment.map(Timestamp::rfc3339);
-    let texts = [
+    let filters = [
         ("by", filter.by),
         ("kind", filter.kind),
         ("name", filter.name),
@@ -69,9 +69,10 @@ pub(super) async fn list_entries(
         ("since", time(filter.since)),
         ("until", time(filter.until)),
     ];
-    let query = texts
+    let query = filters
         .into_iter()
         .filter_map(|(name, text)| Some((name, text?)));
+
     let limit = effective_limit(filter.limit, filter.all);
     let page = list(client, path, query.collect(), limit).await?;
     Ok(page.print(style, show))
@@ -88,12 +89,12 @@ fn time(text: &str) -> Result<Timestamp, String> {
 }
 
 fn show(body: &Value, style: Style) -> String {
-    let head = [
+    let headers = [
         "AT", "BY", "ACTION", "KIND", "NAME", "DEVICE", "STATUS", "FROM", "CHANGE",
     ];
     let rows = items(body, "items").map(|entry| {
         let status = entry["status"].as_u64().unwrap_or_default();
-        let times = match entry["count"].as_u64() {
+        let status_text = match entry["count"].as_u64() {
             Some(count) if count > 1 => format!("{status} ({count} times)"),
             _ => status.to_string(),
         };
@@ -102,6 +103,7 @@ fn show(body: &Value, style: Style) -> String {
         } else {
             Color::Bad
         };
+
         vec![
             cell(entry, "at"),
             cell(entry, "by"),
@@ -109,30 +111,34 @@ fn show(body: &Value, style: Style) -> String {
             cell(entry, "kind"),
             cell(entry, "name"),
             cell(entry, "device"),
-            Cell::new(&times).colored(color),
+            Cell::new(&status_text).colored(color),
             cell(entry, "address"),
             Cell::new(&format_change(entry)),
         ]
     });
-    columns(&head, rows.collect(), style.is_colored)
+
+    columns(&headers, rows.collect(), style.is_colored)
 }
 
 /// Formats the changed fields on one line: `address: "old" → "new"`.
 fn format_change(entry: &Value) -> String {
     const CHARS_MAX: usize = 100;
-    let nothing = Map::new();
-    let part = |name: &str| entry[name].as_object().unwrap_or(&nothing);
-    let (before, after) = (part("before"), part("after"));
+    let empty = Map::new();
+    let part = |name: &str| entry[name].as_object().unwrap_or(&empty);
+    let before = part("before");
+    let after = part("after");
     let mut names: Vec<_> = before.keys().chain(after.keys()).collect();
     names.sort();
     names.dedup();
-    let shown = |value: Option<&Value>| value.map_or_else(|| "-".to_owned(), text);
+
+    let display = |value: Option<&Value>| value.map_or_else(|| "-".to_owned(), text);
     let changes = names
         .into_iter()
         .map(|name| match (before.get(name), after.get(name)) {
-            (None, after) => format!("{name}: {}", shown(after)),
-            (before, after) => format!("{name}: {} → {}", shown(before), shown(after)),
+            (None, after) => format!("{name}: {}", display(after)),
+            (before, after) => format!("{name}: {} → {}", display(before), display(after)),
         });
+
     let line = changes.collect::<Vec<_>>().join(", ");
     match line.char_indices().nth(CHARS_MAX) {
         Some((end, _)) => format!("{}…", line.get(..end).unwrap_or_default()),

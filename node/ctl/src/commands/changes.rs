@@ -45,6 +45,7 @@ pub(super) async fn run(
     // The first request does not wait, so that every retry has a real cursor.
     let mut document = fetch(client, start, args.limit, 0).await?;
     let mut has_header = false;
+
     loop {
         let page = Value::from(document.clone());
         let cursor = field(&page, "/cursor");
@@ -66,6 +67,7 @@ pub(super) async fn run(
             };
             return Ok(CommandOutput { out, note });
         }
+
         if items(&page, "items").next().is_some() {
             if std::mem::replace(&mut has_header, true) && !style.is_structured() {
                 out = out.split_inclusive('\n').skip(1).collect();
@@ -100,6 +102,7 @@ async fn fetch_with_retries(
             Ok(document) => return Ok(document),
             Err(error) => error,
         };
+
         if !is_temporary(&error) {
             crate::output::print_error(format_args!("the feed stopped at --cursor {cursor}"));
             return Err(error);
@@ -127,6 +130,7 @@ fn show(document: &Json, page: &Value, style: Style) -> String {
     if style.is_structured() {
         return pretty_document(document);
     }
+
     let rows = items(page, "items").map(|change| {
         let field = |pointer| field(change, pointer);
         let detail = match field("/kind").as_str() {
@@ -138,6 +142,7 @@ fn show(document: &Json, page: &Value, style: Style) -> String {
             "attributes" => format!("revision {}", field("/revision")),
             _ => String::new(),
         };
+
         let author = format!("{} {}", field("/author/kind"), field("/author/name"));
         vec![
             cell(change, "at"),
@@ -147,6 +152,7 @@ fn show(document: &Json, page: &Value, style: Style) -> String {
             Cell::new(&author),
         ]
     });
+
     columns(
         &["TIME", "DEVICE", "KIND", "CHANGE", "AUTHOR"],
         rows.collect(),

@@ -80,8 +80,8 @@ impl Client {
     }
 
     /// Creates a client from the command-line arguments and the saved context.
-    pub fn from_args(said: &Connection) -> Result<Self, CommandError> {
-        Self::for_target(&Target::resolve(said)?)
+    pub fn from_args(connection: &Connection) -> Result<Self, CommandError> {
+        Self::for_target(&Target::resolve(connection)?)
     }
 
     /// Creates a client with the target's credentials.
@@ -94,6 +94,7 @@ impl Client {
             "http://"
         };
         let server = format!("{scheme}{server}");
+
         let uri: Uri = server
             .parse()
             .map_err(|error| CommandError::Usage(format!("--server {server}: {error}")))?;
@@ -106,6 +107,7 @@ impl Client {
             let detail = "a token or a session would be sent in clear; use https://HOST:8444";
             return Err(CommandError::Usage(format!("--server {server}: {detail}")));
         }
+
         let mut connector = HttpConnector::new();
         connector.set_connect_timeout(Some(Duration::from_secs(5)));
         connector.enforce_http(false);
@@ -114,6 +116,7 @@ impl Client {
             .https_or_http()
             .enable_http1()
             .wrap_connector(connector);
+
         Ok(Self {
             server,
             pool: Pool::builder(TokioExecutor::new()).build(connector),
@@ -178,26 +181,27 @@ impl Client {
             "application/json"
         };
         self.check_secret(&method, path)?;
-        let ask = PreparedRequest {
+
+        let request = PreparedRequest {
             method,
             uri: self.uri(path, query),
             content_type: body.is_some().then_some(content_type),
             condition: if_version.map(|version| ("if-match", format!("\"{version}\""))),
             body: body.map_or_else(Bytes::new, Bytes::from),
         };
-        self.exchange(&ask).await
+        self.exchange(&request).await
     }
 
     /// Sends a PUT that gets 412 if the object exists.
     pub(super) async fn put_new(&self, path: &[&str], body: String) -> Result<Reply, CommandError> {
-        let ask = PreparedRequest {
+        let request = PreparedRequest {
             method: Method::PUT,
             uri: self.uri(path, &[]),
             content_type: Some("application/json"),
             condition: Some(("if-none-match", "*".to_owned())),
             body: body.into(),
         };
-        self.exchange(&ask).await
+        self.exchange(&request).await
     }
 
     /// Whether the server has a loopback address.
@@ -207,12 +211,12 @@ impl Client {
             .is_ok_and(|uri| is_loopback(&uri))
     }
 
-    async fn exchange(&self, ask: &PreparedRequest) -> Result<Reply, CommandError> {
-        let whole = async {
-            let response = self.send_authenticated(ask).await?;
+    async fn exchange(&self, request: &PreparedRequest) -> Result<Reply, CommandError> {
+        let round_trip = async {
+            let response = self.send_authenticated(request).await?;
             self.read(response).await
         };
-        match timeout(REQUEST_TIMEOUT, Box::pin(whole)).await {
+        match timeout(REQUEST_TIMEOUT, Box::pin(round_trip)).await {
             Ok(reply) => reply,
             Err(_elapsed) => Err(self.no_response("no answer in time")),
         }
@@ -220,11 +224,13 @@ impl Client {
 
     /// Refuses to send passwords and keys to a remote server in plaintext.
     fn check_secret(&self, method: &Method, path: &[&str]) -> Result<(), CommandError> {
-        let about = path.get(2).copied().unwrap_or_default();
-        let is_secret = ["login", "me", "users", "authorities", "site-links"].contains(&about);
+        let collection = path.get(2).copied().unwrap_or_default();
+        let is_secret = ["login", "me", "users", "authorities", "site-links"].contains(&collection);
         let uri: Option<Uri> = self.server.parse().ok();
-        let is_open = uri.is_some_and(|uri| uri.scheme_str() == Some("http") && !is_loopback(&uri));
-        if is_open && is_secret && !method.is_safe() {
+        let is_plaintext =
+            uri.is_some_and(|uri| uri.scheme_str() == Some("http") && !is_loopback(&uri));
+
+        if is_plaintext && is_secret && !method.is_safe() {
             let detail = "a password or a key would be sent in clear; use https://HOST:8444";
             return Err(CommandError::Usage(format!(
                 "--server {}: {detail}",
@@ -241,16 +247,17 @@ impl Client {
         query: &[(&'static str, String)],
         body: Option<String>,
     ) -> Result<Incoming, CommandError> {
-        let mut ask = self.prepare_get(path);
-        ask.uri = self.uri(path, query);
+        let mut request = self.prepare_get(path);
+        request.uri = self.uri(path, query);
         if let Some(body) = body {
-            ask.method = Method::POST;
-            ask.content_type = Some("application/json");
-            ask.body = body.into();
+            request.method = Method::POST;
+            request.content_type = Some("application/json");
+            request.body = body.into();
         }
+
         // A refused first attempt would be recorded in the audit log.
         self.has_key.get_or_init(|| self.load_machine_key()).await;
-        Ok(self.start_stream(&ask).await?.into_body())
+        Ok(self.start_stream(&request).await?.into_body())
     }
 
     /// Sends a GET with a query and returns the streaming response with its headers.
@@ -259,17 +266,17 @@ impl Client {
         path: &[&str],
         query: &[(&'static str, String)],
     ) -> Result<Response<Incoming>, CommandError> {
-        let mut ask = self.prepare_get(path);
-        ask.uri = self.uri(path, query);
-        self.start_stream(&ask).await
+        let mut request = self.prepare_get(path);
+        request.uri = self.uri(path, query);
+        self.start_stream(&request).await
     }
 
     async fn start_stream(
         &self,
-        ask: &PreparedRequest,
+        request: &PreparedRequest,
     ) -> Result<Response<Incoming>, CommandError> {
-        let answer = timeout(REQUEST_TIMEOUT, self.send_authenticated(ask)).await;
-        let response = answer.map_err(|_elapsed| self.no_response("no answer in time"))??;
+        let result = timeout(REQUEST_TIMEOUT, self.send_authenticated(request)).await;
+        let response = result.map_err(|_elapsed| self.no_response("no answer in time"))??;
         if response.status().as_u16() == 200 {
             return Ok(response);
         }
@@ -291,31 +298,38 @@ impl Client {
     /// denied write would be audited. A read retries with the key after a 401 or 403.
     async fn send_authenticated(
         &self,
-        ask: &PreparedRequest,
+        request: &PreparedRequest,
     ) -> Result<Response<Incoming>, CommandError> {
-        let takes_key = async || *self.has_key.get_or_init(|| self.load_machine_key()).await;
-        let is_change = !ask.method.is_safe();
-        if is_change {
-            takes_key().await;
+        let load_key = async || *self.has_key.get_or_init(|| self.load_machine_key()).await;
+        let is_write = !request.method.is_safe();
+        if is_write {
+            load_key().await;
         }
-        let response = self.send_once(ask).await?;
+
+        let response = self.send_once(request).await?;
         let is_refused = matches!(response.status().as_u16(), 401 | 403);
-        if is_refused && !is_change && takes_key().await {
-            return self.send_once(ask).await;
+        if is_refused && !is_write && load_key().await {
+            return self.send_once(request).await;
         }
         Ok(response)
     }
 
-    async fn send_once(&self, ask: &PreparedRequest) -> Result<Response<Incoming>, CommandError> {
-        let mut request = Request::builder().method(&ask.method).uri(&ask.uri);
-        if let Some(content_type) = ask.content_type {
+    async fn send_once(
+        &self,
+        prepared: &PreparedRequest,
+    ) -> Result<Response<Incoming>, CommandError> {
+        let mut request = Request::builder()
+            .method(&prepared.method)
+            .uri(&prepared.uri);
+        if let Some(content_type) = prepared.content_type {
             request = request.header(header::CONTENT_TYPE, content_type);
         }
-        if let Some((name, value)) = &ask.condition {
+        if let Some((name, value)) = &prepared.condition {
             request = request.header(*name, value);
         }
-        let proof = self.proof.lock().clone();
-        match &proof {
+
+        let credentials = self.proof.lock().clone();
+        match &credentials {
             Credentials::Anonymous => {},
             Credentials::Token(token) => {
                 request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
@@ -326,8 +340,9 @@ impl Client {
                     .header("x-csrf-token", csrf);
             },
         }
+
         let request = request
-            .body(Full::new(ask.body.clone()))
+            .body(Full::new(prepared.body.clone()))
             .map_err(|error| CommandError::Usage(error.to_string()))?;
         let response = self.pool.request(request).await;
         let response = response.map_err(|error| self.connect_error(&root_cause(&error)))?;
@@ -337,14 +352,14 @@ impl Client {
 
     /// Stores a rotated session secret, because the old one expires.
     fn update_session(&self, response: &Response<Incoming>) {
-        let Some(fresh) = session_secret(response) else {
+        let Some(new_secret) = session_secret(response) else {
             return;
         };
-        let mut proof = self.proof.lock();
-        if let Credentials::Session { secret, .. } = &mut *proof {
-            secret.clone_from(&fresh);
-            if let Some(kept) = &self.kept {
-                kept.save_session(fresh);
+        let mut credentials = self.proof.lock();
+        if let Credentials::Session { secret, .. } = &mut *credentials {
+            secret.clone_from(&new_secret);
+            if let Some(saved_context) = &self.kept {
+                saved_context.save_session(new_secret);
             }
         }
     }
@@ -355,17 +370,19 @@ impl Client {
         if !self.is_local() || *self.proof.lock() != Credentials::Anonymous {
             return false;
         }
-        let me = match self
+
+        let identity = match self
             .send_once(&self.prepare_get(&["api", "v1", "me"]))
             .await
         {
             Ok(response) => self.read(response).await,
-            Err(failure) => Err(failure),
+            Err(error) => Err(error),
         };
-        let file = me
+        let file = identity
             .ok()
-            .and_then(|me| Some(me.body.get("key_file")?.as_str()?.to_owned()));
+            .and_then(|identity| Some(identity.body.get("key_file")?.as_str()?.to_owned()));
         let key = file.and_then(|file| std::fs::read_to_string(file).ok());
+
         // Any process on that port could name any file, so send the content only if it is a machine
         // key.
         let key = key.filter(|key| secret::parse_purpose(key.trim()) == Some(Purpose::Machine));
@@ -377,8 +394,10 @@ impl Client {
     async fn read(&self, response: Response<Incoming>) -> Result<Reply, CommandError> {
         let status = response.status().as_u16();
         let session = session_secret(&response);
-        let wait = response.headers().get(header::RETRY_AFTER);
-        let wait = wait.and_then(|wait| wait.to_str().ok()?.parse().ok());
+        let retry_after = response.headers().get(header::RETRY_AFTER);
+        let retry_after =
+            retry_after.and_then(|retry_after| retry_after.to_str().ok()?.parse().ok());
+
         let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
             .collect()
             .await
@@ -388,7 +407,7 @@ impl Client {
             status,
             body: serde_json::from_slice(&body).unwrap_or_default(),
             session,
-            retry_after: wait.map(Duration::from_secs),
+            retry_after: retry_after.map(Duration::from_secs),
             text: body,
         })
     }
@@ -399,6 +418,7 @@ impl Client {
             uri.push('/');
             escape(segment, &mut uri);
         }
+
         for (index, (name, value)) in query.iter().enumerate() {
             uri.push(if index == 0 { '?' } else { '&' });
             uri.push_str(name);
@@ -410,14 +430,14 @@ impl Client {
 
     fn connect_error(&self, detail: &str) -> CommandError {
         if detail.contains("UnknownIssuer") {
-            let cure =
+            let advice =
                 "its certificate is not signed by a trusted CA; specify the CA with --ca FILE";
-            return CommandError::Usage(format!("{}: {cure}", self.server));
+            return CommandError::Usage(format!("{}: {advice}", self.server));
         }
         // A rustls error about the server certificate or a required client certificate.
         if detail.contains("certificate") || detail.contains("received fatal alert") {
-            let cure = "the server's certificate cannot be used, or this port requires a client certificate, as the device port does";
-            return CommandError::Usage(format!("{}: {detail}: {cure}", self.server));
+            let advice = "the server's certificate cannot be used, or this port requires a client certificate, as the device port does";
+            return CommandError::Usage(format!("{}: {detail}: {advice}", self.server));
         }
         self.no_response(detail)
     }
@@ -456,6 +476,7 @@ fn tls_config(ca: Option<&Path>, is_secure: bool) -> Result<ClientConfig, Comman
     } else if is_secure {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     }
+
     let config = ClientConfig::builder_with_provider(umbel_pki::provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| usage(&error))?;

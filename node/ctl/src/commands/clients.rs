@@ -47,24 +47,25 @@ pub(super) async fn run(
 ) -> Result<CommandOutput, CommandError> {
     match command {
         ClientCommand::List(page) => {
-            let listed = page
+            let clients = page
                 .list(client, &["api", "v1", "clients"], Vec::new())
                 .await?;
-            Ok(listed.print(style, table))
+            Ok(clients.print(style, table))
         },
         ClientCommand::Get { id } => {
-            let found = client.get(&["api", "v1", "clients", &id], &[]).await?;
+            let details = client.get(&["api", "v1", "clients", &id], &[]).await?;
             let filters = client
                 .get(&["api", "v1", "clients", &id, "subscriptions"], &[])
                 .await?;
-            let both = json!({ "client": found, "subscriptions": filters.get("items") });
-            Ok(stdout_output(style.render(&both, |_, style| {
+
+            let body = json!({ "client": details, "subscriptions": filters.get("items") });
+            Ok(stdout_output(style.render(&body, |_, style| {
                 let filters = show::field_table(
                     &filters,
                     &[("SUBSCRIPTION", "filter"), ("QOS", "qos")],
                     style,
                 );
-                table(&json!({ "items": [found] }), style) + "\n" + &filters
+                table(&json!({ "items": [details] }), style) + "\n" + &filters
             })))
         },
         ClientCommand::Disconnect(args) => {
@@ -82,7 +83,7 @@ pub(super) async fn run(
 }
 
 fn table(body: &Value, style: Style) -> String {
-    let head = [
+    let headers = [
         "ID",
         "KIND",
         "CONNECTED",
@@ -93,6 +94,7 @@ fn table(body: &Value, style: Style) -> String {
         "INFLIGHT",
         "QUEUED",
     ];
+
     let rows = items(body, "items").map(|client| {
         let session = &client["session"];
         let is_connected = client["connected"].as_bool().unwrap_or_default();
@@ -101,6 +103,7 @@ fn table(body: &Value, style: Style) -> String {
         } else {
             Cell::new("no").colored(Color::Faint)
         };
+
         vec![
             cell(client, "id"),
             cell(client, "kind"),
@@ -113,5 +116,5 @@ fn table(body: &Value, style: Style) -> String {
             cell(client, "queued"),
         ]
     });
-    columns(&head, rows.collect(), style.is_colored)
+    columns(&headers, rows.collect(), style.is_colored)
 }

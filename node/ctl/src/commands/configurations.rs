@@ -63,19 +63,23 @@ pub(super) async fn run(
 
         ConfigurationCommand::Version(VersionCommand::Diff { name, old, new }) => {
             let path = ["api", "v1", "configurations", &name];
-            let found = client.get(&path, &[]).await?;
-            let of = |version: &str| {
-                let all = found.pointer("/spec/versions").unwrap_or(&Value::Null);
-                all.get(version).cloned().ok_or_else(|| {
-                    let known = all.as_object().into_iter().flat_map(Map::keys);
-                    let known: Vec<_> = known.map(String::as_str).collect();
-                    let known = known.join(", ");
+            let response = client.get(&path, &[]).await?;
+            let get_version = |version: &str| {
+                let versions = response.pointer("/spec/versions").unwrap_or(&Value::Null);
+                versions.get(version).cloned().ok_or_else(|| {
+                    let names = versions.as_object().into_iter().flat_map(Map::keys);
+                    let names: Vec<_> = names.map(String::as_str).collect();
+                    let names = names.join(", ");
                     CommandError::Usage(format!(
-                        "{name} has no version {version}; there are {known}"
+                        "{name} has no version {version}; there are {names}"
                     ))
                 })
             };
-            Ok(stdout_output(catalog::diff_values(&of(&old)?, &of(&new)?)?))
+
+            Ok(stdout_output(catalog::diff_values(
+                &get_version(&old)?,
+                &get_version(&new)?,
+            )?))
         },
         ConfigurationCommand::Version(VersionCommand::Activate { name, version }) => {
             let write = catalog::Write {
@@ -93,45 +97,47 @@ pub(super) async fn run(
         } => {
             let path = ["api", "v1", "devices", &device, "config"];
             let query = [("origin", "true".to_owned())];
-            let found = client.get(&path, &query).await?;
-            Ok(stdout_output(style.render(&found, show_device)))
+            let response = client.get(&path, &query).await?;
+            Ok(stdout_output(style.render(&response, show_device)))
         },
         ConfigurationCommand::Status { device: None } => {
             let path = ["api", "v1", "cluster", "configurations"];
-            let found = client.get(&path, &[]).await?;
-            Ok(stdout_output(style.render(&found, progress)))
+            let response = client.get(&path, &[]).await?;
+            Ok(stdout_output(style.render(&response, progress)))
         },
     }
 }
 
 /// Formats a device's desired and reported configuration side by side.
-fn show_device(found: &Value, style: Style) -> String {
-    let reported = &found["reported"];
-    let (wanted, runs) = (cell(found, "config_version"), cell(reported, "version"));
-    let is_there = found["config_version"] == reported["version"];
-    let color = if is_there {
+fn show_device(config: &Value, style: Style) -> String {
+    let reported = &config["reported"];
+    let desired = cell(config, "config_version");
+    let running_version = cell(reported, "version");
+    let is_in_sync = config["config_version"] == reported["version"];
+    let color = if is_in_sync {
         Color::Good
     } else {
         Color::Warning
     };
     let mut out = pairs(
         vec![
-            ("desired", wanted),
-            ("since", cell(found, "updated_at")),
-            ("reported", runs.colored(color)),
+            ("desired", desired),
+            ("since", cell(config, "updated_at")),
+            ("reported", running_version.colored(color)),
         ],
         style.is_colored,
     );
-    let origins = found["origin"].as_object();
-    let said = origins.filter(|origins| !origins.is_empty());
-    let places: Vec<(String, String)> = match said {
-        Some(said) => said
+
+    let origins = config["origin"].as_object();
+    let known_origins = origins.filter(|origins| !origins.is_empty());
+    let fields: Vec<(String, String)> = match known_origins {
+        Some(known_origins) => known_origins
             .iter()
-            .map(|(place, origin)| (place.clone(), text(origin)))
+            .map(|(pointer, origin)| (pointer.clone(), text(origin)))
             .collect(),
         // No origins: another writer set the document, or it is the device's previous
         // configuration.
-        None => found
+        None => config
             .as_object()
             .into_iter()
             .flat_map(Map::keys)
@@ -139,36 +145,40 @@ fn show_device(found: &Value, style: Style) -> String {
             .map(|name| (format!("/{}", escape_token(name)), String::new()))
             .collect(),
     };
+
     let value = |value: Option<&Value>| Cell::new(&value.map(text).unwrap_or_default());
-    let rows = places.iter().map(|(place, origin)| {
-        let (wanted, has) = (found.pointer(place), reported.pointer(place));
+    let rows = fields.iter().map(|(pointer, origin)| {
+        let desired = config.pointer(pointer);
+        let actual = reported.pointer(pointer);
         vec![
-            Cell::new(place),
-            value(wanted),
-            value(has),
+            Cell::new(pointer),
+            value(desired),
+            value(actual),
             Cell::new(origin),
         ]
     });
+
     out.push('\n');
-    let head = ["FIELD", "DESIRED", "REPORTED", "FROM"];
-    out.push_str(&columns(&head, rows.collect(), style.is_colored));
+    let headers = ["FIELD", "DESIRED", "REPORTED", "FROM"];
+    out.push_str(&columns(&headers, rows.collect(), style.is_colored));
     out
 }
 
-fn progress(found: &Value, style: Style) -> String {
+fn progress(status: &Value, style: Style) -> String {
     let mut rows = vec![
-        ("in sync", cell(found, "following")),
-        ("pending", cell(found, "waiting")),
-        ("skipped", cell(found, "left_alone")),
-        ("failed", cell(found, "misfits")),
+        ("in sync", cell(status, "following")),
+        ("pending", cell(status, "waiting")),
+        ("skipped", cell(status, "left_alone")),
+        ("failed", cell(status, "misfits")),
     ];
-    if found["complete"] == json!(false) {
-        let more = Cell::new("not all devices were checked since the last change");
-        rows.push(("", more.colored(Color::Warning)));
+    if status["complete"] == json!(false) {
+        let warning = Cell::new("not all devices were checked since the last change");
+        rows.push(("", warning.colored(Color::Warning)));
     }
     let mut out = pairs(rows, style.is_colored);
-    let stuck: Vec<_> = items(found, "stuck")
-        .map(|one| vec![cell(one, "id"), cell(one, "reason")])
+
+    let stuck: Vec<_> = items(status, "stuck")
+        .map(|device| vec![cell(device, "id"), cell(device, "reason")])
         .collect();
     if !stuck.is_empty() {
         out.push('\n');

@@ -15,6 +15,7 @@ pub(super) fn confirm(style: Style, effect: &str) -> Result<(), CommandError> {
         "{}\nContinue? [y/N] ",
         escape_lines(effect)
     ));
+
     let mut answer = String::new();
     let is_read = stdin().read_line(&mut answer).is_ok();
     if is_read && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {

@@ -111,18 +111,19 @@ impl Target {
 
     /// Resolves the arguments. Defaults come from the context of the named server, or from the
     /// current context if none is named.
-    pub(super) fn resolve(said: &Connection) -> Result<Self, CommandError> {
-        let file = contexts_path(said)?;
+    pub(super) fn resolve(connection: &Connection) -> Result<Self, CommandError> {
+        let file = contexts_path(connection)?;
         let contexts = Contexts::read(&file)?;
-        let found = match &said.server {
+        let saved = match &connection.server {
             Some(server) => contexts.for_server(server),
             None => contexts
                 .current
                 .as_deref()
                 .and_then(|name| contexts.named(name)),
         };
-        let mut target = Self::anonymous(said.server.as_deref().unwrap_or(DEFAULT_SERVER));
-        if let Some((name, context)) = found {
+
+        let mut target = Self::anonymous(connection.server.as_deref().unwrap_or(DEFAULT_SERVER));
+        if let Some((name, context)) = saved {
             target.server.clone_from(&context.url);
             target.ca.clone_from(&context.ca);
             target.proof = context.credentials();
@@ -131,20 +132,21 @@ impl Target {
                 name: name.clone(),
             });
         }
-        if let Some(token) = said.token() {
+
+        if let Some(token) = connection.token() {
             target.proof = Credentials::Token(token.to_owned());
         }
-        if said.ca.is_some() {
-            target.ca.clone_from(&said.ca);
+        if connection.ca.is_some() {
+            target.ca.clone_from(&connection.ca);
         }
         Ok(target)
     }
 }
 
 /// Returns the path of the contexts file.
-pub(super) fn contexts_path(said: &Connection) -> Result<PathBuf, CommandError> {
-    let usual = || std::env::home_dir().map(|home| home.join(".config/umbel/contexts.toml"));
-    let file = said.contexts.clone().or_else(usual);
+pub(super) fn contexts_path(connection: &Connection) -> Result<PathBuf, CommandError> {
+    let default_path = || std::env::home_dir().map(|home| home.join(".config/umbel/contexts.toml"));
+    let file = connection.contexts.clone().or_else(default_path);
     file.ok_or_else(|| {
         CommandError::Usage("there is no home directory: specify a file with --contexts".to_owned())
     })
@@ -184,11 +186,11 @@ impl Contexts {
             if let Some(folder) = file.parent() {
                 fs::create_dir_all(folder)?;
             }
-            let draft = file.with_extension(format!("draft-{}", std::process::id()));
+            let temp_file = file.with_extension(format!("draft-{}", std::process::id()));
             let mut options = OpenOptions::new();
             options.write(true).create(true).truncate(true).mode(0o600);
-            options.open(&draft)?.write_all(text.as_bytes())?;
-            fs::rename(&draft, file)
+            options.open(&temp_file)?.write_all(text.as_bytes())?;
+            fs::rename(&temp_file, file)
         };
         write().map_err(|error| failed(file, &error))
     }
@@ -199,24 +201,28 @@ impl Contexts {
 
     /// Finds the context of a server. The current context wins if several match.
     fn for_server(&self, server: &str) -> Option<(&String, &Context)> {
-        let same =
+        let matches_server =
             |context: &Context| context.url.trim_end_matches('/') == server.trim_end_matches('/');
         let current = self.current.as_deref().and_then(|name| self.named(name));
-        let current = current.filter(|(_, context)| same(context));
-        current.or_else(|| self.context.iter().find(|(_, context)| same(context)))
+        let current = current.filter(|(_, context)| matches_server(context));
+        current.or_else(|| {
+            self.context
+                .iter()
+                .find(|(_, context)| matches_server(context))
+        })
     }
 }
 
 impl SavedContext {
     /// Saves a rotated session secret. If this fails, the next command reports an expired session.
     pub(super) fn save_session(&self, secret: String) {
-        let renewed = Contexts::read(&self.file).and_then(|mut contexts| {
+        let result = Contexts::read(&self.file).and_then(|mut contexts| {
             if let Some(context) = contexts.context.get_mut(&self.name) {
                 context.session = Some(secret);
             }
             contexts.write(&self.file)
         });
-        if let Err(error) = renewed {
+        if let Err(error) = result {
             tracing::debug!(%error, "cannot save the new session secret");
         }
     }
@@ -248,22 +254,24 @@ mod tests {
                 ("lab".to_owned(), context("https://lab:8444", "of-lab")),
             ]),
         };
+
         contexts.write(&file).expect("written");
         let mode = fs::metadata(&file).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "others could read the tokens");
 
-        let said = |server: Option<&str>, token: Option<&str>| {
-            let said = Connection {
+        let connection = |server: Option<&str>, token: Option<&str>| {
+            let connection = Connection {
                 server: server.map(str::to_owned),
                 token: token.map(str::to_owned),
                 ca: None,
                 contexts: Some(file.clone()),
             };
-            let target = Target::resolve(&said).expect("a target");
+            let target = Target::resolve(&connection).expect("a target");
             (target.server, target.proof)
         };
+
         let token = |token: &str| Credentials::Token(token.to_owned());
-        for (server, given, expected, proof) in [
+        for (server, token_argument, expected, credentials) in [
             (None, None, "https://hq:8444", token("of-hq")),
             (None, Some("mine"), "https://hq:8444", token("mine")),
             (
@@ -280,7 +288,10 @@ mod tests {
                 Credentials::Anonymous,
             ),
         ] {
-            assert_eq!(said(server, given), (expected.to_owned(), proof));
+            assert_eq!(
+                connection(server, token_argument),
+                (expected.to_owned(), credentials)
+            );
         }
     }
 }

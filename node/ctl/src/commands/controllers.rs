@@ -127,8 +127,10 @@ pub(super) async fn run(
             Ok(CommandOutput::default())
         },
         ControllerCommand::List { table } | ControllerCommand::Get { table, id: None } => {
-            let all = list(client, &path(&[table.name()]), Vec::new(), usize::MAX).await?;
-            Ok(all.print(style, |all, style| rows(table, items(all, "items"), style)))
+            let listing = list(client, &path(&[table.name()]), Vec::new(), usize::MAX).await?;
+            Ok(listing.print(style, |listing, style| {
+                rows(table, items(listing, "items"), style)
+            }))
         },
         ControllerCommand::Get {
             table,
@@ -162,28 +164,29 @@ pub(super) async fn run(
     }
 }
 
-fn path<'a>(below: &[&'a str]) -> Vec<&'a str> {
-    METADATA.iter().chain(below).copied().collect()
+fn path<'a>(segments: &[&'a str]) -> Vec<&'a str> {
+    METADATA.iter().chain(segments).copied().collect()
 }
 
 async fn set(
     client: &Client,
     table: Table,
     id: u32,
-    said: &[String],
+    assignments: &[String],
 ) -> Result<Value, CommandError> {
     let id = id.to_string();
     let path = path(&[table.name(), &id]);
     let mut row = match client.get(&path, &[]).await {
         Ok(Value::Object(row)) => row,
         Ok(_) | Err(CommandError::Refused { status: 404, .. }) => Map::new(),
-        Err(failure) => return Err(failure),
+        Err(error) => return Err(error),
     };
-    for pair in said {
-        let known = pair
+
+    for pair in assignments {
+        let parsed = pair
             .split_once('=')
             .and_then(|(name, value)| Some((table.column(name)?, value)));
-        let (column, value) = known.ok_or_else(|| {
+        let (column, value) = parsed.ok_or_else(|| {
             let names: Vec<_> = table.columns().iter().map(|column| column.name).collect();
             CommandError::Usage(format!(
                 "`{pair}` is not COLUMN=VALUE with one of {}",
@@ -192,6 +195,7 @@ async fn set(
         })?;
         row.insert(column.name.to_owned(), value.into());
     }
+
     client
         .send(
             Method::PUT,
@@ -223,6 +227,7 @@ async fn import(
             import.faults.iter().map(ToString::to_string),
         ));
     }
+
     let mut warnings = import.warnings.clone();
     // Validate everything with a dry run first, so that an error in the last batch changes nothing.
     let mut counts = send(client, &import, true, &mut warnings).await?;
@@ -235,7 +240,8 @@ async fn import(
                 );
             })?;
     }
-    let named = |counts: &[u64; 3]| {
+
+    let by_name = |counts: &[u64; 3]| {
         COUNTS
             .iter()
             .zip(counts)
@@ -244,9 +250,10 @@ async fn import(
     };
     let tables: Map<_, _> = counts
         .iter()
-        .map(|(table, counts)| (table.to_string(), Value::Object(named(counts))))
+        .map(|(table, counts)| (table.to_string(), Value::Object(by_name(counts))))
         .collect();
     let body = json!({ "dry_run": is_dry_run, "tables": tables, "warnings": warnings });
+
     let out = style.render(&body, |_, style| {
         let row = |(table, counts): (&Table, &[u64; 3])| {
             let numbers = counts.iter().map(|count| Cell::new(&count.to_string()));
@@ -261,6 +268,7 @@ async fn import(
             style.is_colored,
         )
     });
+
     let notes = warnings.iter().map(String::as_str);
     let notes = notes.chain(is_dry_run.then_some("a dry run: nothing was changed"));
     let note = notes.flat_map(|note| [note, "\n"]).collect();
@@ -275,13 +283,15 @@ async fn send(
 ) -> Result<BTreeMap<Table, [u64; 3]>, CommandError> {
     let batches = import
         .batches(BATCH_ROWS)
-        .map_err(|fault| nothing_imported([fault.to_string()].into_iter()))?;
+        .map_err(|error| nothing_imported([error.to_string()].into_iter()))?;
+
     let query = [("dry_run", is_dry_run.to_string())];
     let mut sums = BTreeMap::<Table, [u64; 3]>::new();
     let mut progress = Progress::start();
     let step = if is_dry_run { "validated" } else { "imported" };
-    for (done, batch) in batches.enumerate() {
-        progress.update(format_args!("{step} about {} rows", done * BATCH_ROWS));
+
+    for (index, batch) in batches.enumerate() {
+        progress.update(format_args!("{step} about {} rows", index * BATCH_ROWS));
         let reply = client
             .request(
                 Method::POST,
@@ -291,6 +301,7 @@ async fn send(
                 None,
             )
             .await?;
+
         match reply.status {
             200 => {},
             400 if is_dry_run => {
@@ -301,9 +312,10 @@ async fn send(
             },
             status => return Err(CommandError::from_response(status, &reply.body)),
         }
+
         if warnings.len() < WARNINGS_MAX {
-            let said = items(&reply.body, "warnings").filter_map(Value::as_str);
-            warnings.extend(said.map(str::to_owned));
+            let new_warnings = items(&reply.body, "warnings").filter_map(Value::as_str);
+            warnings.extend(new_warnings.map(str::to_owned));
         }
         for table in Table::ALL {
             let Some(counts) = reply
@@ -321,10 +333,10 @@ async fn send(
     Ok(sums)
 }
 
-fn nothing_imported(faults: impl Iterator<Item = String>) -> CommandError {
+fn nothing_imported(errors: impl Iterator<Item = String>) -> CommandError {
     let lines: Vec<_> = ["nothing was imported".to_owned()]
         .into_iter()
-        .chain(faults)
+        .chain(errors)
         .collect();
     CommandError::Usage(lines.join("\n  "))
 }
@@ -336,26 +348,27 @@ fn rows<'a>(table: Table, rows: impl Iterator<Item = &'a Value>, style: Style) -
     let names: Vec<_> = names
         .filter(|name| *name == table.key() || rows.iter().any(|row| row.get(name).is_some()))
         .collect();
-    let heads: Vec<_> = names.iter().map(|name| name.to_uppercase()).collect();
-    let heads: Vec<_> = heads.iter().map(String::as_str).collect();
+    let headers: Vec<_> = names.iter().map(|name| name.to_uppercase()).collect();
+    let headers: Vec<_> = headers.iter().map(String::as_str).collect();
     let cells = rows
         .iter()
         .map(|row| names.iter().map(|name| cell(row, name)).collect());
-    columns(&heads, cells.collect(), style.is_colored)
+    columns(&headers, cells.collect(), style.is_colored)
 }
 
 fn wiring(body: &Value, style: Style) -> String {
     if body["deviceid"].is_null() {
         return "no row of `devices` has this address: its frames are not decoded\n".to_owned();
     }
-    let member = |value: &Value, name: &str| value.get(name).map(text).unwrap_or_default();
+
+    let field = |value: &Value, name: &str| value.get(name).map(text).unwrap_or_default();
     let mut rows = Vec::new();
     for connector in items(body, "connectors") {
         for pin in items(connector, "pins") {
-            let place = format!(
+            let label = format!(
                 "J{}/sensor-{}",
-                member(connector, "connectornumber"),
-                member(pin, "position")
+                field(connector, "connectornumber"),
+                field(pin, "position")
             );
             let sensor = &pin["sensor"];
             let points: Vec<_> = items(sensor, "datapoints").collect();
@@ -367,12 +380,12 @@ fn wiring(body: &Value, style: Style) -> String {
                 let value = point["value"].as_f64().map(|value| {
                     format!(
                         "{}{value}{}",
-                        member(point, "prepend"),
-                        member(point, "append")
+                        field(point, "prepend"),
+                        field(point, "append")
                     )
                 });
                 rows.push(vec![
-                    Cell::new(&place),
+                    Cell::new(&label),
                     cell(sensor, "device"),
                     cell(sensor, "devicename"),
                     cell(point, "metric"),
@@ -382,6 +395,7 @@ fn wiring(body: &Value, style: Style) -> String {
             }
         }
     }
+
     columns(
         &["PIN", "DEVICE", "NAME", "METRIC", "VALUE", "AT"],
         rows,

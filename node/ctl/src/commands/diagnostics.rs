@@ -55,11 +55,12 @@ pub(super) async fn run(
             args.id, args.duration
         ));
     }
-    let is_over = tokio::select! {
+
+    let is_finished = tokio::select! {
         ended = follow(client, &path, style) => ended?,
         _ = tokio::signal::ctrl_c() => false,
     };
-    if !is_over && !args.read {
+    if !is_finished && !args.read {
         client.send(Method::DELETE, &path, &[], None, None).await?;
     }
     Ok(stderr_output(String::new()))
@@ -67,12 +68,14 @@ pub(super) async fn run(
 
 /// Prints new entries. Returns true when the trace ends, and false if writing the output fails.
 async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, CommandError> {
-    let (mut query, mut missing) = (Vec::new(), json!([]));
+    let mut query = Vec::new();
+    let mut missing = json!([]);
     loop {
         let trace = client.get(path, &query).await?;
         if trace.get("started_at").is_none() {
             note("there is no trace of this device");
         }
+
         let lines = show::items(&trace, "items").map(|entry| {
             if style.is_structured() {
                 style.convert_next(format!("{}\n", escape_json(&entry.to_string())))
@@ -83,8 +86,12 @@ async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, Co
         if output::print(&lines.collect::<String>()).is_err() {
             return Ok(false);
         }
-        if let Some(now) = trace.get("missing_nodes").filter(|now| **now != missing) {
-            missing = now.clone();
+
+        if let Some(current) = trace
+            .get("missing_nodes")
+            .filter(|current| **current != missing)
+        {
+            missing = current.clone();
             note(&format!(
                 "the trace lacks the entries of these nodes: {missing}"
             ));
@@ -99,6 +106,7 @@ async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, Co
             }
             return Ok(true);
         }
+
         query = vec![("cursor", text(&trace, "/cursor").to_owned())];
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -111,12 +119,10 @@ fn line(entry: &Value) -> String {
     let rest =
         ["/topic", "/detail", "/payload/text", "/payload/base64"].map(|part| text(entry, part));
     let rest: Vec<_> = rest.into_iter().filter(|part| !part.is_empty()).collect();
-    let (at, event, rest) = (
-        text(entry, "/at"),
-        text(entry, "/event"),
-        rest.join("  ").replace('\n', " "),
-    );
-    escape_lines(&format!("{at}  node {node}  {event:<12}  {rest}\n"))
+    let time = text(entry, "/at");
+    let event = text(entry, "/event");
+    let rest = rest.join("  ").replace('\n', " ");
+    escape_lines(&format!("{time}  node {node}  {event:<12}  {rest}\n"))
 }
 
 fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {

@@ -12,21 +12,23 @@ use crate::{progress::Progress, terminal::Escaper};
 /// that changes no value. Any other file or pipe gets the exact bytes.
 pub(super) async fn copy_out(
     body: Incoming,
-    what: &str,
+    label: &str,
     is_json: bool,
 ) -> Result<(), CommandError> {
     let escaper = (is_json || stdout().is_terminal()).then(Escaper::default);
     match copy(body, escaper).await {
         // The reader, such as `head`, has all that it wants.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-        copied => copied
-            .map_err(|why| CommandError::Incomplete(format!("the {what} is not complete: {why}"))),
+        result => result.map_err(|error| {
+            CommandError::Incomplete(format!("the {label} is not complete: {error}"))
+        }),
     }
 }
 
 async fn copy(mut body: Incoming, mut escaper: Option<Escaper>) -> io::Result<()> {
     // On a terminal, the data itself shows the progress.
-    let (mut progress, mut received) = ((!stdout().is_terminal()).then(Progress::start), 0);
+    let mut progress = (!stdout().is_terminal()).then(Progress::start);
+    let mut received = 0;
     while let Some(frame) = body.frame().await {
         let bytes = frame
             .map_err(io::Error::other)?
@@ -41,6 +43,7 @@ async fn copy(mut body: Incoming, mut escaper: Option<Escaper>) -> io::Result<()
             None => stdout().write_all(&bytes)?,
         }
     }
+
     stdout().write_all(escaper.unwrap_or_default().finish().as_bytes())?;
     stdout().flush()
 }

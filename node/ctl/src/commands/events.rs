@@ -103,7 +103,7 @@ async fn list_events(
     args: EventFilter,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let texts = [
+    let filters = [
         ("device", args.device),
         ("person", args.person),
         ("kind", args.kind),
@@ -112,13 +112,12 @@ async fn list_events(
         ("from", args.from),
         ("to", args.to),
     ];
-    let query = texts
+    let query = filters
         .into_iter()
         .filter_map(|(name, text)| Some((name, text?)));
-    let (path, limit) = (
-        ["api", "v1", "device-events"],
-        effective_limit(args.limit, args.all),
-    );
+
+    let path = ["api", "v1", "device-events"];
+    let limit = effective_limit(args.limit, args.all);
     let page = list(client, &path, query.collect(), limit).await?;
     Ok(page.print(style, table))
 }
@@ -171,17 +170,18 @@ pub(super) async fn run(
             let mut path = vec!["api", "v1", "persons", &person];
             path.extend(keep_enrollments.then_some("events"));
             if style.confirms && !dry_run {
-                let trial = [("dry_run", "true".to_owned())];
-                let found = client
-                    .send(Method::DELETE, &path, &trial, None, None)
+                let dry_run_query = [("dry_run", "true".to_owned())];
+                let preview = client
+                    .send(Method::DELETE, &path, &dry_run_query, None, None)
                     .await?;
                 confirm(
                     style,
-                    deletion_summary(&found, true, Style::default())
+                    deletion_summary(&preview, true, Style::default())
                         .out
                         .trim_end(),
                 )?;
             }
+
             let query = [("dry_run", dry_run.to_string())];
             (
                 client
@@ -191,6 +191,7 @@ pub(super) async fn run(
             )
         },
     };
+
     Ok(deletion_summary(&deleted, is_dry_run, style))
 }
 
@@ -198,6 +199,7 @@ fn deletion_summary(deleted: &Value, is_dry_run: bool, style: Style) -> CommandO
     if style.is_structured() {
         return stdout_output(format!("{deleted:#}\n"));
     }
+
     let count = |name| {
         deleted
             .get(name)
@@ -205,11 +207,12 @@ fn deletion_summary(deleted: &Value, is_dry_run: bool, style: Style) -> CommandO
             .unwrap_or_default()
     };
     let [events, files, entries] = ["events", "attachments", "enrollments"].map(count);
-    let done = if is_dry_run {
+    let verb = if is_dry_run {
         "would be deleted"
     } else {
         "deleted"
     };
+
     let pending = items(deleted, "pending_nodes").map(|node| {
         format!("node {node} could not delete its files now; it will as soon as it can\n")
     });
@@ -219,6 +222,7 @@ fn deletion_summary(deleted: &Value, is_dry_run: bool, style: Style) -> CommandO
     let cloud = deleted.get("pending_cloud").map(|_| {
         "the cloud has not confirmed the deletion yet; check again with --dry-run\n".to_owned()
     });
+
     CommandOutput {
         note: pending
             .chain(sites)
@@ -226,7 +230,7 @@ fn deletion_summary(deleted: &Value, is_dry_run: bool, style: Style) -> CommandO
             .collect::<Vec<_>>()
             .concat(),
         ..stdout_output(format!(
-            "{done}: events {events}, attachments {files}, enrolments {entries}\n"
+            "{verb}: events {events}, attachments {files}, enrolments {entries}\n"
         ))
     }
 }
@@ -239,7 +243,7 @@ async fn download(client: &Client, path: &[&str]) -> Result<(), CommandError> {
 fn table(body: &Value, style: Style) -> String {
     /// Maximum number of attachment names shown. A recording has one per segment.
     const NAMES_MAX: usize = 3;
-    let head = [
+    let headers = [
         "AT",
         "DEVICE",
         "KIND",
@@ -248,18 +252,20 @@ fn table(body: &Value, style: Style) -> String {
         "ID",
         "ATTACHMENTS",
     ];
+
     let rows = items(body, "items").map(|event| {
-        let members = ["at", "device", "kind", "person", "confidence", "id"];
+        let fields = ["at", "device", "kind", "person", "confidence", "id"];
         let names: Vec<_> = items(event, "attachments")
-            .map(|one| text(&one["name"]))
+            .map(|attachment| text(&attachment["name"]))
             .collect();
         let attachments = match names.len() {
             0 => "-".to_owned(),
             1..=NAMES_MAX => names.join(", "),
             count => format!("{count} files"),
         };
-        let cells = members.into_iter().map(|name| cell(event, name));
+        let cells = fields.into_iter().map(|name| cell(event, name));
         cells.chain([Cell::new(&attachments)]).collect()
     });
-    columns(&head, rows.collect(), style.is_colored)
+
+    columns(&headers, rows.collect(), style.is_colored)
 }

@@ -80,11 +80,11 @@ impl CommandError {
         let detail = text("detail").or_else(|| text("title"));
         let detail = detail.unwrap_or_else(|| "refused".to_owned());
         // Only the pointer distinguishes spec fields of the same form.
-        let place = body.pointer("/errors/0/pointer").and_then(Value::as_str);
-        let place = place.and_then(|place| place.strip_prefix('#'));
+        let pointer = body.pointer("/errors/0/pointer").and_then(Value::as_str);
+        let pointer = pointer.and_then(|pointer| pointer.strip_prefix('#'));
         Self::Refused {
             status,
-            detail: with_pointer(&detail, place.unwrap_or_default()),
+            detail: with_pointer(&detail, pointer.unwrap_or_default()),
         }
     }
 

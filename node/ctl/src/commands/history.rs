@@ -165,9 +165,9 @@ impl TimeRangeArgs {
     }
 }
 
-fn query_params<const N: usize>(texts: [(&'static str, Option<String>); N]) -> Query {
-    let texts = texts.into_iter();
-    texts
+fn query_params<const N: usize>(params: [(&'static str, Option<String>); N]) -> Query {
+    let params = params.into_iter();
+    params
         .filter_map(|(name, text)| Some((name, text?)))
         .collect()
 }
@@ -195,15 +195,15 @@ pub(super) async fn run(
         HistoryCommand::Timeline {
             device,
             kind,
-            during,
-            most,
+            during: range,
+            most: limit,
         } => {
             let kinds = kind.into_iter().map(|kind| ("kind", kind));
             Listing {
                 device: Some(device),
                 route: &["timeline"],
-                query: kinds.chain(during.query()).collect(),
-                most: Some(most),
+                query: kinds.chain(range.query()).collect(),
+                most: Some(limit),
                 show: timeline,
             }
         },
@@ -212,9 +212,9 @@ pub(super) async fn run(
             at,
             was,
             fleet,
-            most,
+            most: limit,
         } => Listing {
-            most: device.is_none().then_some(most),
+            most: device.is_none().then_some(limit),
             device,
             route: &["presence"],
             query: [query_params([("at", at), ("was", was)]), fleet.query()].concat(),
@@ -223,18 +223,18 @@ pub(super) async fn run(
         HistoryCommand::Outages {
             step,
             fleet,
-            during,
+            during: range,
         } => Listing {
             device: None,
             route: &["outages"],
-            query: [vec![("step", step)], fleet.query(), during.query()].concat(),
+            query: [vec![("step", step)], fleet.query(), range.query()].concat(),
             most: None,
             show: outages,
         },
         HistoryCommand::Heartbeats {
             device,
             daily,
-            during,
+            during: range,
         } => Listing {
             device: Some(device),
             route: if daily {
@@ -242,11 +242,12 @@ pub(super) async fn run(
             } else {
                 &["heartbeats"]
             },
-            query: during.query(),
+            query: range.query(),
             most: None,
             show: if daily { days } else { heartbeats },
         },
     };
+
     listing.print(client, style).await
 }
 
@@ -257,8 +258,9 @@ fn samples(args: HistoryArgs) -> Result<Listing, CommandError> {
         let detail = "one metric is shown at a time; --export csv takes several";
         return Err(CommandError::Usage(detail.to_owned()));
     }
+
     let has_metric = metric.is_some();
-    let own = query_params([
+    let params = query_params([
         ("metric", metric),
         (
             "include_deleted",
@@ -266,6 +268,7 @@ fn samples(args: HistoryArgs) -> Result<Listing, CommandError> {
         ),
         ("step", args.step.filter(|_| has_metric)),
     ]);
+
     Ok(Listing {
         route: match (args.device.is_some(), has_metric) {
             (true, true) => &["history"],
@@ -274,7 +277,7 @@ fn samples(args: HistoryArgs) -> Result<Listing, CommandError> {
             (false, false) => &["metrics"],
         },
         device: args.device,
-        query: [own, args.fleet.query(), args.during.query()].concat(),
+        query: [params, args.fleet.query(), args.during.query()].concat(),
         most: None,
         show: if has_metric { points } else { names },
     })
@@ -283,45 +286,50 @@ fn samples(args: HistoryArgs) -> Result<Listing, CommandError> {
 impl Listing {
     /// Fetches the pages, merges them and formats the result.
     async fn print(self, client: &Client, style: Style) -> Result<CommandOutput, CommandError> {
-        let start = match &self.device {
+        let prefix = match &self.device {
             Some(device) => vec!["api", "v1", "devices", device],
             None => vec!["api", "v1", "history"],
         };
-        let path = [start.as_slice(), self.route].concat();
-        let limit = self.most.map(|most| effective_limit(most.limit, most.all));
-        let (mut all, mut count) = (Value::Null, 0);
-        let is_more = loop {
+        let path = [prefix.as_slice(), self.route].concat();
+        let limit = self.most.map(|args| effective_limit(args.limit, args.all));
+
+        let mut merged = Value::Null;
+        let mut count = 0;
+        let has_more = loop {
             let mut query = self.query.clone();
             query.extend(limit.map(|limit| ("limit", PAGE_SIZE.min(limit - count).to_string())));
-            let cursor = all.get("next").and_then(Value::as_str);
+            let cursor = merged.get("next").and_then(Value::as_str);
             query.extend(cursor.map(|cursor| ("cursor", cursor.to_owned())));
-            all = merge_pages(all, client.get(&path, &query).await?);
-            count = items(&all, "items").count();
-            let is_more = all.get("next").is_some_and(Value::is_string);
-            if !is_more || limit.is_some_and(|limit| count >= limit) {
-                break is_more;
+
+            merged = merge_pages(merged, client.get(&path, &query).await?);
+            count = items(&merged, "items").count();
+            let has_more = merged.get("next").is_some_and(Value::is_string);
+            if !has_more || limit.is_some_and(|limit| count >= limit) {
+                break has_more;
             }
         };
-        let mut note = incomplete_nodes_note(&all);
-        if all.get("devices").and_then(Value::as_u64) == Some(0) {
+
+        let mut note = incomplete_nodes_note(&merged);
+        if merged.get("devices").and_then(Value::as_u64) == Some(0) {
             note.push_str("there are no such devices\n");
         }
-        if all.get("state").is_some_and(Value::is_null) {
+        if merged.get("state").is_some_and(Value::is_null) {
             note.push_str("it did not exist then, or its history does not go back that far\n");
         }
-        if all.get("truncated").is_some() {
+        if merged.get("truncated").is_some() {
             note.push_str("incomplete result: a device has too many different metrics\n");
         }
-        if is_more {
+        if has_more {
             note.push_str("there are more: use --limit or --all\n");
         }
-        let out = style.render(&all, self.show);
+
+        let out = style.render(&merged, self.show);
         Ok(CommandOutput { out, note })
     }
 }
 
 /// Prepends the lists of the earlier pages to those of `page`.
-fn merge_pages(mut before: Value, mut page: Value) -> Value {
+fn merge_pages(mut previous: Value, mut page: Value) -> Value {
     for name in [
         "items",
         "points",
@@ -329,16 +337,17 @@ fn merge_pages(mut before: Value, mut page: Value) -> Value {
         "damaged_nodes",
         "lost_nodes",
     ] {
-        if let (Some(Value::Array(all)), Some(Value::Array(more))) =
-            (before.get_mut(name), page.get_mut(name))
+        if let (Some(Value::Array(earlier_items)), Some(Value::Array(page_items))) =
+            (previous.get_mut(name), page.get_mut(name))
         {
-            more.retain(|entry| !entry.is_number() || !all.contains(entry));
-            all.append(more);
-            *more = std::mem::take(all);
+            page_items.retain(|entry| !entry.is_number() || !earlier_items.contains(entry));
+            earlier_items.append(page_items);
+            *page_items = std::mem::take(earlier_items);
         }
     }
+
     // A later page omits the field if its time range is complete.
-    if let (Some(lost), Some(page)) = (before.get_mut("lost_nodes"), page.as_object_mut()) {
+    if let (Some(lost), Some(page)) = (previous.get_mut("lost_nodes"), page.as_object_mut()) {
         page.entry("lost_nodes").or_insert_with(|| lost.take());
     }
     page
@@ -353,11 +362,14 @@ fn incomplete_nodes_note(body: &Value) -> String {
             "were removed or replaced by a restore, and their history is lost unless it was archived or backed up",
         ),
     ];
-    let notes = kinds.into_iter().filter_map(|(name, why)| {
+
+    let notes = kinds.into_iter().filter_map(|(name, reason)| {
         let nodes: BTreeSet<_> = items(body, name).filter_map(Value::as_u64).collect();
         let nodes: Vec<_> = nodes.iter().map(u64::to_string).collect();
         let nodes = Some(nodes.join(", ")).filter(|nodes| !nodes.is_empty())?;
-        Some(format!("incomplete result: these nodes {why}: {nodes}\n"))
+        Some(format!(
+            "incomplete result: these nodes {reason}: {nodes}\n"
+        ))
     });
     notes.collect()
 }
@@ -371,6 +383,7 @@ async fn export(
         Format::Csv => "csv",
         Format::Ndjson => "ndjson",
     };
+
     let mut query = query_params([("device", args.device), ("step", args.step)]);
     query.extend(
         args.include_deleted
@@ -380,9 +393,11 @@ async fn export(
     let metrics = args.name.into_iter().chain(args.metric);
     query.extend(metrics.map(|metric| ("metric", metric)));
     query.extend([args.fleet.query(), args.during.query()].concat());
+
     let path = ["api", "v1", "history", "export"];
     let (head, body) = client.download(&path, &query).await?.into_parts();
     copy_out(body, "export", format == "ndjson").await?;
+
     match head.headers.get("umbel-incomplete-nodes") {
         Some(nodes) => Err(incomplete_export(&format_args!(
             "these nodes did not answer, or have damaged files: {}",
@@ -392,36 +407,36 @@ async fn export(
     }
 }
 
-fn incomplete_export(why: &dyn std::fmt::Display) -> CommandError {
-    CommandError::Incomplete(format!("the export is not complete: {why}"))
+fn incomplete_export(reason: &dyn std::fmt::Display) -> CommandError {
+    CommandError::Incomplete(format!("the export is not complete: {reason}"))
 }
 
 /// Formats a table with the field names as headers. Time series use exact cells, to keep their
 /// milliseconds.
 fn table<'a>(
     rows: impl Iterator<Item = &'a Value>,
-    members: &[&str],
+    fields: &[&str],
     cell: fn(&Value, &str) -> Cell,
     style: Style,
 ) -> String {
-    let heads: Vec<_> = members.iter().map(|name| name.to_uppercase()).collect();
-    let heads: Vec<_> = heads.iter().map(String::as_str).collect();
-    let rows = rows.map(|row| members.iter().map(|name| cell(row, name)).collect());
-    columns(&heads, rows.collect(), style.is_colored)
+    let headers: Vec<_> = fields.iter().map(|name| name.to_uppercase()).collect();
+    let headers: Vec<_> = headers.iter().map(String::as_str).collect();
+    let rows = rows.map(|row| fields.iter().map(|name| cell(row, name)).collect());
+    columns(&headers, rows.collect(), style.is_colored)
 }
 
 fn points(body: &Value, style: Style) -> String {
-    let members: &[&str] = if body["step_seconds"].is_null() {
+    let fields: &[&str] = if body["step_seconds"].is_null() {
         &["at", "value", "received_at"]
     } else {
         &["at", "avg", "min", "max", "count"]
     };
-    table(items(body, "points"), members, show::exact_cell, style)
+    table(items(body, "points"), fields, show::exact_cell, style)
 }
 
 fn names(body: &Value, style: Style) -> String {
-    let members = ["name", "avg", "min", "max", "count"];
-    table(items(body, "items"), &members, cell, style)
+    let fields = ["name", "avg", "min", "max", "count"];
+    table(items(body, "items"), &fields, cell, style)
 }
 
 fn timeline(body: &Value, style: Style) -> String {
@@ -434,23 +449,28 @@ fn timeline(body: &Value, style: Style) -> String {
 }
 
 fn presence(body: &Value, style: Style) -> String {
-    let one = Some(body).filter(|body| body.get("id").is_some());
-    let members = ["id", "state", "reason", "since"];
-    table(items(body, "items").chain(one), &members, cell, style)
+    let single_device = Some(body).filter(|body| body.get("id").is_some());
+    let fields = ["id", "state", "reason", "since"];
+    table(
+        items(body, "items").chain(single_device),
+        &fields,
+        cell,
+        style,
+    )
 }
 
 fn outages(body: &Value, style: Style) -> String {
-    let members = ["at", "offline", "went_offline", "came_back"];
-    table(items(body, "points"), &members, show::exact_cell, style)
+    let fields = ["at", "offline", "went_offline", "came_back"];
+    table(items(body, "points"), &fields, show::exact_cell, style)
 }
 
 fn heartbeats(body: &Value, style: Style) -> String {
-    let rows = items(body, "items").map(|one| {
+    let rows = items(body, "items").map(|heartbeat| {
         vec![
-            cell(one, "at"),
-            numbers(one),
-            cell(one, "status"),
-            cell(one, "errors"),
+            cell(heartbeat, "at"),
+            numbers(heartbeat),
+            cell(heartbeat, "status"),
+            cell(heartbeat, "errors"),
         ]
     });
     columns(

@@ -190,6 +190,7 @@ pub(super) async fn run(
         },
         Legacy::Setting(command) => Command::Cluster(ClusterCommand::Setting(command)),
     };
+
     dispatch(client, command, style).await
 }
 

@@ -67,7 +67,7 @@ pub(super) async fn run(
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
     let query = vec![("list", args.list)];
-    let (site, route, wanted) = match args.command {
+    let (site, route, fields) = match args.command {
         EnrollmentCommand::Import { site, file } => {
             return import(client, &site, &query, &file).await;
         },
@@ -101,14 +101,17 @@ pub(super) async fn run(
             ],
         ),
     };
-    let all = list(
+
+    let listing = list(
         client,
         &["api", "v1", "sites", &site, route],
         query,
         usize::MAX,
     )
     .await?;
-    Ok(all.print(style, |all, style| show::field_table(all, &wanted, style)))
+    Ok(listing.print(style, |listing, style| {
+        show::field_table(listing, &fields, style)
+    }))
 }
 
 async fn import(
@@ -118,9 +121,13 @@ async fn import(
     file: &Path,
 ) -> Result<CommandOutput, CommandError> {
     let (file, bytes) = files::read_bytes(file)?;
-    let entries = entries(&bytes).map_err(|why| CommandError::Usage(format!("{file}: {why}")))?;
+    let entries =
+        entries(&bytes).map_err(|error| CommandError::Usage(format!("{file}: {error}")))?;
+
     let path = ["api", "v1", "sites", site, "enrollments"];
-    let (mut rest, mut added, mut replaced) = (entries.as_slice(), 0, 0);
+    let mut rest = entries.as_slice();
+    let mut added = 0;
+    let mut replaced = 0;
     let mut progress = Progress::start();
     while !rest.is_empty() {
         progress.update(format_args!(
@@ -128,26 +135,29 @@ async fn import(
             entries.len() - rest.len(),
             entries.len()
         ));
-        let (batch, later) = rest.split_at(batch_length(rest));
+
+        let (batch, remaining) = rest.split_at(batch_length(rest));
         let body = format!(r#"{{"additions":[{}]}}"#, batch.join(","));
-        let changed = client
+        let response = client
             .send(Method::POST, &path, query, Some(body), None)
             .await;
-        let changed = changed.inspect_err(|_| {
+        let response = response.inspect_err(|_| {
             progress.clear();
-            let done = entries.len() - rest.len();
+            let imported = entries.len() - rest.len();
             crate::output::print_error(format!(
-                "{file}: the first {done} of {} entries are imported",
+                "{file}: the first {imported} of {} entries are imported",
                 entries.len()
             ));
         })?;
-        added += show::items(&changed, "added").count();
-        replaced += show::items(&changed, "replaced").count();
-        rest = later;
+
+        added += show::items(&response, "added").count();
+        replaced += show::items(&response, "replaced").count();
+        rest = remaining;
     }
-    let same = entries.len().saturating_sub(added + replaced);
+
+    let unchanged = entries.len().saturating_sub(added + replaced);
     Ok(stderr_output(format!(
-        "{added} added, {replaced} replaced, {same} unchanged\n"
+        "{added} added, {replaced} replaced, {unchanged} unchanged\n"
     )))
 }
 
@@ -162,6 +172,7 @@ fn entries(bytes: &[u8]) -> anyhow::Result<Vec<String>> {
             .collect::<Result<_, _>>()?
     };
     anyhow::ensure!(!entries.is_empty(), "the file has no entries");
+
     let mut ids = std::collections::BTreeSet::new();
     let entries = entries
         .into_iter()
@@ -178,16 +189,18 @@ fn entries(bytes: &[u8]) -> anyhow::Result<Vec<String>> {
                 ids.insert(id.to_owned()),
                 "entry {number}: {id} is listed twice"
             );
-            let mut short = String::new();
-            write_value(&mut short, &entry);
-            Ok(short)
+
+            let mut compact = String::new();
+            write_value(&mut compact, &entry);
+            Ok(compact)
         });
     entries.collect()
 }
 
 /// Returns how many leading entries fit in one request, at least one.
 fn batch_length(entries: &[String]) -> usize {
-    let (mut bytes, mut values) = (0, 0);
+    let mut bytes = 0;
+    let mut values = 0;
     let fitting = entries.iter().take(BATCH_ENTRIES).take_while(|entry| {
         bytes += entry.len();
         values += entry.matches([',', '[', '{', ':']).count();

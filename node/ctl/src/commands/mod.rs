@@ -97,34 +97,34 @@ pub fn run(args: CtlArgs) -> Exit<'static> {
             is_colored: args.no_color.as_deref().unwrap_or_default().is_empty()
                 && stdout().is_terminal(),
         };
-        let mut done = execute(&args, style).await;
-        while args.command.is_watched() && done.is_ok() {
-            if !redraw(&mut done, style) {
+
+        let mut result = execute(&args, style).await;
+        while args.command.is_watched() && result.is_ok() {
+            if !redraw(&mut result, style) {
                 break;
             }
             tokio::time::sleep(WATCH_INTERVAL).await;
-            done = execute(&args, style).await;
+            result = execute(&args, style).await;
         }
-        print_result("ctl", done, style)
+        print_result("ctl", result, style)
     })
 }
 
 /// Prints the result of `umbel PROGRAM`.
 fn print_result(
     program: &str,
-    done: Result<CommandOutput, CommandError>,
+    result: Result<CommandOutput, CommandError>,
     style: Style,
 ) -> ExitCode {
-    let (CommandOutput { out, note }, code) = match done {
-        Ok(printed) => (printed, 0),
-        Err(failure) => {
-            let (out, note) = (
-                failure.stdout_text().to_owned(),
-                format!("umbel {program}: {failure}\n"),
-            );
-            (CommandOutput { out, note }, failure.exit_code())
+    let (CommandOutput { out, note }, code) = match result {
+        Ok(output) => (output, 0),
+        Err(error) => {
+            let out = error.stdout_text().to_owned();
+            let note = format!("umbel {program}: {error}\n");
+            (CommandOutput { out, note }, error.exit_code())
         },
     };
+
     let written = output::print(&style.convert(out));
     drop(stderr().write_all(escape_lines(&note).as_bytes()));
     if let Err(error) = written {
@@ -135,8 +135,9 @@ fn print_result(
 }
 
 /// Replaces the previous `--watch` output. Returns false if standard output is closed.
-fn redraw(done: &mut Result<CommandOutput, CommandError>, style: Style) -> bool {
-    let Ok(printed) = done else { return false };
+fn redraw(result: &mut Result<CommandOutput, CommandError>, style: Style) -> bool {
+    let Ok(output) = result else { return false };
+
     // Move the cursor home and clear the screen, so that nothing of a longer page remains.
     let clear = if stdout().is_terminal() && !style.is_structured() {
         "\x1b[H\x1b[2J"
@@ -144,25 +145,26 @@ fn redraw(done: &mut Result<CommandOutput, CommandError>, style: Style) -> bool 
         ""
     };
     let page = escape_output(
-        &style.convert_next(std::mem::take(&mut printed.out)),
+        &style.convert_next(std::mem::take(&mut output.out)),
         style.is_colored,
     );
+
     let text = format!("{clear}{page}");
-    let shown = stdout().write_all(text.as_bytes());
-    shown.and_then(|()| stdout().flush()).is_ok()
+    let write_result = stdout().write_all(text.as_bytes());
+    write_result.and_then(|()| stdout().flush()).is_ok()
 }
 
 async fn execute(args: &CtlArgs, style: Style) -> Result<CommandOutput, CommandError> {
-    let said = &args.asker.connection;
-    if let Some(done) = users::login::run(said, &args.command, style).await {
-        return done;
+    let connection = &args.asker.connection;
+    if let Some(result) = users::login::run(connection, &args.command, style).await {
+        return result;
     }
     if let Command::Profile(command) = &args.command
-        && let Some(done) = profiles::run_offline(command)
+        && let Some(result) = profiles::run_offline(command)
     {
-        return done;
+        return result;
     }
-    dispatch(&Client::from_args(said)?, args.command.clone(), style).await
+    dispatch(&Client::from_args(connection)?, args.command.clone(), style).await
 }
 
 fn dispatch(
@@ -171,6 +173,7 @@ fn dispatch(
     style: Style,
 ) -> LocalBoxFuture<'_, Result<CommandOutput, CommandError>> {
     let resource = |(kind, verb)| Box::pin(catalog::run(client, kind, verb, style));
+
     match command {
         // `execute` handles these. They need no server, or a different one.
         Command::Login(_) | Command::Logout | Command::Context { .. } => {
@@ -238,12 +241,14 @@ impl ListResult {
             note.push_str("there are more: use --limit or --all\n");
         }
         note.push_str(&missing_shards_note(&self.missing));
+
         if let (Some(body), false) = (body.as_object_mut(), self.missing.is_empty()) {
             body.insert("missing_shards".to_owned(), json!(self.missing));
         }
         if let (Some(body), false) = (body.as_object_mut(), self.configured.is_null()) {
             body.insert("configured".to_owned(), self.configured);
         }
+
         let out = style.render(&body, show);
         CommandOutput { out, note }
     }
@@ -276,19 +281,22 @@ async fn list(
     let mut configured = Value::Null;
     let mut cursor = None;
     let mut progress = Progress::start();
+
     loop {
         progress.update(format_args!("read {} entries", items.len()));
         let mut query = filter.clone();
         query.push(("limit", PAGE_SIZE.min(limit - items.len()).to_string()));
         query.extend(cursor.map(|cursor| ("cursor", cursor)));
         let mut page = client.get(path, &query).await?;
+
         if let Some(Value::Array(entries)) = page.get_mut("items").map(Value::take) {
             items.extend(entries);
         }
-        if let Some(of_page) = page.get_mut("configured") {
-            configured = of_page.take();
+        if let Some(page_configured) = page.get_mut("configured") {
+            configured = page_configured.take();
         }
         missing.extend(show::items(&page, "missing_shards").filter_map(Value::as_u64));
+
         cursor = page.get("next").and_then(Value::as_str).map(str::to_owned);
         if cursor.is_none() || items.len() >= limit {
             return Ok(ListResult {

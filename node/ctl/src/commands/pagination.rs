@@ -53,20 +53,21 @@ impl Page {
     }
 
     /// Sorts the entries, and then applies the limit.
-    pub(super) fn arrange(&self, mut listed: ListResult) -> Result<ListResult, CommandError> {
+    pub(super) fn arrange(&self, mut listing: ListResult) -> Result<ListResult, CommandError> {
         let Some(order) = &self.sort else {
-            return Ok(listed);
+            return Ok(listing);
         };
-        if listed.is_more {
+        if listing.is_more {
             return Err(CommandError::Usage(format!(
                 "cannot sort more than {SORTED_MAX} entries: add a filter, or omit --sort"
             )));
         }
-        sort(&mut listed.items, order)?;
+
+        sort(&mut listing.items, order)?;
         let limit = effective_limit(self.limit, self.all);
-        listed.is_more = listed.items.len() > limit;
-        listed.items.truncate(limit);
-        Ok(listed)
+        listing.is_more = listing.items.len() > limit;
+        listing.items.truncate(limit);
+        Ok(listing)
     }
 }
 
@@ -82,6 +83,7 @@ fn sort(items: &mut [Value], order: &str) -> Result<(), CommandError> {
             "--sort: no entry has the field `{field}`; use one of {fields}"
         )));
     }
+
     items.sort_by(|left, right| {
         let [left, right] =
             [left, right].map(|item| item.pointer(&pointer).unwrap_or(&Value::Null));

@@ -79,7 +79,8 @@ pub(super) fn run_offline(command: &ProfileCommand) -> Option<Result<CommandOutp
             client,
             file: Some(file),
         } => Some(select_profile(file, name.as_deref()).and_then(|profile| {
-            let (payload, now) = (streams::payload()?.into(), clock::now());
+            let payload = streams::payload()?.into();
+            let now = clock::now();
             outcome(&json!(profile.dry_run(topic, payload, client.clone(), now)))
         })),
         ProfileCommand::Resource(_)
@@ -102,22 +103,22 @@ pub(super) async fn run(
             ..
         } => {
             let payload = STANDARD.encode(streams::payload()?);
-            let trial = json!({"topic": topic, "client": publisher, "payload_base64": payload});
+            let body = json!({"topic": topic, "client": publisher, "payload_base64": payload});
             let path = ["api", "v1", "profiles", &name.unwrap_or_default(), "test"];
-            outcome(&post(client, &path, trial).await?)
+            outcome(&post(client, &path, body).await?)
         },
         ProfileCommand::Resource(verb) => catalog::run(client, Kind::Profile, verb, style).await,
         ProfileCommand::Apply { names } => {
-            let mut found = Vec::new();
+            let mut sources = Vec::new();
             for name in names {
                 let file = format!("the shipped profile {name}");
-                let read = read(&file, built_in_source(&name)?.as_bytes(), Format::Yaml)?;
-                found.extend(read.into_iter().map(|document| files::SourceDocument {
+                let documents = read(&file, built_in_source(&name)?.as_bytes(), Format::Yaml)?;
+                sources.extend(documents.into_iter().map(|document| files::SourceDocument {
                     document,
                     file: file.clone(),
                 }));
             }
-            catalog::apply_documents(client, found, style).await
+            catalog::apply_documents(client, sources, style).await
         },
         ProfileCommand::Show { name } => {
             built_in_source(&name).map(|file| stdout_output(file.to_owned()))
@@ -130,47 +131,52 @@ pub(super) async fn run(
 
 fn built_in_source(name: &str) -> Result<&'static str, CommandError> {
     shipped(name).ok_or_else(|| {
-        let all = SHIPPED.map(|(name, _)| name).join(", ");
-        CommandError::Usage(format!("no profile `{name}` is built in; available: {all}"))
+        let names = SHIPPED.map(|(name, _)| name).join(", ");
+        CommandError::Usage(format!(
+            "no profile `{name}` is built in; available: {names}"
+        ))
     })
 }
 
 /// Reads the resources of a built-in profile or a file. Validates the profiles and requires at
 /// least one.
-pub fn documents(named: &Path) -> Result<Vec<Document>, CommandError> {
-    let name = named.to_string_lossy();
+pub fn documents(path: &Path) -> Result<Vec<Document>, CommandError> {
+    let name = path.to_string_lossy();
     match built_in_source(&name) {
         Ok(file) => read(&name, file.as_bytes(), Format::Yaml),
-        Err(unknown) if !named.exists() && !name.contains(['.', '/']) => Err(unknown),
+        Err(error) if !path.exists() && !name.contains(['.', '/']) => Err(error),
         Err(_) => {
-            let (file, bytes) = files::read_bytes(named)?;
+            let (file, bytes) = files::read_bytes(path)?;
             read(&file, &bytes, Format::detect(&name, &bytes))
         },
     }
 }
 
 fn read(file: &str, bytes: &[u8], format: Format) -> Result<Vec<Document>, CommandError> {
-    let wrong = |why: String| CommandError::Usage(format!("{file}: {why}"));
-    let all = document::read(bytes, format).map_err(|error| wrong(error.to_string()))?;
-    let profiles: Result<Vec<_>, _> = profiles(&all).collect();
-    if profiles.map_err(wrong)?.is_empty() {
-        return Err(wrong("the file has no `kind: profile`".to_owned()));
+    let usage_error = |reason: String| CommandError::Usage(format!("{file}: {reason}"));
+    let documents =
+        document::read(bytes, format).map_err(|error| usage_error(error.to_string()))?;
+    let profiles: Result<Vec<_>, _> = profiles(&documents).collect();
+    if profiles.map_err(usage_error)?.is_empty() {
+        return Err(usage_error("the file has no `kind: profile`".to_owned()));
     }
-    Ok(all)
+    Ok(documents)
 }
 
 /// Parses the profiles as the catalog would, with null fields removed.
-fn profiles(all: &[Document]) -> impl Iterator<Item = Result<Profile, String>> {
-    let profiles = all.iter().filter(|one| one.kind == Kind::Profile);
+fn profiles(documents: &[Document]) -> impl Iterator<Item = Result<Profile, String>> {
+    let profiles = documents
+        .iter()
+        .filter(|document| document.kind == Kind::Profile);
     profiles.map(|Document { name, spec, .. }| {
         let spec = apply_merge_patch(
             &JsonObject::default(),
             &members(spec).map_err(|error| error.to_string())?,
         );
-        Profile::from_spec(name, &spec).map_err(|fault| {
+        Profile::from_spec(name, &spec).map_err(|error| {
             format!(
                 "profile {name}: {}",
-                with_pointer(&fault.detail, &fault.pointer)
+                with_pointer(&error.detail, &error.pointer)
             )
         })
     })
@@ -178,23 +184,27 @@ fn profiles(all: &[Document]) -> impl Iterator<Item = Result<Profile, String>> {
 
 /// Returns the named profile of a file, or its only profile.
 fn select_profile(file: &Path, name: Option<&str>) -> Result<Profile, CommandError> {
-    let all: Vec<_> = profiles(&documents(file)?).flatten().collect();
-    let names: Vec<_> = all.iter().map(|one| Name::as_str(&one.name)).collect();
-    let missing = format!(
+    let candidates: Vec<_> = profiles(&documents(file)?).flatten().collect();
+    let names: Vec<_> = candidates
+        .iter()
+        .map(|profile| Name::as_str(&profile.name))
+        .collect();
+    let usage = format!(
         "name one of the profiles in {}: {}",
         file.display(),
         names.join(", ")
     );
-    let is_only = all.len() == 1;
-    let found = all
+
+    let is_only = candidates.len() == 1;
+    let selected = candidates
         .into_iter()
-        .find(|one| name.map_or(is_only, |name| one.name.as_str() == name));
-    found.ok_or(CommandError::Usage(missing))
+        .find(|profile| name.map_or(is_only, |name| profile.name.as_str() == name));
+    selected.ok_or(CommandError::Usage(usage))
 }
 
-fn outcome(tried: &Value) -> Result<CommandOutput, CommandError> {
-    let shown = pretty(tried);
-    let said = [
+fn outcome(result: &Value) -> Result<CommandOutput, CommandError> {
+    let output = pretty(result);
+    let effect_fields = [
         "metrics",
         "event",
         "presence",
@@ -202,12 +212,16 @@ fn outcome(tried: &Value) -> Result<CommandOutput, CommandError> {
         "registration",
         "answers",
     ];
-    let is_empty = |member: &&str| [Value::Null, json!({}), json!([])].contains(&tried[member]);
-    match tried["error"].as_str() {
-        Some(why) if said.iter().all(is_empty) => {
-            let why = why.to_owned();
-            Err(CommandError::Unsuccessful { shown, why })
+    let is_empty = |field: &&str| [Value::Null, json!({}), json!([])].contains(&result[field]);
+
+    match result["error"].as_str() {
+        Some(reason) if effect_fields.iter().all(is_empty) => {
+            let reason = reason.to_owned();
+            Err(CommandError::Unsuccessful {
+                shown: output,
+                why: reason,
+            })
         },
-        Some(_) | None => Ok(stdout_output(shown)),
+        Some(_) | None => Ok(stdout_output(output)),
     }
 }

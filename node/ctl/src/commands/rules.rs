@@ -97,6 +97,7 @@ async fn test(
         ),
         None => json!({"sql": args.sql}),
     };
+
     let evaluate = |message: &Value| {
         let body = json!({"spec": spec, "client_id": args.client_id, "topic": message["topic"], "payload": message.pointer("/payload/text"), "payload_base64": message.pointer("/payload/base64")});
         client.send(
@@ -111,6 +112,7 @@ async fn test(
         &json!({"topic": args.topic.unwrap_or_default(), "payload": {"text": args.payload}}),
     )
     .await?;
+
     if args.live {
         let filter = result
             .get("filter")
@@ -127,7 +129,8 @@ async fn test(
             })?)
             .await?;
     }
-    let shown = style.render(&result, |result, _| {
+
+    let output = style.render(&result, |result, _| {
         let payload = result.get("result").filter(|payload| !payload.is_null());
         payload
             .into_iter()
@@ -136,25 +139,24 @@ async fn test(
             .collect()
     });
     if result.get("result").is_some_and(Value::is_string) {
-        return Ok(stdout_output(shown));
+        return Ok(stdout_output(output));
     }
     Err(CommandError::Unsuccessful {
-        shown,
+        shown: output,
         why: "the rule has no result for this message".to_owned(),
     })
 }
 
 async fn next_message(client: &Client, filter: &str) -> Result<Option<Value>, CommandError> {
-    let (mut events, mut pending) = (
-        client
-            .stream(
-                &["api", "v1", "messages"],
-                &[("filter", filter.to_owned())],
-                None,
-            )
-            .await?,
-        Vec::new(),
-    );
+    let mut events = client
+        .stream(
+            &["api", "v1", "messages"],
+            &[("filter", filter.to_owned())],
+            None,
+        )
+        .await?;
+    let mut pending = Vec::new();
+
     while let Some(Ok(frame)) = events.frame().await {
         pending.extend(frame.into_data().unwrap_or_default());
         while let Some(end) = pending.iter().position(|byte| *byte == b'\n') {

@@ -69,6 +69,7 @@ pub(super) async fn history(
             style.is_colored,
         )
     };
+
     let note = match number(&document, "dropped") {
         0 => String::new(),
         dropped => format!(
@@ -83,17 +84,17 @@ pub(super) async fn revert(
     args: &RevertArgs,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let written = match args.to {
+    let response = match args.to {
         Some(version) => restore(client, &args.shadow, version, args.if_version).await?,
         None => undo(client, args).await?,
     };
 
-    let mut note = schema_warning(&written);
-    for pointer in items(&written, "removed").map(text) {
+    let mut note = schema_warning(&response);
+    for pointer in items(&response, "removed").map(text) {
         note.extend([pointer.as_str(), " was removed, which sends no delta: the device keeps its value until you set another\n"]);
     }
     Ok(CommandOutput {
-        out: style.render(&written, show_written),
+        out: style.render(&response, show_written),
         note,
     })
 }
@@ -244,6 +245,7 @@ fn describe(version: &Json) -> Vec<String> {
         )
     });
     let mut lines: Vec<_> = changes.collect();
+
     if field(version, "deleted") == Some(&Json::Bool(true)) {
         lines.push("deleted the shadow".to_owned());
     }

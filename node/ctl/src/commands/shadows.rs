@@ -121,15 +121,17 @@ pub(super) async fn run(
                     sections.insert(section, text.read(section)?);
                 }
             }
+
             let method = if replace { Method::PUT } else { Method::PATCH };
             let mut body = String::new();
             write_value(&mut body, &Json::Object(sections));
-            let written = client
+            let response = client
                 .send(method, &path, &[], Some(body), if_version)
                 .await?;
+
             let note = unknown_device_note(client, &device, &name).await
-                + schema_warning(&written).as_str();
-            let out = style.render(&written, show_written);
+                + schema_warning(&response).as_str();
+            let out = style.render(&response, show_written);
             Ok(CommandOutput { out, note })
         },
     }
@@ -148,8 +150,8 @@ async fn unknown_device_note(client: &Client, device: &str, name: &str) -> Strin
 }
 
 fn show_shadow(shadow: &Json, style: Style) -> String {
-    let member = |name: &str| match shadow {
-        Json::Object(members) => members.get(name).unwrap_or(&Json::Null),
+    let field = |name: &str| match shadow {
+        Json::Object(fields) => fields.get(name).unwrap_or(&Json::Null),
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) | Json::Array(_) => {
             &Json::Null
         },
@@ -157,13 +159,14 @@ fn show_shadow(shadow: &Json, style: Style) -> String {
     if style.is_structured() {
         return pretty_document(shadow);
     }
+
     let rows = ["device", "name", "version"].map(|name| {
-        let value = Value::from(member(name).clone());
+        let value = Value::from(field(name).clone());
         (name, Cell::new(&text(&value)))
     });
     let mut out = pairs(rows.into(), style.is_colored);
     for section in ["desired", "reported", "delta"] {
-        out.extend(["\n", section, "\n", &pretty_document(member(section))]);
+        out.extend(["\n", section, "\n", &pretty_document(field(section))]);
     }
     out
 }
@@ -174,10 +177,10 @@ fn show_shadows(body: &Value, style: Style) -> String {
 }
 
 /// Returns the note for a write that was accepted although it violates the schema.
-pub(super) fn schema_warning(written: &Value) -> String {
+pub(super) fn schema_warning(response: &Value) -> String {
     match (
-        written.pointer("/warning/pointer").and_then(Value::as_str),
-        written.pointer("/warning/detail").and_then(Value::as_str),
+        response.pointer("/warning/pointer").and_then(Value::as_str),
+        response.pointer("/warning/detail").and_then(Value::as_str),
     ) {
         (Some(pointer), Some(detail)) => {
             format!("warning: /desired{pointer} violates the schema of the device type: {detail}\n")

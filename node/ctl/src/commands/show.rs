@@ -55,16 +55,16 @@ impl Style {
 }
 
 /// Formats list items with one column per (header, field) pair.
-pub(super) fn field_table(body: &Value, wanted: &[(&str, &str)], style: Style) -> String {
-    let head: Vec<_> = wanted.iter().map(|(head, _)| *head).collect();
+pub(super) fn field_table(body: &Value, fields: &[(&str, &str)], style: Style) -> String {
+    let header: Vec<_> = fields.iter().map(|(header, _)| *header).collect();
     let rows =
-        items(body, "items").map(|item| wanted.iter().map(|(_, name)| cell(item, name)).collect());
-    columns(&head, rows.collect(), style.is_colored)
+        items(body, "items").map(|item| fields.iter().map(|(_, name)| cell(item, name)).collect());
+    columns(&header, rows.collect(), style.is_colored)
 }
 
 pub(super) fn entries(value: &Value) -> Cell {
-    let members = value.as_object().into_iter().flatten();
-    let entries: Vec<_> = members
+    let fields = value.as_object().into_iter().flatten();
+    let entries: Vec<_> = fields
         .map(|(name, value)| format!("{name}={}", text(value)))
         .collect();
     Cell::new(&entries.join(", "))
@@ -88,6 +88,7 @@ pub(super) fn cell(value: &Value, name: &str) -> Cell {
         "not_after",
         "deadline",
     ];
+
     if name.ends_with("_at") || TIMES.contains(&name) {
         return Cell::new(&clock::with_age(&text(&value[name]), clock::now()));
     }
@@ -119,10 +120,11 @@ pub(super) fn pretty_document(json: &Json) -> String {
 }
 
 fn write_pretty(out: &mut String, json: &Json, depth: usize) {
-    let line = |out: &mut String, depth: usize| {
+    let new_line = |out: &mut String, depth: usize| {
         out.push('\n');
         out.extend(std::iter::repeat_n("  ", depth));
     };
+
     match json {
         Json::Array(items) if !items.is_empty() => {
             out.push('[');
@@ -130,24 +132,24 @@ fn write_pretty(out: &mut String, json: &Json, depth: usize) {
                 if index > 0 {
                     out.push(',');
                 }
-                line(out, depth + 1);
+                new_line(out, depth + 1);
                 write_pretty(out, item, depth + 1);
             }
-            line(out, depth);
+            new_line(out, depth);
             out.push(']');
         },
-        Json::Object(members) if !members.is_empty() => {
+        Json::Object(fields) if !fields.is_empty() => {
             out.push('{');
-            for (index, (name, value)) in members.iter().enumerate() {
+            for (index, (name, value)) in fields.iter().enumerate() {
                 if index > 0 {
                     out.push(',');
                 }
-                line(out, depth + 1);
+                new_line(out, depth + 1);
                 write_string(out, name);
                 out.push_str(": ");
                 write_pretty(out, value, depth + 1);
             }
-            line(out, depth);
+            new_line(out, depth);
             out.push('}');
         },
         Json::Null

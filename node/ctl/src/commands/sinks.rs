@@ -78,6 +78,7 @@ pub(super) async fn run(
             (body, out)
         },
     };
+
     let note = missing_nodes_note(&body);
     Ok(CommandOutput { out, note })
 }
@@ -85,12 +86,12 @@ pub(super) async fn run(
 async fn test(client: &Client, name: &str, style: Style) -> Result<CommandOutput, CommandError> {
     let path = ["api", "v1", "sinks", name, "test"];
     let result = client.send(Method::POST, &path, &[], None, None).await?;
-    let shown = style.render(&result, |result, _| text(&result["detail"]) + "\n");
+    let output = style.render(&result, |result, _| text(&result["detail"]) + "\n");
     if result.get("ok") == Some(&Value::Bool(true)) {
-        return Ok(stdout_output(shown));
+        return Ok(stdout_output(output));
     }
     Err(CommandError::Unsuccessful {
-        shown,
+        shown: output,
         why: format!("the test of sink {name} failed"),
     })
 }
@@ -99,9 +100,9 @@ const fn path(name: &str) -> [&str; 5] {
     ["api", "v1", "sinks", name, "dead-letters"]
 }
 
-fn count_summary(body: &Value, done: &str) -> String {
+fn count_summary(body: &Value, outcome: &str) -> String {
     let plural = if body["count"] == 1 { "" } else { "s" };
-    format!("{} dead letter{plural} {done}\n", body["count"])
+    format!("{} dead letter{plural} {outcome}\n", body["count"])
 }
 
 /// Formats a note about nodes that did not respond.
@@ -114,9 +115,13 @@ pub(super) fn missing_nodes_note(body: &Value) -> String {
 }
 
 fn dead_letters(body: &Value, style: Style) -> String {
-    let members = ["at", "node", "device", "topic", "reason"];
-    let rows =
-        items(body, "items").map(|one| members.iter().map(|member| cell(one, member)).collect());
+    let fields = ["at", "node", "device", "topic", "reason"];
+    let rows = items(body, "items").map(|dead_letter| {
+        fields
+            .iter()
+            .map(|field| cell(dead_letter, field))
+            .collect()
+    });
     columns(
         &["AT", "NODE", "DEVICE", "TOPIC", "REASON"],
         rows.collect(),
@@ -126,7 +131,7 @@ fn dead_letters(body: &Value, style: Style) -> String {
 
 /// All sinks, summed over the nodes.
 pub(super) fn table(body: &Value, style: Style) -> String {
-    let head = [
+    let headers = [
         "NAME",
         "TYPE",
         "STATE",
@@ -140,8 +145,9 @@ pub(super) fn table(body: &Value, style: Style) -> String {
         "DEAD",
         "LAST ERROR",
     ];
-    let row = |one: &Value| {
-        let status = &one["status"];
+
+    let row = |sink: &Value| {
+        let status = &sink["status"];
         let color = match status["state"].as_str() {
             Some("ok") => Color::Good,
             Some("failing") => Color::Bad,
@@ -153,9 +159,10 @@ pub(super) fn table(body: &Value, style: Style) -> String {
             cell(status, "state").colored(color)
         };
         let lag = status["lag_seconds"].as_f64().unwrap_or_default();
+
         let mut cells = vec![
-            cell(one, "name"),
-            cell(&one["spec"], "type"),
+            cell(sink, "name"),
+            cell(&sink["spec"], "type"),
             state,
             cell(status, "waiting"),
             Cell::new(&format!("{lag:.0}s")),
@@ -168,20 +175,23 @@ pub(super) fn table(body: &Value, style: Style) -> String {
             "skipped",
             "dead_letters",
         ];
-        cells.extend(counts.iter().map(|member| cell(status, member)));
+        cells.extend(counts.iter().map(|field| cell(status, field)));
+
         let error = status.get("last_error").map(|error| {
-            let (at, detail) = (text(&error["at"]), text(&error["detail"]));
+            let at = text(&error["at"]);
+            let detail = text(&error["detail"]);
             format!("{at} node {}: {detail}", error["node"])
         });
         cells.push(Cell::new(&error.unwrap_or_default()));
         cells
     };
+
     let first = items(body, "items").next();
     let note = first
         .map(|first| missing_nodes_note(&first["status"]))
         .unwrap_or_default();
     columns(
-        &head,
+        &headers,
         items(body, "items").map(row).collect(),
         style.is_colored,
     ) + &note

@@ -103,7 +103,7 @@ struct SyncScheduleArgs {
 
 impl SyncScheduleArgs {
     fn seconds(&self) -> Option<u64> {
-        self.every.map(|every| every.as_secs())
+        self.every.map(|interval| interval.as_secs())
     }
 }
 
@@ -123,21 +123,26 @@ pub(super) async fn run(
             let body =
                 json!({"urls": urls, "ttl_seconds": ttl.as_secs(), "system_roots": system_roots});
             let path = ["api", "v1", "sites", &name, "link", "token"];
-            let made = send(client, Method::POST, &path, &body).await?;
-            let until = made.get("expires_at").map(text).unwrap_or_default();
+            let created = send(client, Method::POST, &path, &body).await?;
+
+            let expires_at = created.get("expires_at").map(text).unwrap_or_default();
             Ok(CommandOutput {
-                out: style.render(&made, |made, _| text(&made["token"]) + "\n"),
-                note: format!("at the site, before {until}: umbel ctl site-link join TOKEN\n"),
+                out: style.render(&created, |created, _| text(&created["token"]) + "\n"),
+                note: format!("at the site, before {expires_at}: umbel ctl site-link join TOKEN\n"),
             })
         },
-        Some(LinkCommand::Join { token, urls, pace }) => {
-            let body = json!({"token": read(token)?, "urls": urls, "every_seconds": pace.seconds(), "live": pace.live});
+        Some(LinkCommand::Join {
+            token,
+            urls,
+            pace: schedule,
+        }) => {
+            let body = json!({"token": read(token)?, "urls": urls, "every_seconds": schedule.seconds(), "live": schedule.live});
             outcome(&send(client, Method::POST, &LINKS, &body).await?, style)
         },
         Some(LinkCommand::Sync) => sync(client, style).await,
-        Some(LinkCommand::Set(pace)) => {
+        Some(LinkCommand::Set(schedule)) => {
             let site = sole_linked_site(client).await?;
-            let body = json!({"every_seconds": pace.seconds(), "live": pace.live});
+            let body = json!({"every_seconds": schedule.seconds(), "live": schedule.live});
             let path = ["api", "v1", "sites", &site, "link"];
             let link = send(client, Method::PATCH, &path, &body).await?;
             Ok(stdout_output(style.render(&link, show_link)))
@@ -152,6 +157,7 @@ pub(super) async fn run(
                 Some(name) => name,
                 None => sole_linked_site(client).await?,
             };
+
             let query = device
                 .map(|device| ("device", device))
                 .into_iter()
@@ -177,13 +183,13 @@ pub(super) async fn run(
 
 async fn links(client: &Client, style: Style) -> Result<CommandOutput, CommandError> {
     let links = client.get(&LINKS, &[]).await?;
-    let mut printed = stdout_output(style.render(&links, table));
+    let mut output = stdout_output(style.render(&links, table));
     if !style.is_structured() && items(&links, "items").next().is_none() {
-        printed
+        output
             .note
             .push_str("no edge site is linked; `umbel ctl site list` lists all sites\n");
     }
-    Ok(printed)
+    Ok(output)
 }
 
 async fn send(
@@ -201,8 +207,9 @@ fn read(token: String) -> Result<String, CommandError> {
     if token != "-" {
         return Ok(token);
     }
-    let (place, bytes) = files::read_bytes(Path::new("-"))?;
-    let token = decode(&bytes).map_err(|why| CommandError::Usage(format!("{place}: {why}")))?;
+    let (source, bytes) = files::read_bytes(Path::new("-"))?;
+    let token =
+        decode(&bytes).map_err(|error| CommandError::Usage(format!("{source}: {error}")))?;
     Ok(token.trim().to_owned())
 }
 
@@ -244,17 +251,20 @@ async fn sync(client: &Client, style: Style) -> Result<CommandOutput, CommandErr
 
 /// Formats a link after a sync. Fails if the sync failed.
 fn outcome(link: &Value, style: Style) -> Result<CommandOutput, CommandError> {
-    let shown = style.render(link, show_link);
+    let output = style.render(link, show_link);
     if link["state"] != "failing" {
-        return Ok(stdout_output(shown));
+        return Ok(stdout_output(output));
     }
-    let why = format!(
+    let reason = format!(
         "the exchange failed and will be retried: {}",
         link.pointer("/last_error/message")
             .map(text)
             .unwrap_or_default()
     );
-    Err(CommandError::Unsuccessful { shown, why })
+    Err(CommandError::Unsuccessful {
+        shown: output,
+        why: reason,
+    })
 }
 
 fn show_link(link: &Value, style: Style) -> String {
@@ -263,56 +273,59 @@ fn show_link(link: &Value, style: Style) -> String {
 
 /// Formats the state of a link, with the peer's clock offset if that is too large.
 fn state(link: &Value) -> String {
-    let (word, offset) = (
-        text(&link["state"]),
-        link["clock_offset_ms"].as_i64().unwrap_or_default(),
-    );
+    let state = text(&link["state"]);
+    let offset = link["clock_offset_ms"].as_i64().unwrap_or_default();
     let millis = offset.unsigned_abs();
     if millis <= Link::CLOCK_OFFSET_MS_MAX {
-        return word;
+        return state;
     }
+
     let units = [(86_400_000_u64, "d"), (3_600_000, "h")];
-    let unit = units.into_iter().find(|(length, _)| millis >= *length * 2);
-    let (length, unit) = unit.unwrap_or((60_000, "m"));
-    let way = if offset < 0 { "behind" } else { "ahead" };
+    let unit = units
+        .into_iter()
+        .find(|(unit_millis, _)| millis >= *unit_millis * 2);
+    let (unit_millis, unit) = unit.unwrap_or((60_000, "m"));
+    let direction = if offset < 0 { "behind" } else { "ahead" };
     format!(
-        "{word}, other clock {}{unit} {way}",
-        (millis + length / 2) / length
+        "{state}, other clock {}{unit} {direction}",
+        (millis + unit_millis / 2) / unit_millis
     )
 }
 
 fn table(body: &Value, style: Style) -> String {
     let row = |link: &Value| {
-        let said = state(link);
+        let state_text = state(link);
         let color = match link["state"].as_str() {
-            _ if said == "connected" => Color::Good,
+            _ if state_text == "connected" => Color::Good,
             Some("failing" | "silent") => Color::Bad,
             _ => Color::Warning,
         };
-        let more = |is_so: &str, word| if link[is_so] == true { word } else { "" };
+        let suffix_if = |flag: &str, suffix| if link[flag] == true { suffix } else { "" };
         let error = Some(&link["last_error"]).filter(|error| !error.is_null());
         let error =
             error.map(|error| format!("{} {}", text(&error["at"]), text(&error["message"])));
+
         vec![
             cell(link, "site"),
             cell(link, "end"),
-            Cell::new(&said).colored(color),
+            Cell::new(&state_text).colored(color),
             Cell::new(&format!(
                 "{}{}",
                 link["to_send"],
-                more("events_to_send", " +events")
+                suffix_if("events_to_send", " +events")
             )),
             cell(link, "to_receive"),
             Cell::new(&format!(
                 "{}s{}",
                 link["every_seconds"],
-                more("live", ", live")
+                suffix_if("live", ", live")
             )),
             cell(link, "last_exchange_at"),
             Cell::new(&error.unwrap_or_default()),
         ]
     };
-    let head = [
+
+    let headers = [
         "SITE",
         "THIS END",
         "STATE",
@@ -323,7 +336,7 @@ fn table(body: &Value, style: Style) -> String {
         "LAST ERROR",
     ];
     columns(
-        &head,
+        &headers,
         items(body, "items").map(row).collect(),
         style.is_colored,
     )
@@ -333,32 +346,34 @@ fn conflicts(body: &Value, style: Style) -> String {
     let side = |side: &Value| {
         let value = Some(&side["value"]).filter(|value| !value.is_null());
         let value = value.map_or_else(|| "(removed)".to_owned(), Value::to_string);
-        let cut = if value.chars().count() > VALUE_CHARS {
+        let ellipsis = if value.chars().count() > VALUE_CHARS {
             "…"
         } else {
             ""
         };
         Cell::new(&format!(
-            "{}: {value:.VALUE_CHARS$}{cut}",
+            "{}: {value:.VALUE_CHARS$}{ellipsis}",
             text(&side["end"])
         ))
     };
-    let row = |one: &Value| {
-        let what = ["kind", "name", "member"]
-            .map(|member| text(&one[member]))
+
+    let row = |conflict: &Value| {
+        let subject = ["kind", "name", "member"]
+            .map(|field| text(&conflict[field]))
             .join(" ");
         vec![
-            cell(one, "at"),
-            cell(one, "device"),
-            Cell::new(what.trim_end()),
-            side(&one["kept"]),
-            side(&one["lost"]),
-            cell(one, "explanation"),
+            cell(conflict, "at"),
+            cell(conflict, "device"),
+            Cell::new(subject.trim_end()),
+            side(&conflict["kept"]),
+            side(&conflict["lost"]),
+            cell(conflict, "explanation"),
         ]
     };
-    let head = ["AT", "DEVICE", "WHAT", "KEPT", "LOST", "WHY"];
+
+    let headers = ["AT", "DEVICE", "WHAT", "KEPT", "LOST", "WHY"];
     columns(
-        &head,
+        &headers,
         items(body, "items").map(row).collect(),
         style.is_colored,
     )
@@ -373,18 +388,19 @@ pub(super) async fn zones(
     let zones = client
         .get(&["api", "v1", "sites", site, "zones"], &[])
         .await?;
-    let wanted = [
+    let fields = [
         ("ZONE", "name"),
         ("DEFINED", "defined"),
         ("DEVICES", "device_count"),
         ("ONLINE", "online"),
     ];
-    let without = zones.get("without").filter(|devices| **devices != 0);
+    let unzoned = zones.get("without").filter(|devices| **devices != 0);
+
     Ok(CommandOutput {
         out: style.render(&zones, |zones, style| {
-            show::field_table(zones, &wanted, style)
+            show::field_table(zones, &fields, style)
         }),
-        note: without
+        note: unzoned
             .map(|devices| format!("devices in no zone: {devices}\n"))
             .unwrap_or_default(),
     })
@@ -396,13 +412,13 @@ mod tests {
 
     #[test]
     fn clock_offset_above_a_minute_is_shown() {
-        for (offset, said) in [
+        for (offset, expected) in [
             (-17, "connected"),
             (-300_000, "connected, other clock 5m behind"),
             (259_199_983, "connected, other clock 3d ahead"),
         ] {
             let link = json!({"state": "connected", "clock_offset_ms": offset});
-            assert_eq!(state(&link), said);
+            assert_eq!(state(&link), expected);
         }
     }
 }

@@ -57,8 +57,8 @@ pub(super) async fn run(
             topic,
             client: publisher,
         } => {
-            let trial = json!({"topic": topic, "client": publisher, "payload_base64": STANDARD.encode(payload()?)});
-            outcome(&post(client, &["api", "v1", "streams", &name, "test"], trial).await?)
+            let body = json!({"topic": topic, "client": publisher, "payload_base64": STANDARD.encode(payload()?)});
+            outcome(&post(client, &["api", "v1", "streams", &name, "test"], body).await?)
         },
         StreamCommand::Status { name } => status(client, "", name, style).await,
     }
@@ -70,11 +70,12 @@ pub(super) fn payload() -> Result<Vec<u8>, CommandError> {
             "the payload is read from standard input: add `< FILE`".to_owned(),
         ));
     }
+
     let mut payload = Vec::new();
-    let read = stdin()
+    let result = stdin()
         .take(PAYLOAD_BYTES_MAX as u64 + 1)
         .read_to_end(&mut payload);
-    read.map_err(|error| CommandError::Usage(format!("standard input: {error}")))?;
+    result.map_err(|error| CommandError::Usage(format!("standard input: {error}")))?;
     if payload.len() > PAYLOAD_BYTES_MAX {
         return Err(CommandError::Usage(format!(
             "a payload of up to {PAYLOAD_BYTES_MAX} bytes can be tested"
@@ -83,14 +84,16 @@ pub(super) fn payload() -> Result<Vec<u8>, CommandError> {
     Ok(payload)
 }
 
-fn outcome(tried: &Value) -> Result<CommandOutput, CommandError> {
-    let shown = pretty(tried);
-    match tried["error"].as_str() {
-        Some(why) if items(tried, "reports").next().is_none() => Err(CommandError::Unsuccessful {
-            shown,
-            why: why.to_owned(),
-        }),
-        Some(_) | None => Ok(stdout_output(shown)),
+fn outcome(result: &Value) -> Result<CommandOutput, CommandError> {
+    let output = pretty(result);
+    match result["error"].as_str() {
+        Some(reason) if items(result, "reports").next().is_none() => {
+            Err(CommandError::Unsuccessful {
+                shown: output,
+                why: reason.to_owned(),
+            })
+        },
+        Some(_) | None => Ok(stdout_output(output)),
     }
 }
 
@@ -101,8 +104,8 @@ pub(super) async fn status(
     name: Option<String>,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let mut all = client.get(&["api", "v1", "stream-status"], &[]).await?;
-    if let Some(streams) = all.get_mut("items").and_then(Value::as_array_mut) {
+    let mut body = client.get(&["api", "v1", "stream-status"], &[]).await?;
+    if let Some(streams) = body.get_mut("items").and_then(Value::as_array_mut) {
         streams.retain_mut(|stream| {
             let name = stream.get_mut("name");
             name.is_some_and(|name| {
@@ -114,11 +117,12 @@ pub(super) async fn status(
             })
         });
     }
-    let what = prefix.strip_suffix(':').unwrap_or("stream");
+
+    let noun = prefix.strip_suffix(':').unwrap_or("stream");
     let out = match name {
-        None => style.render(&all, table),
+        None => style.render(&body, table),
         Some(name) => {
-            let found = items(&all, "items").find(|one| one["name"] == name.as_str());
+            let selected = items(&body, "items").find(|stream| stream["name"] == name.as_str());
             // The built-in stream always exists, but is listed only after its first frame.
             let idle = (prefix.is_empty() && name == F2_SENSORS).then(|| {
                 json!({
@@ -126,17 +130,18 @@ pub(super) async fn status(
                     "dropped": 0, "last_message_at": null, "last_failure": null,
                 })
             });
-            let found = found.or(idle.as_ref());
+            let selected = selected.or(idle.as_ref());
             let missing = || {
                 CommandError::from_response(
                     404,
-                    &json!({"title": "Not found", "detail": format!("there is no {what} `{name}`")}),
+                    &json!({"title": "Not found", "detail": format!("there is no {noun} `{name}`")}),
                 )
             };
-            style.render(found.ok_or_else(missing)?, show_stream)
+            style.render(selected.ok_or_else(missing)?, show_stream)
         },
     };
-    let missing = items(&all, "missing_nodes");
+
+    let missing = items(&body, "missing_nodes");
     let note = missing.map(|node| {
         format!(
             "node {} did not answer: its counts are missing\n",
@@ -151,15 +156,16 @@ pub(super) async fn status(
 
 const COUNTS: [&str; 4] = ["messages", "reports", "failures", "dropped"];
 
-fn table(all: &Value, style: Style) -> String {
-    let rows = items(all, "items").map(|stream| {
+fn table(body: &Value, style: Style) -> String {
+    let rows = items(body, "items").map(|stream| {
         let mut row = vec![name(stream)];
-        row.extend(COUNTS.map(|member| cell(stream, member)));
+        row.extend(COUNTS.map(|field| cell(stream, field)));
         row.push(cell(stream, "last_message_at"));
         row.push(cell(&stream["last_failure"], "reason").colored(Color::Bad));
         row
     });
-    let head = [
+
+    let headers = [
         "NAME",
         "MESSAGES",
         "REPORTS",
@@ -168,15 +174,16 @@ fn table(all: &Value, style: Style) -> String {
         "LAST MESSAGE",
         "LAST FAILURE",
     ];
-    columns(&head, rows.collect(), style.is_colored)
+    columns(&headers, rows.collect(), style.is_colored)
 }
 
 fn show_stream(stream: &Value, style: Style) -> String {
     let mut rows = vec![("name", name(stream))];
-    rows.extend(COUNTS.map(|member| (member, cell(stream, member))));
+    rows.extend(COUNTS.map(|field| (field, cell(stream, field))));
     rows.push(("last message", cell(stream, "last_message_at")));
+
     let failure = &stream["last_failure"];
-    let said = [
+    let failure_fields = [
         ("last failure", "at"),
         ("reason", "reason"),
         ("topic", "topic"),
@@ -184,10 +191,10 @@ fn show_stream(stream: &Value, style: Style) -> String {
         ("payload", "payload"),
         ("payload in hex", "payload_hex"),
     ];
-    let said = said
+    let failure_fields = failure_fields
         .into_iter()
-        .filter(|(_, member)| failure[member].is_string());
-    rows.extend(said.map(|(label, member)| (label, cell(failure, member))));
+        .filter(|(_, field)| failure[field].is_string());
+    rows.extend(failure_fields.map(|(label, field)| (label, cell(failure, field))));
     pairs(rows, style.is_colored)
 }
 
@@ -205,6 +212,7 @@ pub(super) fn latest_values(metrics: &Value, style: Style) -> String {
     let Some(metrics) = metrics.as_object() else {
         return String::new();
     };
+
     let row = |(name, latest): (&String, &Value)| {
         let value = latest["value"].as_f64().map(|value| value.to_string());
         vec![

@@ -50,12 +50,12 @@ impl Cell {
 }
 
 /// Formats a header and rows, left-aligned, with two spaces between columns.
-pub(super) fn columns(head: &[&str], rows: Vec<Vec<Cell>>, is_colored: bool) -> String {
-    let head = head
+pub(super) fn columns(headers: &[&str], rows: Vec<Vec<Cell>>, is_colored: bool) -> String {
+    let headers = headers
         .iter()
         .map(|name| Cell::new(name).colored(Color::Faint))
         .collect();
-    let rows: Vec<Vec<Cell>> = std::iter::once(head).chain(rows).collect();
+    let rows: Vec<Vec<Cell>> = std::iter::once(headers).chain(rows).collect();
     lines(&rows, is_colored)
 }
 
@@ -76,16 +76,17 @@ fn lines(rows: &[Vec<Cell>], is_colored: bool) -> String {
             *width = (*width).max(cell.width());
         }
     }
+
     let mut out = String::new();
     for row in rows {
         let last = row.len().saturating_sub(1);
         for (index, (cell, width)) in row.iter().zip(&widths).enumerate() {
-            let is_painted = is_colored && cell.color != Color::None;
-            if is_painted {
+            let has_color = is_colored && cell.color != Color::None;
+            if has_color {
                 out.push_str(cell.color.code());
             }
             out.push_str(&cell.text);
-            if is_painted {
+            if has_color {
                 out.push_str("\x1b[0m");
             }
             if index < last {

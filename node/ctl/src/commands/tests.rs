@@ -18,35 +18,41 @@ struct Cli {
 
 /// Starts a mock server that returns `answers` (status, body) in order and records the requests. It
 /// offers no machine key.
-async fn server(answers: Vec<(u16, &'static str)>) -> (String, Arc<Mutex<Vec<String>>>) {
+async fn server(responses: Vec<(u16, &'static str)>) -> (String, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
-    let asked = Arc::new(Mutex::new(Vec::new()));
-    let kept = Arc::clone(&asked);
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let recorded = Arc::clone(&requests);
+
     tokio::spawn(async move {
-        let mut answers = answers.into_iter().peekable();
-        while answers.peek().is_some() {
+        let mut responses = responses.into_iter().peekable();
+        while responses.peek().is_some() {
             let (mut stream, _) = listener.accept().await.expect("a connection");
             let mut request = String::new();
             let mut buffer = [0; 4096];
             while !is_complete(&request) {
-                let read = stream.read(&mut buffer).await.expect("a request");
-                request.push_str(&String::from_utf8_lossy(&buffer[..read]));
+                let bytes_read = stream.read(&mut buffer).await.expect("a request");
+                request.push_str(&String::from_utf8_lossy(&buffer[..bytes_read]));
             }
+
             let (status, body) = if request.starts_with("GET /api/v1/me ") {
                 (404, "{}")
             } else {
-                kept.lock().expect("not poisoned").push(request);
-                answers.next().expect("a response is left")
+                recorded.lock().expect("not poisoned").push(request);
+                responses.next().expect("a response is left")
             };
-            let answer = format!(
+            let response = format!(
                 "HTTP/1.1 {status} x\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
                 body.len()
             );
-            stream.write_all(answer.as_bytes()).await.expect("answered");
+            stream
+                .write_all(response.as_bytes())
+                .await
+                .expect("answered");
         }
     });
-    (format!("http://{address}"), asked)
+
+    (format!("http://{address}"), requests)
 }
 
 fn is_complete(request: &str) -> bool {
@@ -75,7 +81,7 @@ async fn ctl(server: &str, command: &[&str]) -> Result<CommandOutput, CommandErr
 async fn devices_are_listed_as_a_table_or_as_json() {
     let body =
         r#"{"items":[{"id":"a","state":"online","since":"2026-11-20T17:14:33.042Z","type":null}]}"#;
-    let (url, asked) = server(vec![(200, body), (200, body)]).await;
+    let (url, requests) = server(vec![(200, body), (200, body)]).await;
     let filters = [
         "devices", "--state", "online", "--type", "camera", "--tag", "a=b c", "-q", "site:hq",
     ];
@@ -86,10 +92,12 @@ async fn devices_are_listed_as_a_table_or_as_json() {
         lines[1].starts_with("a   online  2026-11-20T17:14:33Z ("),
         "{table}"
     );
-    let first = asked.lock().expect("not poisoned")[0].clone();
+
+    let first = requests.lock().expect("not poisoned")[0].clone();
     let query =
         "GET /api/v1/devices?state=online&tag=a%3Db%20c&q=site%3Ahq&type=camera&limit=100 HTTP/1.1";
     assert!(first.starts_with(query), "{first}");
+
     let json = ctl(&url, &["devices", "-o", "json"])
         .await
         .expect("listed")
@@ -103,55 +111,60 @@ async fn devices_are_counted_instead_of_listed() {
     let missing = r#"{"count":7,"missing_shards":[3]}"#;
     let sites = r#"{"by":"site","items":[{"value":"hq","count":5},{"value":"plant","count":1}],
         "others":0,"without":1,"count":7}"#;
-    let (url, asked) = server(vec![(200, missing), (200, r#"{"count":7}"#), (200, sites)]).await;
-    let counted = ctl(&url, &["devices", "--site", "hq", "--count"]).await;
-    let Err(incomplete) = counted else {
+    let (url, received) = server(vec![(200, missing), (200, r#"{"count":7}"#), (200, sites)]).await;
+
+    let result = ctl(&url, &["devices", "--site", "hq", "--count"]).await;
+    let Err(error) = result else {
         panic!("a partial count must fail");
     };
-    assert_eq!((incomplete.exit_code(), incomplete.stdout_text()), (1, ""));
-    assert!(
-        incomplete.to_string().contains("at least 7"),
-        "{incomplete}"
-    );
+    assert_eq!((error.exit_code(), error.stdout_text()), (1, ""));
+    assert!(error.to_string().contains("at least 7"), "{error}");
+
     let offline = ["devices", "state:offline", "--count"];
     assert_eq!(ctl(&url, &offline).await.expect("counted").out, "7\n");
     let by_site = ["devices", "state:offline", "--by", "site"];
     let table = ctl(&url, &by_site).await.expect("counted").out;
     assert_eq!(table, "SITE    DEVICES\nhq      5\nplant   1\n(none)  1\n");
-    let asked = asked.lock().expect("not poisoned");
-    for (asked, query) in asked.iter().zip([
+
+    let received = received.lock().expect("not poisoned");
+    for (received, query) in received.iter().zip([
         "count?site=hq&q=%2A",
         "count?q=state%3Aoffline",
         "counts?q=state%3Aoffline&by=site&limit=100",
     ]) {
         let line = format!("GET /api/v1/devices/{query} HTTP/1.1");
-        assert!(asked.starts_with(&line), "{asked}");
+        assert!(received.starts_with(&line), "{received}");
     }
 }
 
 #[tokio::test]
 async fn all_pages_are_read_when_asked() {
-    let (url, asked) = server(vec![
+    let (url, requests) = server(vec![
         (200, r#"{"items":[{"id":"a"}],"next":"c1"}"#),
         (200, r#"{"items":[{"id":"b"}]}"#),
         (200, r#"{"items":[{"id":"a"}],"next":"c1"}"#),
     ])
     .await;
-    let all = ctl(&url, &["clients", "--all"]).await.expect("listed");
-    assert_eq!((all.out.lines().count(), all.note.as_str()), (3, ""));
-    assert!(asked.lock().expect("not poisoned")[1].contains("cursor=c1"));
-    let some = ctl(&url, &["clients", "--limit", "1"])
+    let all_pages = ctl(&url, &["clients", "--all"]).await.expect("listed");
+    assert_eq!(
+        (all_pages.out.lines().count(), all_pages.note.as_str()),
+        (3, "")
+    );
+    assert!(requests.lock().expect("not poisoned")[1].contains("cursor=c1"));
+
+    let first_page = ctl(&url, &["clients", "--limit", "1"])
         .await
         .expect("listed");
-    assert!(some.note.contains("there are more"));
+    assert!(first_page.note.contains("there are more"));
 }
 
 #[tokio::test]
 async fn a_shadow_is_merged_or_replaced_at_a_version() {
     let written = r#"{"device":"d","name":"$classic","version":4}"#;
     // A device that is known, and one that is not.
-    let answers = vec![(200, written), (200, "{}"), (200, written), (404, "{}")];
-    let (url, asked) = server(answers).await;
+    let responses = vec![(200, written), (200, "{}"), (200, written), (404, "{}")];
+    let (url, requests) = server(responses).await;
+
     let set = [
         "shadow",
         "set",
@@ -161,8 +174,9 @@ async fn a_shadow_is_merged_or_replaced_at_a_version() {
         "--if-version",
         "3",
     ];
-    let printed = ctl(&url, &set).await.expect("set");
-    assert_eq!((&*printed.out, &*printed.note), ("version  4\n", ""));
+    let output = ctl(&url, &set).await.expect("set");
+    assert_eq!((&*output.out, &*output.note), ("version  4\n", ""));
+
     let replace = [
         "shadow",
         "set",
@@ -174,30 +188,34 @@ async fn a_shadow_is_merged_or_replaced_at_a_version() {
     ];
     let note = ctl(&url, &replace).await.expect("set").note;
     assert!(note.contains("there is no device d yet"), "{note}");
-    let asked = asked.lock().expect("not poisoned");
-    assert!(asked[0].starts_with("PATCH /api/v1/devices/d/shadows/%24classic HTTP/1.1"));
-    assert!(asked[0].contains("if-match: \"3\"") && asked[0].ends_with(r#"{"desired":{"a":1}}"#));
-    assert!(asked[0].contains("content-type: application/merge-patch+json"));
-    assert!(asked[2].starts_with("PUT /api/v1/devices/d/shadows/cfg HTTP/1.1"));
-    assert!(asked[2].ends_with(r#"{"reported":null}"#));
+
+    let requests = requests.lock().expect("not poisoned");
+    assert!(requests[0].starts_with("PATCH /api/v1/devices/d/shadows/%24classic HTTP/1.1"));
+    assert!(
+        requests[0].contains("if-match: \"3\"") && requests[0].ends_with(r#"{"desired":{"a":1}}"#)
+    );
+    assert!(requests[0].contains("content-type: application/merge-patch+json"));
+    assert!(requests[2].starts_with("PUT /api/v1/devices/d/shadows/cfg HTTP/1.1"));
+    assert!(requests[2].ends_with(r#"{"reported":null}"#));
 }
 
 #[tokio::test]
 async fn a_shadow_can_come_from_a_file_and_must_be_an_object() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), r#"{"a":2}"#).expect("written");
-    let (url, asked) = server(vec![(200, "{}")]).await;
+    let (url, requests) = server(vec![(200, "{}")]).await;
     let from_file = format!("@{}", file.path().display());
     ctl(&url, &["shadow", "set", "d", "--desired", &from_file])
         .await
         .expect("set");
-    assert!(asked.lock().expect("not poisoned")[0].ends_with(r#"{"desired":{"a":2}}"#));
+    assert!(requests.lock().expect("not poisoned")[0].ends_with(r#"{"desired":{"a":2}}"#));
+
     for bad in ["7", "{", "@/no/such/file"] {
         let failure = ctl(&url, &["shadow", "set", "d", "--desired", bad]).await;
         assert_eq!(failure.expect_err(bad).exit_code(), 2);
     }
-    let nothing = Cli::try_parse_from(["ctl", "shadow", "set", "d"]);
-    assert!(nothing.is_err());
+    let no_state = Cli::try_parse_from(["ctl", "shadow", "set", "d"]);
+    assert!(no_state.is_err());
 }
 
 #[tokio::test]
@@ -227,15 +245,15 @@ async fn one_device_and_one_shadow_are_shown_in_full() {
 
 #[tokio::test]
 async fn kick_reports_only_on_stderr() {
-    let (url, asked) = server(vec![(204, "")]).await;
-    let printed = ctl(&url, &["kick", "a/b", "--prevent-will"])
+    let (url, requests) = server(vec![(204, "")]).await;
+    let output = ctl(&url, &["kick", "a/b", "--prevent-will"])
         .await
         .expect("kicked");
     assert_eq!(
-        (printed.out.as_str(), printed.note.as_str()),
+        (output.out.as_str(), output.note.as_str()),
         ("", "disconnected a/b\n")
     );
-    let first = asked.lock().expect("not poisoned")[0].clone();
+    let first = requests.lock().expect("not poisoned")[0].clone();
     let line = "DELETE /api/v1/clients/a%2Fb?clean_session=false&prevent_will=true HTTP/1.1";
     assert!(first.starts_with(line), "{first}");
 }
@@ -370,32 +388,47 @@ async fn shard_list_shows_owner_and_replica_lag() {
     let table = ctl(&url, &["shards"]).await.expect("listed").out;
     assert!(table.contains("1 candidate, 2 unknown"), "{table}");
     assert!(table.contains("1 of 3 copies answers"), "{table}");
-    let trouble = ctl(&url, &["shards", "--trouble"])
+
+    let unhealthy = ctl(&url, &["shards", "--trouble"])
         .await
         .expect("listed")
         .out;
-    assert_eq!(trouble.lines().count(), 2, "{trouble}");
+    assert_eq!(unhealthy.lines().count(), 2, "{unhealthy}");
 }
 
 #[tokio::test]
 async fn a_drain_waits_until_nothing_is_left() {
-    let owns =
+    let owns_shards =
         r#"{"items":[{"id":2,"state":"draining","drained":false,"version":"1","connections":0}]}"#;
-    let is_late =
+    let degraded =
         r#"{"items":[{"id":2,"state":"degraded","drained":false,"version":"1","connections":0}]}"#;
-    let is_silent = r#"{"items":[{"id":2,"state":"unreachable","drained":true,"version":null,"connections":0}]}"#;
+    let unreachable = r#"{"items":[{"id":2,"state":"unreachable","drained":true,"version":null,"connections":0}]}"#;
     let has_clients =
         r#"{"items":[{"id":2,"state":"drained","drained":true,"version":"1","connections":1}]}"#;
     let empty =
         r#"{"items":[{"id":2,"state":"degraded","drained":true,"version":"1","connections":0}]}"#;
-    let answers = [owns, is_late, is_silent, has_clients, empty, empty].map(|answer| (200, answer));
-    let answers: Vec<_> = std::iter::once((204, "")).chain(answers).collect();
-    let asks = answers.len();
-    let (url, asked) = server(answers).await;
-    let done = ctl(&url, &["drain", "2", "--wait"]).await.expect("drained");
-    assert!(done.note.contains("node 2 owns no shard"), "{}", done.note);
-    assert_eq!(asked.lock().expect("not poisoned").len(), asks);
-    let first = asked.lock().expect("not poisoned")[0].clone();
+
+    let responses = [
+        owns_shards,
+        degraded,
+        unreachable,
+        has_clients,
+        empty,
+        empty,
+    ]
+    .map(|body| (200, body));
+    let responses: Vec<_> = std::iter::once((204, "")).chain(responses).collect();
+    let request_count = responses.len();
+    let (url, requests) = server(responses).await;
+
+    let output = ctl(&url, &["drain", "2", "--wait"]).await.expect("drained");
+    assert!(
+        output.note.contains("node 2 owns no shard"),
+        "{}",
+        output.note
+    );
+    assert_eq!(requests.lock().expect("not poisoned").len(), request_count);
+    let first = requests.lock().expect("not poisoned")[0].clone();
     assert!(
         first.starts_with("POST /api/v1/cluster/nodes/2/drain "),
         "{first}"
@@ -456,54 +489,70 @@ async fn removing_the_contacted_node_succeeds_when_it_exits() {
 #[tokio::test]
 async fn a_token_is_all_that_is_printed() {
     let token = r#"{"token":"t-1","expires_at":"2026-11-20T17:14:33.042Z"}"#;
-    let (url, asked) = server(vec![(201, token)]).await;
-    let done = ctl(&url, &["token", "create", "--ttl", "10m"])
+    let (url, requests) = server(vec![(201, token)]).await;
+    let output = ctl(&url, &["token", "create", "--ttl", "10m"])
         .await
         .expect("made");
-    assert_eq!(done.out, "t-1\n");
-    assert!(asked.lock().expect("not poisoned")[0].contains(r#"{"ttl_seconds":600}"#));
+    assert_eq!(output.out, "t-1\n");
+    assert!(requests.lock().expect("not poisoned")[0].contains(r#"{"ttl_seconds":600}"#));
 }
 
 #[tokio::test]
 async fn a_rotation_waits_until_the_old_key_is_refused() {
     let old = r#"{"gossip_key":{"created_at":"2026-11-20T17:14:33.042Z","rotating":false}}"#;
-    let both = r#"{"gossip_key":{"created_at":"2026-12-01T00:00:00.000Z","rotating":true}}"#;
+    let rotating = r#"{"gossip_key":{"created_at":"2026-12-01T00:00:00.000Z","rotating":true}}"#;
     let new = r#"{"gossip_key":{"created_at":"2026-12-01T00:00:00.000Z","rotating":false}}"#;
-    let answers = vec![(200, old), (204, ""), (200, old), (200, both), (200, new)];
-    let (url, asked) = server(answers).await;
-    let done = ctl(&url, &["rotate-gossip-key", "--wait"])
+    let responses = vec![
+        (200, old),
+        (204, ""),
+        (200, old),
+        (200, rotating),
+        (200, new),
+    ];
+    let (url, requests) = server(responses).await;
+
+    let output = ctl(&url, &["rotate-gossip-key", "--wait"])
         .await
         .expect("rotated");
     assert!(
-        done.note.contains("the old one is refused"),
+        output.note.contains("the old one is refused"),
         "{}",
-        done.note
+        output.note
     );
-    let asked = asked.lock().expect("not poisoned").clone();
-    assert_eq!(asked.len(), 5);
-    assert!(asked[1].starts_with("POST /api/v1/cluster/gossip-key/rotate "));
-    let (url, asked) = server(vec![(200, both)]).await;
-    let shown = ctl(&url, &["rotate-gossip-key", "--dry-run"])
+    let requests = requests.lock().expect("not poisoned").clone();
+    assert_eq!(requests.len(), 5);
+    assert!(requests[1].starts_with("POST /api/v1/cluster/gossip-key/rotate "));
+
+    let (url, requests) = server(vec![(200, rotating)]).await;
+    let dry_run = ctl(&url, &["rotate-gossip-key", "--dry-run"])
         .await
         .expect("shown");
-    assert!(shown.out.contains("is replacing"), "{}", shown.out);
-    assert!(asked.lock().expect("not poisoned")[0].starts_with("GET "));
+    assert!(dry_run.out.contains("is replacing"), "{}", dry_run.out);
+    assert!(requests.lock().expect("not poisoned")[0].starts_with("GET "));
 }
 
 #[tokio::test]
 async fn a_node_is_replaced_after_a_time_or_never() {
-    let few = r#"{"nodes":3,"replace_after_seconds":21600}"#;
-    let many = r#"{"nodes":4,"replace_after_seconds":null}"#;
-    let (url, asked) = server(vec![(204, ""), (200, few), (200, few), (200, many)]).await;
+    let three_nodes = r#"{"nodes":3,"replace_after_seconds":21600}"#;
+    let four_nodes = r#"{"nodes":4,"replace_after_seconds":null}"#;
+    let (url, requests) = server(vec![
+        (204, ""),
+        (200, three_nodes),
+        (200, three_nodes),
+        (200, four_nodes),
+    ])
+    .await;
+
     let set = ctl(&url, &["replace-after", "6h"]).await.expect("set");
     assert!(
         set.note.contains("down for 6h") && set.note.contains("with 3 nodes there is no spare"),
         "{}",
         set.note
     );
-    assert!(asked.lock().expect("not poisoned")[0].ends_with(r#"{"seconds":21600}"#));
-    let shown = ctl(&url, &["replace-after"]).await.expect("shown");
-    assert_eq!(shown.out, "6h\n");
+    assert!(requests.lock().expect("not poisoned")[0].ends_with(r#"{"seconds":21600}"#));
+
+    let current = ctl(&url, &["replace-after"]).await.expect("shown");
+    assert_eq!(current.out, "6h\n");
     let never = ctl(&url, &["replace-after"]).await.expect("shown");
     assert_eq!(never.out, "never\n");
     assert!(never.note.contains("until it is removed"), "{}", never.note);

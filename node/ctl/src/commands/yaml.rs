@@ -33,6 +33,7 @@ fn write_block(out: &mut String, value: &Json, depth: usize) {
                 if index > 0 {
                     new_line(out, depth);
                 }
+
                 write_text(out, name);
                 out.push(':');
                 if is_block(value) {
@@ -70,6 +71,7 @@ fn write_text(out: &mut String, text: &str) {
     if is_bare {
         return out.push_str(text);
     }
+
     out.push('"');
     for character in text.chars() {
         match character {

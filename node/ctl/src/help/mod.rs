@@ -83,6 +83,7 @@ fn document_at(command: Command, path: &str) -> Command {
             document_at(name_the_kind(child, kind), &path)
         }
     });
+
     if command.has_subcommands() {
         list_subcommands(command, path)
     } else {
@@ -100,10 +101,10 @@ fn replacement(name: &str) -> Option<&'static str> {
 /// All kinds share their verbs, so "List resources" becomes "List sites" here.
 fn name_the_kind(verb: Command, kind: Option<Kind>) -> Command {
     let Some(kind) = kind else { return verb };
-    let [one, many] = [kind.singular(), kind.plural()].map(|noun| noun.replace('-', " "));
+    let [singular, plural] = [kind.singular(), kind.plural()].map(|noun| noun.replace('-', " "));
     let about = about(&verb)
-        .replace("resources", &many)
-        .replace("resource", &one);
+        .replace("resources", &plural)
+        .replace("resource", &singular);
     verb.about(about)
 }
 
@@ -115,12 +116,12 @@ fn about(command: &Command) -> String {
 }
 
 fn examples(path: &str) -> String {
-    let own = EXAMPLES.lines().filter(|line| {
+    let matching = EXAMPLES.lines().filter(|line| {
         line.strip_prefix(path)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
     });
-    let own: Vec<_> = own.take(EXAMPLES_MAX).collect();
-    format!("Examples:\n  {}", own.join("\n  "))
+    let matching: Vec<_> = matching.take(EXAMPLES_MAX).collect();
+    format!("Examples:\n  {}", matching.join("\n  "))
 }
 
 /// Replaces clap's list, which has no topics and omits hidden spellings. `-h` omits those, and `--help` appends them.
@@ -138,6 +139,7 @@ fn list_subcommands(command: Command, path: &str) -> Command {
             about(child).split(". ").next().unwrap_or_default(),
         )
     };
+
     let mut list = "Commands:".to_owned();
     if path == CTL {
         for (topic, names) in TOPICS {
@@ -152,6 +154,7 @@ fn list_subcommands(command: Command, path: &str) -> Command {
     } else {
         list.extend(command.get_subcommands().map(summary));
     }
+
     let mut others = Vec::new();
     for child in command.get_subcommands() {
         let name = child.get_name();
@@ -165,12 +168,14 @@ fn list_subcommands(command: Command, path: &str) -> Command {
         others.extend(spellings.map(|(other, current)| row(other, &format!("See `{current}`"))));
     }
     others.sort();
+
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n\n{before-help}".to_owned();
     if command.get_positionals().next().is_some() {
         template.push_str("Arguments:\n{positionals}\n\n");
     }
     template.push_str("Options:\n{options}{after-help}");
     let command = command.help_template(template).before_help(&list);
+
     if others.is_empty() {
         return command;
     }

@@ -29,26 +29,29 @@ pub(super) async fn edit(
             "an editor needs a terminal: add FIELD=VALUE arguments instead".to_owned(),
         ));
     }
-    let found = client
+
+    let resource = client
         .document(&["api", "v1", kind.plural(), name], &[])
         .await?;
     let fields =
-        ["kind", "name", "spec"].map(|field| (field.into(), get_field(&found, field).clone()));
+        ["kind", "name", "spec"].map(|field| (field.into(), get_field(&resource, field).clone()));
     let original = yaml::document(&Json::Object(fields.into_iter().collect()));
-    let failed =
+
+    let io_error =
         |error: io::Error| CommandError::Incomplete(format!("cannot edit {kind} {name}: {error}"));
     let mut file = tempfile::Builder::new()
         .prefix("umbel-")
         .suffix(".yaml")
         .tempfile()
-        .map_err(failed)?;
-    if !run_editor(file.path(), &original).map_err(failed)? {
+        .map_err(io_error)?;
+    if !run_editor(file.path(), &original).map_err(io_error)? {
         return Ok(stderr_output(format!("{kind} {name} unchanged\n")));
     }
-    let saved = async {
+
+    let result = async {
         let spec = match files::read(&[file.path().to_owned()])?.as_slice() {
-            [one] if one.document.kind == kind && one.document.name.as_str() == name => {
-                one.document.spec.clone()
+            [source] if source.document.kind == kind && source.document.name.as_str() == name => {
+                source.document.spec.clone()
             },
             _ => {
                 return Err(CommandError::Usage(format!(
@@ -57,7 +60,8 @@ pub(super) async fn edit(
             },
         };
         // A built-in resource has revision 0, and is not stored yet.
-        let revision = Some(number(get_field(&found, "revision"))).filter(|revision| *revision > 0);
+        let revision =
+            Some(number(get_field(&resource, "revision"))).filter(|revision| *revision > 0);
         Write {
             method: Method::PUT,
             kind,
@@ -68,12 +72,13 @@ pub(super) async fn edit(
         .send(client, style)
         .await
     };
-    let saved = Box::pin(saved).await;
-    file.disable_cleanup(saved.is_err());
-    saved.map_err(|failure| CommandError::Partial {
+
+    let result = Box::pin(result).await;
+    file.disable_cleanup(result.is_err());
+    result.map_err(|error| CommandError::Partial {
         shown: String::new(),
-        status: failure.status(),
-        refused: format!("{failure}\nYour edit is saved in {}", file.path().display()),
+        status: error.status(),
+        refused: format!("{error}\nYour edit is saved in {}", file.path().display()),
     })
 }
 
@@ -86,6 +91,7 @@ fn run_editor(file: &Path, text: &str) -> io::Result<bool> {
         .unwrap_or_else(|| "vi".into());
     // The variable can contain options, such as `code --wait`.
     script.push(" \"$1\"");
+
     let status = Command::new("sh")
         .arg("-c")
         .arg(script)

@@ -17,6 +17,7 @@ pub(super) fn object(assignments: &[(String, String)]) -> Result<Json, CommandEr
                 "invalid field name `{name}`: write it like `query` or `targets.query`"
             )));
         }
+
         let value = value(text).ok_or_else(|| {
             CommandError::Usage(format!(
                 "{name}: `{text}` is not valid YAML; for a string, write {name}='\"TEXT\"'"

@@ -27,60 +27,64 @@ pub(in crate::commands) struct SourceDocument {
 
 /// Reads the resources of all files, in dependency order.
 pub(super) fn read(files: &[PathBuf]) -> Result<Vec<SourceDocument>, CommandError> {
-    let mut found = Vec::new();
+    let mut sources = Vec::new();
     for file in files {
         if file.is_dir() {
-            read_directory(file, &mut found)?;
+            read_directory(file, &mut sources)?;
         } else {
-            read_file(file, &mut found)?;
+            read_file(file, &mut sources)?;
         }
     }
-    if found.is_empty() {
+    if sources.is_empty() {
         return Err(CommandError::Usage(
             "there is no resource in these files".to_owned(),
         ));
     }
-    let mut places = BTreeMap::new();
-    for SourceDocument { document, file } in &found {
-        let place = format!("{file}, document {}", document.number);
-        let (kind, name) = (document.kind, &document.name);
-        if let Some(other) = places.insert((kind, name.clone()), place.clone()) {
-            let twice = format!("{kind} `{name}` is defined in {other} and in {place}");
-            return Err(CommandError::Usage(twice));
+
+    let mut locations = BTreeMap::new();
+    for SourceDocument { document, file } in &sources {
+        let location = format!("{file}, document {}", document.number);
+        let kind = document.kind;
+        let name = &document.name;
+        if let Some(other) = locations.insert((kind, name.clone()), location.clone()) {
+            let message = format!("{kind} `{name}` is defined in {other} and in {location}");
+            return Err(CommandError::Usage(message));
         }
     }
-    found.sort_by_key(|found| found.document.kind.dependency_order());
-    Ok(found)
+
+    sources.sort_by_key(|sources| sources.document.kind.dependency_order());
+    Ok(sources)
 }
 
-fn file_error(place: &dyn Display, error: &dyn Display) -> CommandError {
-    CommandError::Usage(format!("{place}: {error}"))
+fn file_error(location: &dyn Display, error: &dyn Display) -> CommandError {
+    CommandError::Usage(format!("{location}: {error}"))
 }
 
 /// Reads a directory recursively, in name order.
-fn read_directory(folder: &Path, found: &mut Vec<SourceDocument>) -> Result<(), CommandError> {
-    let shown = folder.display();
-    let entries = fs::read_dir(folder).map_err(|error| file_error(&shown, &error))?;
+fn read_directory(folder: &Path, sources: &mut Vec<SourceDocument>) -> Result<(), CommandError> {
+    let location = folder.display();
+    let entries = fs::read_dir(folder).map_err(|error| file_error(&location, &error))?;
     let mut paths = Vec::new();
     for entry in entries {
-        paths.push(entry.map_err(|error| file_error(&shown, &error))?.path());
+        paths.push(entry.map_err(|error| file_error(&location, &error))?.path());
     }
     paths.sort();
+
     for path in paths {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let ending = path.extension().unwrap_or_default().to_ascii_lowercase();
+        let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
         if name.starts_with('.') {
             continue;
         }
         if path.is_dir() {
-            read_directory(&path, found)?;
-        } else if EXTENSIONS.iter().any(|known| ending == *known) {
-            read_file(&path, found)?;
+            read_directory(&path, sources)?;
+        } else if EXTENSIONS.iter().any(|known| extension == *known) {
+            read_file(&path, sources)?;
         } else if looks_like_resource_file(&name) {
             let path = path.display();
-            let endings = EXTENSIONS.join(", .");
+            let extensions = EXTENSIONS.join(", .");
             print_error(format!(
-                "{path} is ignored: file names in a folder must end with .{endings}"
+                "{path} is ignored: file names in a folder must end with .{extensions}"
             ));
         }
     }
@@ -102,10 +106,11 @@ pub(in crate::commands) fn read_bytes(path: &Path) -> Result<(String, Vec<u8>), 
     } else {
         path.display().to_string()
     };
+
     let bytes = if path == Path::new("-") {
         let mut bytes = Vec::new();
-        let read = stdin().read_to_end(&mut bytes);
-        read.map(|_| bytes)
+        let result = stdin().read_to_end(&mut bytes);
+        result.map(|_| bytes)
     } else {
         fs::read(path)
     };
@@ -113,10 +118,11 @@ pub(in crate::commands) fn read_bytes(path: &Path) -> Result<(String, Vec<u8>), 
     Ok((file, bytes))
 }
 
-fn read_file(path: &Path, found: &mut Vec<SourceDocument>) -> Result<(), CommandError> {
+fn read_file(path: &Path, sources: &mut Vec<SourceDocument>) -> Result<(), CommandError> {
     let (file, bytes) = read_bytes(path)?;
     let format = Format::detect(&path.to_string_lossy(), &bytes);
     let documents = document::read(&bytes, format).map_err(|error| file_error(&file, &error))?;
+
     let warnings = document::respelled_numbers(&bytes, format);
     for warning in warnings.iter().take(WARNINGS_MAX) {
         print_error(format!("warning: {file}, {warning}"));
@@ -127,7 +133,8 @@ fn read_file(path: &Path, found: &mut Vec<SourceDocument>) -> Result<(), Command
             warnings.len() - WARNINGS_MAX
         ));
     }
-    found.extend(documents.into_iter().map(|document| SourceDocument {
+
+    sources.extend(documents.into_iter().map(|document| SourceDocument {
         document,
         file: file.clone(),
     }));

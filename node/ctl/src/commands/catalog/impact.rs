@@ -44,6 +44,7 @@ impl Change<'_> {
         if let (Kind::Rollout, Some(spec)) = (self.kind, &self.after) {
             return confirm::devices(rollout_targets(client, self.name, spec).await);
         }
+
         let mut scopes: Vec<_> = self
             .before
             .iter()
@@ -55,8 +56,9 @@ impl Change<'_> {
         for scope in scopes {
             sum = sum
                 .zip(count(client, &scope).await)
-                .map(|(sum, more)| sum + more);
+                .map(|(sum, devices)| sum + devices);
         }
+
         // A more specific configuration can take precedence on some of them.
         format!(
             "{}{}",
@@ -76,6 +78,7 @@ pub(super) async fn confirm(
     if !style.confirms || changes.is_empty() {
         return Ok(());
     }
+
     let mut lines = Vec::new();
     for change in changes.iter().take(DESCRIBED_MAX) {
         let reach = Box::pin(change.reach(client)).await;
@@ -90,6 +93,7 @@ pub(super) async fn confirm(
             changes.len() - DESCRIBED_MAX
         ));
     }
+
     confirm::confirm(style, &lines.join("\n"))
 }
 
@@ -112,17 +116,16 @@ pub(in crate::commands) async fn rollout_targets(
     name: &str,
     spec: &Value,
 ) -> Option<u64> {
-    let (path, dry_run) = (
-        ["api", "v1", "rollouts", name],
-        [("dry_run", "true".to_owned())],
-    );
+    let path = ["api", "v1", "rollouts", name];
+    let dry_run = [("dry_run", "true".to_owned())];
     let body = json!({ "spec": spec }).to_string();
-    if let Ok(tried) = client
+    if let Ok(preview) = client
         .send(Method::PUT, &path, &dry_run, Some(body), None)
         .await
     {
-        return tried.get("device_count")?.as_u64();
+        return preview.get("device_count")?.as_u64();
     }
+
     // The dry run fails if the same `apply` creates the rollout's configuration.
     let targets = spec["targets"]
         .as_object()
@@ -131,10 +134,10 @@ pub(in crate::commands) async fn rollout_targets(
 }
 
 async fn count(client: &Client, filter: &[(&'static str, String)]) -> Option<u64> {
-    let counted = client
+    let response = client
         .get(&["api", "v1", "devices", "count"], filter)
         .await
         .ok()?;
-    let is_complete = items(&counted, "missing_shards").next().is_none();
-    counted.get("count")?.as_u64().filter(|_| is_complete)
+    let is_complete = items(&response, "missing_shards").next().is_none();
+    response.get("count")?.as_u64().filter(|_| is_complete)
 }

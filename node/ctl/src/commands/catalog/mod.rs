@@ -55,10 +55,10 @@ const APPLY_CONCURRENCY: usize = 32;
 const SESSIONS: [&str; 3] = ["api", "v1", "user-sessions"];
 
 /// Parses a resource kind from the command line.
-pub(super) fn kind(word: &str) -> Result<Kind, CommandError> {
-    Kind::parse(word).ok_or_else(|| {
-        let known = Kind::ALL.map(Kind::plural).join(", ");
-        CommandError::Usage(format!("there is no kind `{word}`; there are {known}"))
+pub(super) fn kind(name: &str) -> Result<Kind, CommandError> {
+    Kind::parse(name).ok_or_else(|| {
+        let kinds = Kind::ALL.map(Kind::plural).join(", ");
+        CommandError::Usage(format!("there is no kind `{name}`; there are {kinds}"))
     })
 }
 
@@ -76,14 +76,16 @@ pub(super) async fn get(
         let page = page.list(client, &SESSIONS, user.collect()).await?;
         return Ok(page.print(style, show::sessions));
     }
+
     if let Some(name) = name {
         let path = ["api", "v1", kind.plural(), name];
-        let found = client.document(&path, &[]).await?;
+        let resource = client.document(&path, &[]).await?;
         return Ok(CommandOutput {
-            out: show::resource(&found, style)?,
-            note: show::override_note(&found) + &show::notes(&Value::from(found)),
+            out: show::resource(&resource, style)?,
+            note: show::override_note(&resource) + &show::notes(&Value::from(resource)),
         });
     }
+
     let path = ["api", "v1", kind.plural()];
     let mut page = page.list(client, &path, Vec::new()).await?;
     if kind == Kind::Artifact {
@@ -109,6 +111,7 @@ pub(super) async fn delete(
     } else {
         ["api", "v1", kind.plural(), name]
     };
+
     if style.confirms && impact::KINDS.contains(&kind) {
         let before = client.get(&path, &[]).await?.get("spec").cloned();
         impact::confirm(
@@ -123,6 +126,7 @@ pub(super) async fn delete(
         )
         .await?;
     }
+
     let query = Vec::from_iter(is_forced.then(|| ("force", "true".to_owned())));
     client
         .send(Method::DELETE, &path, &query, None, None)
@@ -133,22 +137,26 @@ pub(super) async fn delete(
 /// Shows what would change if these files were applied.
 pub(super) async fn diff(client: &Client, files: &Files) -> Result<CommandOutput, CommandError> {
     let plan = Plan::build(client, files::read(&files.files)?).await?;
-    let mut shown = String::new();
+    let mut output = String::new();
     for step in &plan.steps {
-        if let Some(refused) = &step.refused {
-            let why = if let ChangeError::Invalid(fault) = refused {
-                with_pointer(&fault.detail, &fault.pointer)
+        if let Some(error) = &step.refused {
+            let reason = if let ChangeError::Invalid(invalid) = error {
+                with_pointer(&invalid.detail, &invalid.pointer)
             } else {
-                refused.to_string()
+                error.to_string()
             };
-            return Err(CommandError::Usage(format!("{}: {why}", step.location())));
+            return Err(CommandError::Usage(format!(
+                "{}: {reason}",
+                step.location()
+            )));
         }
-        shown.push_str(&show::diff_step(step)?);
+        output.push_str(&show::diff_step(step)?);
     }
-    if shown.is_empty() {
+
+    if output.is_empty() {
         return Ok(stderr_output(format!("{}\n", plan.unchanged_summary())));
     }
-    Err(CommandError::Different { shown })
+    Err(CommandError::Different { shown: output })
 }
 
 /// Creates or updates the resources in these files. Other resources are not changed.
@@ -163,35 +171,37 @@ pub(super) async fn apply(
 /// Applies resources that are already parsed.
 pub(super) async fn apply_documents(
     client: &Client,
-    found: Vec<files::SourceDocument>,
+    sources: Vec<files::SourceDocument>,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let plan = Plan::build(client, found).await?;
+    let plan = Plan::build(client, sources).await?;
     impact::confirm(client, plan.changes(), style).await?;
+
     let mut progress = Progress::start();
-    let mut done = Vec::new();
-    let mut refused = Vec::new();
+    let mut applied = Vec::new();
+    let mut rejections = Vec::new();
     let mut idle_sinks = Vec::new();
     // New tokens and warnings go to standard error, because standard output may be a table or JSON.
     let mut notes = String::new();
+
     // Resources never depend on their own kind, and earlier kinds are already applied.
-    for same in plan.steps.chunk_by(|one, next| one.kind() == next.kind()) {
-        let sent = same.iter().map(async |step| {
+    for batch in plan.steps.chunk_by(|step, next| step.kind() == next.kind()) {
+        let requests = batch.iter().map(async |step| {
             if step.is_unchanged() && !step.has_secret {
                 return (step, Ok(("unchanged", String::new())));
             }
             (step, put(client, step).await)
         });
-        let mut answers = pin!(stream::iter(sent).buffered(APPLY_CONCURRENCY));
-        while let Some((step, answer)) = answers.next().await {
+        let mut responses = pin!(stream::iter(requests).buffered(APPLY_CONCURRENCY));
+        while let Some((step, response)) = responses.next().await {
             progress.update(format_args!(
                 "applied {} of {} resources",
-                done.len(),
+                applied.len(),
                 plan.steps.len()
             ));
-            match answer {
+            match response {
                 Ok((outcome, note)) => {
-                    done.push((step, outcome));
+                    applied.push((step, outcome));
                     if step.kind() == Kind::Sink && !note.is_empty() {
                         idle_sinks.push(&step.document.name);
                     } else {
@@ -200,15 +210,15 @@ pub(super) async fn apply_documents(
                 },
                 // Other resources may still succeed.
                 Err(CommandError::Refused { status, detail }) if status < 500 => {
-                    refused.push((status, format!("{}: {detail}", step.location())));
+                    rejections.push((status, format!("{}: {detail}", step.location())));
                 },
-                Err(failure) => {
-                    let all = plan.steps.len();
+                Err(error) => {
+                    let total = plan.steps.len();
                     return Err(aborted_error(
-                        &done,
-                        all,
-                        &format!("{notes}{failure}"),
-                        &failure,
+                        &applied,
+                        total,
+                        &format!("{notes}{error}"),
+                        &error,
                         style,
                     ));
                 },
@@ -216,19 +226,21 @@ pub(super) async fn apply_documents(
         }
     }
     notes += &Box::pin(sink_warnings(client, &idle_sinks)).await;
-    let out = show::applied(&done, style);
-    let Some((status, _)) = refused.first() else {
+
+    let out = show::applied(&applied, style);
+    let Some((status, _)) = rejections.first() else {
         return Ok(CommandOutput {
             out: stdout_output(out).out,
             note: notes,
         });
     };
+
     let status = *status;
-    let refused: Vec<String> = refused.into_iter().map(|(_, why)| why).collect();
+    let rejections: Vec<String> = rejections.into_iter().map(|(_, reason)| reason).collect();
     Err(CommandError::Partial {
         shown: out,
         status,
-        refused: format!("{notes}{}", refused.join("\n")),
+        refused: format!("{notes}{}", rejections.join("\n")),
     })
 }
 
@@ -248,18 +260,18 @@ async fn sink_warnings(client: &Client, sinks: &[&Name]) -> String {
 
 /// Builds the error for an aborted apply. Confirmed changes remain.
 fn aborted_error(
-    done: &[(&Step, &str)],
-    all: usize,
-    why: &str,
-    failure: &CommandError,
+    applied: &[(&Step, &str)],
+    total: usize,
+    reason: &str,
+    error: &CommandError,
     style: Style,
 ) -> CommandError {
     CommandError::Partial {
-        shown: show::applied(done, style),
-        status: failure.status(),
+        shown: show::applied(applied, style),
+        status: error.status(),
         refused: format!(
-            "{why}\n{} of {all} resources are up to date; run it again for the others",
-            done.len()
+            "{reason}\n{} of {total} resources are up to date; run it again for the others",
+            applied.len()
         ),
     }
 }
@@ -271,7 +283,9 @@ async fn put(client: &Client, step: &Step) -> Result<(&'static str, String), Com
     } = &step.document;
     let path = ["api", "v1", kind.plural(), name.as_str()];
     let body = format!(r#"{{"spec":{spec}}}"#);
-    let (mut attempt, begun) = (0, Instant::now());
+
+    let mut attempt = 0;
+    let started = Instant::now();
     loop {
         attempt += 1;
         let Reply {
@@ -283,6 +297,7 @@ async fn put(client: &Client, step: &Step) -> Result<(&'static str, String), Com
             .request(Method::PUT, &path, &[], Some(body.clone()), None)
             .await?;
         let note = show::notes(&body);
+
         match status {
             201 => return Ok(("created", note)),
             200 if body.get("revision").and_then(Value::as_u64) == Some(step.revision) => {
@@ -290,7 +305,7 @@ async fn put(client: &Client, step: &Step) -> Result<(&'static str, String), Com
             },
             200 => return Ok(("changed", note)),
             // A large catalog exceeds the per-minute rate limit.
-            429 if begun.elapsed() < RATE_LIMIT_TIMEOUT => {
+            429 if started.elapsed() < RATE_LIMIT_TIMEOUT => {
                 attempt = 0;
                 sleep(retry_after.unwrap_or(RETRY_DELAY)).await;
             },
@@ -305,7 +320,7 @@ async fn put(client: &Client, step: &Step) -> Result<(&'static str, String), Com
 fn get_field<'a>(value: &'a Json, name: &str) -> &'a Json {
     value
         .as_object()
-        .and_then(|members: &JsonObject| members.get(name))
+        .and_then(|fields: &JsonObject| fields.get(name))
         .unwrap_or(&Json::Null)
 }
 

@@ -64,11 +64,11 @@ impl Plan {
     /// Compares the documents with the current catalog.
     pub(super) async fn build(
         client: &Client,
-        found: Vec<SourceDocument>,
+        source: Vec<SourceDocument>,
     ) -> Result<Self, CommandError> {
-        let kinds: BTreeSet<Kind> = found.iter().map(|found| found.document.kind).collect();
+        let kinds: BTreeSet<Kind> = source.iter().map(|source| source.document.kind).collect();
         let mut catalog = fetch(client, &kinds).await?;
-        let steps = found.into_iter().map(|found| step(&mut catalog, found));
+        let steps = source.into_iter().map(|source| step(&mut catalog, source));
         Ok(Self {
             steps: steps.collect(),
         })
@@ -94,24 +94,26 @@ impl Plan {
     pub(super) fn unchanged_summary(&self) -> String {
         match self.steps.len() {
             1 => "the resource matches the file".to_owned(),
-            all => format!("all {all} resources match the files"),
+            total => format!("all {total} resources match the files"),
         }
     }
 }
 
 fn step(catalog: &mut Catalog, SourceDocument { document, file }: SourceDocument) -> Step {
-    let (kind, name) = (document.kind, document.name.clone());
+    let kind = document.kind;
+    let name = document.name.clone();
     let current = catalog.get(kind, &name);
     let revision = current.map_or(0, |current| current.revision);
     let before = current.map(|before| kind.redact(&before.spec).into_owned());
-    let shown = kind.redact(&document.spec).into_owned();
-    let has_secret = shown != document.spec;
+
+    let redacted = kind.redact(&document.spec).into_owned();
+    let has_secret = redacted != document.spec;
     // Secrets that the server encrypts later are validated with the rest of the spec.
-    let is_sealed = !kind.destination_fields().is_empty();
-    let spec = if is_sealed {
+    let is_encrypted = !kind.destination_fields().is_empty();
+    let spec = if is_encrypted {
         document.spec.clone()
     } else {
-        shown
+        redacted
     };
     let change = Change {
         kind,
@@ -120,12 +122,13 @@ fn step(catalog: &mut Catalog, SourceDocument { document, file }: SourceDocument
         conditions: Conditions::default(),
         by: String::new(),
     };
+
     // `decide` rejects a spec that is not an object.
-    let checked = members(&document.spec).map_or(Ok(()), |said| {
-        umbel_pki::check_credentials((kind, &name), &said, clock::now())
+    let validation = members(&document.spec).map_or(Ok(()), |fields| {
+        umbel_pki::check_credentials((kind, &name), &fields, clock::now())
     });
-    let decided = checked.and_then(|()| decide(catalog, &change, 0, Timestamp::default()));
-    let (after, refused) = match decided {
+    let decision = validation.and_then(|()| decide(catalog, &change, 0, Timestamp::default()));
+    let (after, error) = match decision {
         Ok(Decision::Put(resource)) => {
             let after = kind.redact(&resource.spec).into_owned();
             catalog.put(kind, &name, Some(resource));
@@ -134,6 +137,7 @@ fn step(catalog: &mut Catalog, SourceDocument { document, file }: SourceDocument
         Ok(Decision::Keep(_) | Decision::Delete) => (before.clone().unwrap_or_default(), None),
         Err(rejected) => (document.spec.clone(), Some(rejected)),
     };
+
     Step {
         document,
         file,
@@ -141,29 +145,30 @@ fn step(catalog: &mut Catalog, SourceDocument { document, file }: SourceDocument
         revision,
         after,
         has_secret,
-        refused,
+        refused: error,
     }
 }
 
 /// Fetches all resources of these kinds and of the kinds that they depend on.
 async fn fetch(client: &Client, kinds: &BTreeSet<Kind>) -> Result<Catalog, CommandError> {
     let mut catalog = Catalog::default();
-    let needed = kinds.iter().flat_map(|kind| kind.dependency_kinds());
-    for kind in needed.chain(kinds).copied().collect::<BTreeSet<_>>() {
+    let dependencies = kinds.iter().flat_map(|kind| kind.dependency_kinds());
+    for kind in dependencies.chain(kinds).copied().collect::<BTreeSet<_>>() {
         let path = ["api", "v1", kind.plural()];
         let mut cursor: Option<String> = None;
         loop {
             let mut query = vec![("limit", PAGE_SIZE.to_string())];
             query.extend(cursor.map(|cursor| ("cursor", cursor)));
             let page = client.document(&path, &query).await;
+
             // Every node serves this list, even if it is empty. For `diff`, the exit code of a 404
             // would signal a difference.
             if let Err(CommandError::Refused { status: 404, .. }) = &page {
-                let why = format!(
+                let reason = format!(
                     "there is no list of {} at this address: is it Umbel's API?",
                     kind.plural()
                 );
-                return Err(CommandError::Usage(why));
+                return Err(CommandError::Usage(reason));
             }
             // Most resources have no dependencies, so their writer need not have read permission on
             // those kinds.
@@ -172,6 +177,7 @@ async fn fetch(client: &Client, kinds: &BTreeSet<Kind>) -> Result<Catalog, Comma
             {
                 break;
             }
+
             let page = page?;
             let Json::Array(items) = get_field(&page, "items") else {
                 break;
@@ -186,6 +192,7 @@ async fn fetch(client: &Client, kinds: &BTreeSet<Kind>) -> Result<Catalog, Comma
                 };
                 catalog.put(kind, &name, Some(resource));
             }
+
             cursor = get_field(&page, "next").as_str().map(str::to_owned);
             if cursor.is_none() {
                 break;

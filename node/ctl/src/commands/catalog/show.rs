@@ -17,9 +17,10 @@ use crate::terminal::escape_lines;
 
 /// Formats a resource list as a table.
 pub(super) fn resources(body: &Value, style: Style) -> String {
-    let has = |member: &str| items(body, "items").any(|one| one.get(member).is_some());
-    let is_mixed = has("hidden_by") || body.get("configured").is_some();
-    let mut wanted = vec![
+    let has_field =
+        |field: &str| items(body, "items").any(|resource| resource.get(field).is_some());
+    let is_mixed = has_field("hidden_by") || body.get("configured").is_some();
+    let mut fields = vec![
         ("NAME", "name"),
         ("REVISION", "revision"),
         ("CHANGED", "changed_at"),
@@ -27,32 +28,35 @@ pub(super) fn resources(body: &Value, style: Style) -> String {
         ("DEVICES", "device_count"),
         ("LAST USED", "last_used_at"),
     ];
-    let is_extra = |member: &str| ["device_count", "last_used_at"].contains(&member);
-    wanted.retain(|(_, member)| !is_extra(member) || has(member));
-    let is_versioned = items(body, "items").any(|one| active(one).is_some());
-    let has_files = items(body, "items").any(|one| one.pointer("/spec/sha256").is_some());
-    let row = |one: &Value, from: String| {
-        let shown = |member: &str| match member {
-            "changed_at" if one["revision"] == 0 => Cell::new("built in"),
-            _ => cell(one, member),
+    let is_extra = |field: &str| ["device_count", "last_used_at"].contains(&field);
+    fields.retain(|(_, field)| !is_extra(field) || has_field(field));
+    let is_versioned = items(body, "items").any(|resource| active(resource).is_some());
+    let has_files = items(body, "items").any(|resource| resource.pointer("/spec/sha256").is_some());
+
+    let row = |resource: &Value, origin: String| {
+        let field_cell = |field: &str| match field {
+            "changed_at" if resource["revision"] == 0 => Cell::new("built in"),
+            _ => cell(resource, field),
         };
-        let mut cells: Vec<_> = wanted.iter().map(|(_, member)| shown(member)).collect();
-        cells.extend(is_mixed.then(|| Cell::new(&from)));
-        cells.extend(is_versioned.then(|| Cell::new(&active(one).unwrap_or_default())));
+        let mut cells: Vec<_> = fields.iter().map(|(_, field)| field_cell(field)).collect();
+        cells.extend(is_mixed.then(|| Cell::new(&origin)));
+        cells.extend(is_versioned.then(|| Cell::new(&active(resource).unwrap_or_default())));
         if has_files {
-            cells.extend(artifact_cells(one));
+            cells.extend(artifact_cells(resource));
         }
-        cells.push(cell(&one["spec"], "description"));
+        cells.push(cell(&resource["spec"], "description"));
         cells
     };
-    let defined = items(body, "items").map(|one| {
-        let hidden = one.get("hidden_by").map(place);
-        let hidden = hidden.map(|place| format!("the catalog, hidden by {place}"));
-        row(one, hidden.unwrap_or_else(|| "the catalog".to_owned()))
+
+    let defined = items(body, "items").map(|resource| {
+        let hidden = resource.get("hidden_by").map(place);
+        let hidden = hidden.map(|location| format!("the catalog, hidden by {location}"));
+        row(resource, hidden.unwrap_or_else(|| "the catalog".to_owned()))
     });
-    let configured = items(body, "configured").map(|one| row(one, place(one)));
-    let head = wanted.iter().map(|(word, _)| *word);
-    let head = head
+    let configured = items(body, "configured").map(|resource| row(resource, place(resource)));
+
+    let headers = fields.iter().map(|(header, _)| *header);
+    let headers = headers
         .chain(is_mixed.then_some("FROM"))
         .chain(is_versioned.then_some("ACTIVE"))
         .chain(
@@ -61,8 +65,12 @@ pub(super) fn resources(body: &Value, style: Style) -> String {
                 .filter(|_| has_files),
         )
         .chain(["DESCRIPTION"]);
-    let head: Vec<_> = head.collect();
-    columns(&head, defined.chain(configured).collect(), style.is_colored)
+    let headers: Vec<_> = headers.collect();
+    columns(
+        &headers,
+        defined.chain(configured).collect(),
+        style.is_colored,
+    )
 }
 
 fn artifact_cells(artifact: &Value) -> [Cell; 4] {
@@ -73,6 +81,7 @@ fn artifact_cells(artifact: &Value) -> [Cell; 4] {
     } else {
         types.join(", ")
     };
+
     [
         cell(spec, "version"),
         cell(spec, "size"),
@@ -82,10 +91,10 @@ fn artifact_cells(artifact: &Value) -> [Cell; 4] {
 }
 
 /// Returns the active version of a configuration.
-fn active(one: &Value) -> Option<String> {
-    let versions = one["spec"].get("versions")?.as_object()?;
-    let said = one["spec"].get("active").map(text);
-    said.or_else(|| {
+fn active(resource: &Value) -> Option<String> {
+    let versions = resource["spec"].get("versions")?.as_object()?;
+    let explicit = resource["spec"].get("active").map(text);
+    explicit.or_else(|| {
         let versions = versions
             .keys()
             .filter_map(|name| name.parse::<Version>().ok());
@@ -94,18 +103,20 @@ fn active(one: &Value) -> Option<String> {
 }
 
 /// Formats the configuration file and node that define a resource.
-fn place(place: &Value) -> String {
-    format!("{} of node {}", text(&place["file"]), place["node"])
+fn place(location: &Value) -> String {
+    format!("{} of node {}", text(&location["file"]), location["node"])
 }
 
 /// Returns a note if the responding node's configuration overrides the resource.
-pub(super) fn override_note(found: &Json) -> String {
-    let by = get_field(found, "hidden_by");
-    if matches!(by, Json::Null) {
+pub(super) fn override_note(resource: &Json) -> String {
+    let hidden_by = get_field(resource, "hidden_by");
+    if matches!(hidden_by, Json::Null) {
         return String::new();
     }
-    let place = place(&Value::from(by.clone()));
-    format!("it is in the catalog, and {place} defines the same name and takes precedence there\n")
+    let location = place(&Value::from(hidden_by.clone()));
+    format!(
+        "it is in the catalog, and {location} defines the same name and takes precedence there\n"
+    )
 }
 
 /// Formats the new token and the warnings of a resource, for standard error.
@@ -125,22 +136,22 @@ pub(super) fn notes(resource: &Value) -> String {
 
 /// Formats user sessions as a table.
 pub(super) fn sessions(body: &Value, style: Style) -> String {
-    let members = ["id", "user", "made_at", "ends_at", "address", "agent"];
-    let rows = items(body, "items").map(|one| {
-        let cells = members.iter().map(|member| cell(one, member));
+    let fields = ["id", "user", "made_at", "ends_at", "address", "agent"];
+    let rows = items(body, "items").map(|session| {
+        let cells = fields.iter().map(|field| cell(session, field));
         cells.collect()
     });
-    let head = ["SESSION", "USER", "SINCE", "EXPIRES", "ADDRESS", "CLIENT"];
-    columns(&head, rows.collect(), style.is_colored)
+    let headers = ["SESSION", "USER", "SINCE", "EXPIRES", "ADDRESS", "CLIENT"];
+    columns(&headers, rows.collect(), style.is_colored)
 }
 
 /// Formats a resource as a document that `apply` accepts.
-pub(super) fn resource(found: &Json, style: Style) -> Result<String, CommandError> {
+pub(super) fn resource(resource: &Json, style: Style) -> Result<String, CommandError> {
     if style.is_structured() {
-        return Ok(pretty_document(found));
+        return Ok(pretty_document(resource));
     }
     let document = ["kind", "name", "spec"].map(|name| {
-        let value = Value::from(get_field(found, name).clone());
+        let value = Value::from(get_field(resource, name).clone());
         (name.to_owned(), value)
     });
     yaml(
@@ -165,7 +176,8 @@ fn yaml(value: &Value) -> Result<String, CommandError> {
 
 /// Returns a unified diff of two values. Empty if they are equal.
 pub(in super::super) fn diff_values(old: &Value, new: &Value) -> Result<String, CommandError> {
-    let (old, new) = (yaml(old)?, yaml(new)?);
+    let old = yaml(old)?;
+    let new = yaml(new)?;
     let diff = TextDiff::from_lines(&old, &new);
     Ok(diff.unified_diff().to_string())
 }
@@ -175,22 +187,22 @@ pub(super) fn diff_step(step: &Step) -> Result<String, CommandError> {
     if step.is_unchanged() {
         return Ok(String::new());
     }
+
     let name = format!("{} {}", step.document.kind, step.document.name);
     let before = step.before.as_deref();
-    let (old, new) = (
-        before.map_or_else(|| Ok(String::new()), |spec| yaml(&parse_lossy(spec)))?,
-        yaml(&parse_lossy(&step.after))?,
-    );
-    let is_new = if before.is_none() { " (new)" } else { "" };
+    let old = before.map_or_else(|| Ok(String::new()), |spec| yaml(&parse_lossy(spec)))?;
+    let new = yaml(&parse_lossy(&step.after))?;
+    let suffix = if before.is_none() { " (new)" } else { "" };
+
     let diff = TextDiff::from_lines(&old, &new);
     let diff = diff.unified_diff().to_string();
-    Ok(format!("{name}{is_new}\n{diff}"))
+    Ok(format!("{name}{suffix}\n{diff}"))
 }
 
 /// Formats the result of an apply, one line per resource.
-pub(super) fn applied(done: &[(&Step, &str)], style: Style) -> String {
+pub(super) fn applied(outcomes: &[(&Step, &str)], style: Style) -> String {
     if style.is_structured() {
-        let items = done.iter().map(|(step, outcome)| {
+        let items = outcomes.iter().map(|(step, outcome)| {
             json!({
                 "kind": step.document.kind.singular(),
                 "name": step.document.name.as_str(),
@@ -199,8 +211,10 @@ pub(super) fn applied(done: &[(&Step, &str)], style: Style) -> String {
         });
         return pretty(&json!({ "items": items.collect::<Vec<_>>() }));
     }
-    let lines = done.iter().map(|(step, outcome)| {
-        let (kind, name) = (step.document.kind, &step.document.name);
+
+    let lines = outcomes.iter().map(|(step, outcome)| {
+        let kind = step.document.kind;
+        let name = &step.document.name;
         format!("{kind} {name} {outcome}\n")
     });
     lines.collect()

@@ -106,11 +106,11 @@ pub struct DeleteArgs {
 impl ResourceCommand {
     pub(in crate::commands) fn split(self) -> (Kind, Verb) {
         match self {
-            Self::List { of, page } => (of.kind, Verb::List(page)),
-            Self::Get { of, name } => (of.kind, Verb::Get { name }),
-            Self::Create { of, args } => (of.kind, Verb::Create(args)),
-            Self::Edit { of, args } => (of.kind, Verb::Edit(args)),
-            Self::Delete { of, args } => (of.kind, Verb::Delete(args)),
+            Self::List { of: selector, page } => (selector.kind, Verb::List(page)),
+            Self::Get { of: selector, name } => (selector.kind, Verb::Get { name }),
+            Self::Create { of: selector, args } => (selector.kind, Verb::Create(args)),
+            Self::Edit { of: selector, args } => (selector.kind, Verb::Edit(args)),
+            Self::Delete { of: selector, args } => (selector.kind, Verb::Delete(args)),
         }
     }
 }
@@ -124,11 +124,11 @@ pub(in crate::commands) async fn run(
     let (method, args) = match verb {
         Verb::List(page) => return super::get(client, kind, None, &page, style).await,
         Verb::Get { name } => {
-            let all = Page {
+            let page = Page {
                 all: true,
                 ..Page::default()
             };
-            return super::get(client, kind, Some(&name), &all, style).await;
+            return super::get(client, kind, Some(&name), &page, style).await;
         },
         Verb::Delete(args) => {
             return super::delete(client, kind, &args.name, args.force, style).await;
@@ -139,6 +139,7 @@ pub(in crate::commands) async fn run(
         Verb::Edit(args) => (Method::PATCH, args),
         Verb::Create(args) => (Method::POST, args),
     };
+
     let spec = fields::object(&args.fields)?.to_text();
     Write {
         method,
@@ -186,9 +187,10 @@ impl Write<'_> {
             path.push(name);
             (format!(r#"{{"spec":{spec}}}"#), "changed")
         };
+
         if style.confirms && impact::KINDS.contains(&kind) {
             let dry_run = [("dry_run", "true".to_owned())];
-            let tried = client
+            let preview = client
                 .send(
                     method.clone(),
                     &path,
@@ -202,7 +204,7 @@ impl Write<'_> {
             } else {
                 client.get(&path, &[]).await?.get("spec").cloned()
             };
-            let after = tried.get("spec").cloned();
+            let after = preview.get("spec").cloned();
             impact::confirm(
                 client,
                 vec![Change {
@@ -215,12 +217,13 @@ impl Write<'_> {
             )
             .await?;
         }
-        let written = client
+
+        let resource = client
             .send(method, &path, &[], Some(body), revision)
             .await?;
         Ok(CommandOutput {
-            out: style.render(&written, |_, _| format!("{kind} {name} {outcome}\n")),
-            note: super::show::notes(&written),
+            out: style.render(&resource, |_, _| format!("{kind} {name} {outcome}\n")),
+            note: super::show::notes(&resource),
         })
     }
 }

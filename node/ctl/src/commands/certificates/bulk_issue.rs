@@ -72,43 +72,50 @@ pub(super) async fn issue(
     list: &Path,
     keys: &KeyOptions,
     connection: &Connection,
-    is_dry: bool,
+    dry_run: bool,
 ) -> Result<()> {
     let bytes = text_file::read_bytes(list).map_err(anyhow::Error::from);
     let rows = bytes.and_then(|bytes| parse_rows(&bytes));
     let rows = rows.with_context(|| list.display().to_string())?;
+
     let client = Client::from_args(connection)?;
     // Report an authentication or connection error once, not for each row.
-    let first = [("limit", "1".to_owned())];
-    client.get(&["api", "v1", "devices"], &first).await?;
-    if !is_dry {
+    let probe_query = [("limit", "1".to_owned())];
+    client.get(&["api", "v1", "devices"], &probe_query).await?;
+    if !dry_run {
         create_folder(&keys.out).with_context(|| keys.out.display().to_string())?;
     }
-    let (client, total, mut progress) = (&client, rows.len(), Progress::start());
-    let issuing = rows.into_iter().map(|(line, row)| async move {
+
+    let client = &client;
+    let total = rows.len();
+    let mut progress = Progress::start();
+    let tasks = rows.into_iter().map(|(line, row)| async move {
         match row {
-            Ok(wanted) => {
-                let id = wanted.device.as_str().to_owned();
+            Ok(valid_row) => {
+                let id = valid_row.device.as_str().to_owned();
                 outcome(
                     line,
                     Some(id),
-                    issue_one(client, wanted, keys, is_dry).await,
+                    issue_one(client, valid_row, keys, dry_run).await,
                 )
             },
-            Err((id, why)) => outcome(line, id, Err(why)),
+            Err((id, error)) => outcome(line, id, Err(error)),
         }
     });
-    let mut issued = stream::iter(issuing).buffered(ISSUE_CONCURRENCY);
-    let (mut all, mut refused) = (0, 0);
-    while let Some(outcome) = issued.next().await {
-        all += 1;
+    let mut outcomes = stream::iter(tasks).buffered(ISSUE_CONCURRENCY);
+
+    let mut processed = 0;
+    let mut refused = 0;
+    while let Some(outcome) = outcomes.next().await {
+        processed += 1;
         refused += usize::from(outcome.error.is_some());
         progress.clear();
         print_line(serde_json::to_string(&outcome)?)?;
-        progress.update(format_args!("processed {all} of {total} devices"));
+        progress.update(format_args!("processed {processed} of {total} devices"));
     }
+
     if refused > 0 {
-        bail!("{refused} of {all} rows are refused: see their output lines for the reasons");
+        bail!("{refused} of {processed} rows are refused: see their output lines for the reasons");
     }
     Ok(())
 }
@@ -116,12 +123,13 @@ pub(super) async fn issue(
 fn outcome(
     line: usize,
     id: Option<String>,
-    done: Result<(&'static str, Option<PathBuf>)>,
+    result: Result<(&'static str, Option<PathBuf>)>,
 ) -> RowOutcome {
-    let (status, certificate, error) = match done {
+    let (status, certificate, error) = match result {
         Ok((status, certificate)) => (status, certificate, None),
-        Err(why) => ("refused", None, Some(format!("{why:#}"))),
+        Err(error) => ("refused", None, Some(format!("{error:#}"))),
     };
+
     RowOutcome {
         line,
         id,
@@ -137,9 +145,9 @@ type ParsedRow = Result<ValidRow, (Option<String>, anyhow::Error)>;
 fn parse_rows(bytes: &[u8]) -> Result<Vec<(usize, ParsedRow)>> {
     let mut seen = BTreeSet::new();
     let rows = device_list::read(bytes)?.into_iter().map(|(number, row)| {
-        let row = row.map_err(|why| (None, why)).and_then(|row| {
+        let row = row.map_err(|error| (None, error)).and_then(|row| {
             let id = row.id.clone();
-            check(row, &mut seen).map_err(|why| (id, why))
+            check(row, &mut seen).map_err(|error| (id, error))
         });
         (number, row)
     });
@@ -150,6 +158,7 @@ fn check(row: Row, seen: &mut BTreeSet<DeviceId>) -> Result<ValidRow> {
     let request = row.csr.as_ref();
     let request = request.map(|csr| SigningRequest::read(csr.as_bytes()));
     let request = request.transpose()?;
+
     let id = match (row.id, &request) {
         (Some(id), _) => id,
         (None, Some(request)) => {
@@ -163,6 +172,7 @@ fn check(row: Row, seen: &mut BTreeSet<DeviceId>) -> Result<ValidRow> {
     if !seen.insert(device.clone()) {
         bail!("the device is in the list twice");
     }
+
     let csr = row.csr;
     let patch = row.patch.transpose().map_err(anyhow::Error::msg)?;
     Ok(ValidRow { device, csr, patch })
@@ -180,10 +190,10 @@ async fn issue_one(
         key_type,
         valid_for,
     }: &KeyOptions,
-    is_dry: bool,
+    dry_run: bool,
 ) -> Result<(&'static str, Option<PathBuf>)> {
     // The record comes first, because its site selects the CA and brings the device into the caller's scope.
-    if let Some(fields) = fields.filter(|_| !is_dry) {
+    if let Some(fields) = fields.filter(|_| !dry_run) {
         retry(is_throttled, || save_record(client, &device, &fields)).await?;
     }
 
@@ -191,32 +201,37 @@ async fn issue_one(
     if path.exists() {
         return Ok(("exists", Some(path)));
     }
-    if is_dry {
+    if dry_run {
         return Ok(("valid", None));
     }
+
     let csr = if let Some(csr) = csr {
         csr
     } else {
-        let (path, device) = (out.join(format!("{device}.key")), device.clone());
+        let path = out.join(format!("{device}.key"));
+        let device = device.clone();
         let key_type = *key_type;
         // Write the files concurrently, because each write waits for the disk.
         spawn_blocking(move || create_csr(&path, &device, key_type)).await??
     };
+
     let body = json!({ "device_id": device.as_str(), "csr": csr }).to_string();
-    let registered = ["api", "v1", "devices", "register"];
+    let endpoint = ["api", "v1", "devices", "register"];
     let query = validity_query(*valid_for);
-    let register = || client.send(Method::POST, &registered, &query, Some(body.clone()), None);
-    let answer = retry(is_throttled, register).await?;
-    let pem = answer.pointer("/certificate/device_cert");
+    let register = || client.send(Method::POST, &endpoint, &query, Some(body.clone()), None);
+    let response = retry(is_throttled, register).await?;
+
+    let pem = response.pointer("/certificate/device_cert");
     let pem = pem.and_then(|pem| BASE64.decode(pem.as_str()?).ok());
     let pem = pem.and_then(|pem| String::from_utf8(pem).ok());
     let pem = pem.context("the server's answer has no certificate")?;
-    let written = spawn_blocking(move || {
+
+    let write_task = spawn_blocking(move || {
         umbel_pki::write_certificate(&path, &pem)?;
         grant_read(Reader::Server, &path)?;
         anyhow::Ok(path)
     });
-    Ok(("issued", Some(written.await??)))
+    Ok(("issued", Some(write_task.await??)))
 }
 
 /// Creates or updates a device.
@@ -247,15 +262,16 @@ mod tests {
     #[test]
     fn each_row_yields_a_device_or_an_error() {
         let list = "id,csr\ncam-1\n\n\"cam-2\",\n{\"id\":\"cam-3\"}\n{\"device_id\":\"cam-1\"}\na b\n{\"name\":1}\ncam-4,xyz\n,,remark\n";
-        let read = parse_rows(list.as_bytes()).unwrap();
-        let shown: Vec<_> = read
+        let rows = parse_rows(list.as_bytes()).unwrap();
+        let summaries: Vec<_> = rows
             .iter()
             .map(|(line, row)| match row {
-                Ok(wanted) => format!("{line} {}", wanted.device),
-                Err((_, why)) => format!("{line} {why}"),
+                Ok(request) => format!("{line} {}", request.device),
+                Err((_, error)) => format!("{line} {error}"),
             })
             .collect();
-        let begins = [
+
+        let prefixes = [
             "2 cam-1",
             "4 cam-2",
             "5 cam-3",
@@ -265,9 +281,9 @@ mod tests {
             "9 it is not a certificate signing request",
             "10 the row has neither `id` nor `csr`",
         ];
-        assert_eq!(shown.len(), begins.len(), "{shown:?}");
-        for (line, begin) in shown.iter().zip(begins) {
-            assert!(line.starts_with(begin), "{line}: {begin}");
+        assert_eq!(summaries.len(), prefixes.len(), "{summaries:?}");
+        for (line, prefix) in summaries.iter().zip(prefixes) {
+            assert!(line.starts_with(prefix), "{line}: {prefix}");
         }
     }
 }

@@ -31,17 +31,21 @@ pub fn run(args: CaArgs) -> Exit<'static> {
     Box::pin(async move {
         let folder = args.dir;
         match args.command {
-            CaCommand::Create { name, named } => {
+            CaCommand::Create {
+                name,
+                named: catalog_args,
+            } => {
                 let now = clock::now();
-                let made = Signer::create(&format!("Umbel authority {name}"), now);
-                let made = made.map(|made| (made.certificate().pem.clone(), Some(made.key())));
-                store_ca(&name, made.map_err(Into::into), &named).await
+                let new_ca = Signer::create(&format!("Umbel authority {name}"), now);
+                let new_ca =
+                    new_ca.map(|new_ca| (new_ca.certificate().pem.clone(), Some(new_ca.key())));
+                store_ca(&name, new_ca.map_err(Into::into), &catalog_args).await
             },
             CaCommand::Import {
                 name,
                 certificate,
                 key,
-                named,
+                named: catalog_args,
             } => {
                 let read = |path: Option<PathBuf>, file| {
                     let path = path.unwrap_or_else(|| folder.join(file));
@@ -49,16 +53,16 @@ pub fn run(args: CaArgs) -> Exit<'static> {
                 };
                 let pair = if certificate.is_none() && key.is_none() {
                     // The CA file may also contain other trusted certificates.
-                    load(&folder).map(|own| {
-                        let signer = own.signer();
+                    load(&folder).map(|local_ca| {
+                        let signer = local_ca.signer();
                         (signer.certificate().pem.clone(), Some(signer.key()))
                     })
                 } else {
-                    let is_foreign = key.is_none() && named.newcomers.is_some();
+                    let is_foreign = key.is_none() && catalog_args.newcomers.is_some();
                     let key = (!is_foreign).then(|| read(key, KEY_FILE)).transpose();
-                    read(certificate, CERTIFICATE_FILE).and_then(|one| Ok((one, key?)))
+                    read(certificate, CERTIFICATE_FILE).and_then(|pem| Ok((pem, key?)))
                 };
-                store_ca(&name, pair, &named).await
+                store_ca(&name, pair, &catalog_args).await
             },
             CaCommand::Issue {
                 from: Some(list),
@@ -88,8 +92,8 @@ pub fn run(args: CaArgs) -> Exit<'static> {
     })
 }
 
-fn to_exit_code(done: Result<()>) -> ExitCode {
-    match done {
+fn to_exit_code(result: Result<()>) -> ExitCode {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             print_error(error_chain(&error));
@@ -102,21 +106,21 @@ fn to_exit_code(done: Result<()>) -> ExitCode {
 async fn store_ca(
     name: &str,
     pair: Result<(String, Option<String>)>,
-    named: &CatalogCaArgs,
+    args: &CatalogCaArgs,
 ) -> ExitCode {
     match pair {
         Ok((certificate, key)) => {
             let spec = json!({
                 "certificate": certificate,
                 "key": key,
-                "site": named.site,
-                "bootstrap": named.bootstrap.then_some(true),
-                "device_keys": named.device_keys.map(KeyKind::as_str),
-                "newcomers": named.newcomers,
-                "template": named.template,
-                "description": named.description,
+                "site": args.site,
+                "bootstrap": args.bootstrap.then_some(true),
+                "device_keys": args.device_keys.map(KeyKind::as_str),
+                "newcomers": args.newcomers,
+                "template": args.template,
+                "description": args.description,
             });
-            commands::users::put_ca(&named.asker, name, &spec).await
+            commands::users::put_ca(&args.asker, name, &spec).await
         },
         Err(error) => {
             print_error(error_chain(&error));
@@ -150,13 +154,14 @@ async fn run_local(folder: PathBuf, command: CaCommand) -> Result<String> {
             let device = DeviceId::parse(&device).with_context(|| format!("`{device}`"))?;
             let out = out.unwrap_or_else(|| default_devices_dir(&folder));
             let issued = issue_with_new_key(&load(&folder)?, &device, key_type, valid_for)?;
-            let written = write(&issued, &out, device.as_str(), Reader::Owner)?;
+            let output = write(&issued, &out, device.as_str(), Reader::Owner)?;
+
             Ok(
                 match commands::register(&connection, &issued.certificate).await {
-                    None => written,
-                    Some(Ok(id)) => format!("{written}\nrecorded: {id}"),
+                    None => output,
+                    Some(Ok(id)) => format!("{output}\nrecorded: {id}"),
                     // The device can connect even if the certificate is not registered.
-                    Some(Err(why)) => format!("{written}\nnot recorded: {why}"),
+                    Some(Err(error)) => format!("{output}\nnot recorded: {error}"),
                 },
             )
         },
@@ -170,9 +175,10 @@ async fn run_local(folder: PathBuf, command: CaCommand) -> Result<String> {
             sign_csr(&folder, &device, &csr, valid_for, &out)
         },
         CaCommand::Intermediate { name, out } => {
-            let above = load(&folder)?;
+            let parent_ca = load(&folder)?;
+
             create_folder(&out).with_context(|| out.display().to_string())?;
-            above.intermediate(&out, &name, now)?;
+            parent_ca.intermediate(&out, &name, now)?;
             grant_read(Reader::Server, &out.join(CERTIFICATE_FILE))?;
             grant_read(Reader::Owner, &out.join(KEY_FILE))?;
             Ok(format!(
@@ -218,7 +224,7 @@ fn sign_csr(
 }
 
 fn issue_with_new_key(
-    authority: &CertificateAuthority,
+    ca: &CertificateAuthority,
     device: &DeviceId,
     key_type: KeyKind,
     valid_for: Option<Duration>,
@@ -227,7 +233,7 @@ fn issue_with_new_key(
     let now = clock::now();
     let validity = valid_for.unwrap_or(LONG_VALIDITY);
     Ok(CertificateWithKey {
-        certificate: authority
+        certificate: ca
             .signer()
             .sign_device(device, &key.signing_request()?, validity, now)?
             .pem,
@@ -244,7 +250,8 @@ fn write(issued: &CertificateWithKey, folder: &Path, name: &str, reader: Reader)
     }
     grant_read(Reader::Server, &certificate)?;
     grant_read(reader, &key)?;
-    let (certificate, key) = (certificate.display(), key.display());
+    let certificate = certificate.display();
+    let key = key.display();
     Ok(format!("certificate: {certificate}\nkey: {key}"))
 }
 
@@ -270,10 +277,10 @@ fn load(folder: &Path) -> Result<CertificateAuthority> {
 
 /// Returns the default directory for device certificates. It is next to a dedicated `ca` directory,
 /// as `umbel dev` creates it, and inside any other directory, such as `/etc/umbel`.
-fn default_devices_dir(authority: &Path) -> PathBuf {
-    match authority.parent() {
-        Some(parent) if authority.ends_with("ca") => parent.join("devices"),
-        Some(_) | None => authority.join("devices"),
+fn default_devices_dir(ca_dir: &Path) -> PathBuf {
+    match ca_dir.parent() {
+        Some(parent) if ca_dir.ends_with("ca") => parent.join("devices"),
+        Some(_) | None => ca_dir.join("devices"),
     }
 }
 

@@ -110,6 +110,7 @@ impl Request {
                 file.display()
             )));
         }
+
         let ca = args.ca_dir.as_deref().map(LocalCa::load).transpose()?;
         create_folder(&directory).map_err(failed_at(&directory))?;
         let [key, ..] = &files;
@@ -117,6 +118,7 @@ impl Request {
             .and_then(|key| key.create_csr())
             .map_err(failed_at(key))?;
         grant_read(Reader::Owner, key).map_err(failed_at(key))?;
+
         Ok(Self {
             device,
             directory,
@@ -133,6 +135,7 @@ impl Request {
         style: Style,
     ) -> Result<CommandOutput, CommandError> {
         let issued = Box::pin(self.sign(client)).await?;
+
         let files = FILES.map(|name| self.directory.join(name));
         let [_, certificate, ca] = &files;
         for (file, field) in [(certificate, "certificate"), (ca, "ca")] {
@@ -144,6 +147,7 @@ impl Request {
             grant_read(Reader::Owner, file).map_err(failed_at(file))?;
         }
         self.is_finished = true;
+
         let [key, certificate, ca] = files.map(|file| file.display().to_string());
         let result = json!({
             "id": self.device.as_str(), "certificate_id": issued.get("id"), "expires_at": issued.get("expires_at"),
@@ -159,6 +163,7 @@ impl Request {
         if let Some(ca) = &self.ca {
             return self.sign_locally(client, ca).await;
         }
+
         let path = ["api", "v1", "devices", self.device.as_str(), "certificates"];
         let mut body = validity_query(self.validity);
         body.push(("csr", self.csr.clone()));
@@ -167,10 +172,10 @@ impl Request {
                 status: 409,
                 detail,
             }) => {
-                let installed = client
+                let installed_ca = client
                     .is_local()
                     .then(|| LocalCa::load(Path::new(INSTALLED_CA)));
-                if let Some(Ok(ca)) = installed {
+                if let Some(Ok(ca)) = installed_ca {
                     return self.sign_locally(client, &ca).await;
                 }
                 let detail = format!(
@@ -194,12 +199,14 @@ impl Request {
             .signer()
             .sign_device(&self.device, &csr, validity, clock::now());
         let pem = signed.map_err(failed_at(&self.directory))?.pem;
+
         let record = post(
             client,
             &["api", "v1", "certificates"],
             json!({ "pem": pem, "origin": "ca" }),
         )
         .await?;
+
         // The cluster names the issuer only if it trusts that CA.
         if record.get("issuer").is_none_or(Value::is_null) {
             let id = record.get("id").map(text).unwrap_or_default();
@@ -217,6 +224,7 @@ impl Request {
                 ca.directory.display()
             )));
         }
+
         Ok(
             json!({ "id": record.get("id"), "expires_at": record.get("not_after"), "certificate": pem, "ca": ca.pem }),
         )
@@ -256,6 +264,7 @@ fn connection_hint(result: &Value) -> String {
     if mqtt["verified_by_ca"] == false {
         return "Another CA signed the server certificate. Give the device that CA instead of ca.pem.\n".to_owned();
     }
+
     let [host, port] = ["host", "port"].map(|field| shell_word(&mqtt[field]));
     let [id, ca, certificate, key] =
         ["id", "ca_file", "certificate_file", "key_file"].map(|field| shell_word(&result[field]));

@@ -39,7 +39,9 @@ pub(super) fn read(bytes: &[u8]) -> Result<Vec<(usize, Result<Row>)>> {
     if text.trim_start().starts_with('[') {
         bail!("the list is a JSON array: write one JSON object per line, or CSV");
     }
-    let (mut rows, mut table) = (Vec::new(), String::new());
+
+    let mut rows = Vec::new();
+    let mut table = String::new();
     for (number, line) in (1..).zip(text.lines()) {
         if line.trim_start().starts_with('{') {
             rows.push((number, serde_json::from_str(line).map_err(Into::into)));
@@ -48,6 +50,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Vec<(usize, Result<Row>)>> {
         }
         table.push('\n');
     }
+
     let mut table = parse_csv(&table)?;
     if let [_, .., (_, last)] = table.as_mut_slice()
         && let Some(label) = last.as_ref().ok().and_then(total_label)
@@ -56,6 +59,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Vec<(usize, Result<Row>)>> {
             "`{label}` looks like a summary row: delete it, or write the device as {{\"id\":\"{label}\"}}"
         ));
     }
+
     rows.extend(table);
     rows.sort_by_key(|(line, _)| *line);
     if rows.is_empty() {
@@ -80,16 +84,17 @@ impl Columns {
     /// The columns that a row names, if it is a header.
     fn from_header(record: &Record, is_first: bool) -> Option<Self> {
         let names = record.fields();
-        let find = |known: &[&str]| find_header(&names, known);
-        let (id, csr) = (find(&ID_HEADERS), find(&CSR_HEADERS));
+        let find = |headers: &[&str]| find_header(&names, headers);
+        let id = find(&ID_HEADERS);
+        let csr = find(&CSR_HEADERS);
         let is_certain = find(&CERTAIN_ID_HEADERS).is_some() || id.and(csr).is_some();
         (is_certain || is_first && id.or(csr).is_some()).then_some(Self { id, csr })
     }
 
     fn row(self, record: &Record) -> Row {
         let fields = record.fields();
-        let text = |at: Option<usize>| {
-            let text = fields.get(at?)?.trim().trim_matches('"');
+        let text = |index: Option<usize>| {
+            let text = fields.get(index?)?.trim().trim_matches('"');
             (!text.is_empty()).then(|| text.to_owned())
         };
         Row {
@@ -101,25 +106,31 @@ impl Columns {
 }
 
 fn parse_csv(text: &str) -> Result<Vec<(usize, Result<Row>)>> {
-    let sheet = Sheet::new(text).map_err(|why| anyhow!(why))?;
+    let sheet = Sheet::new(text).map_err(|error| anyhow!(error))?;
     let records: Vec<_> = sheet
         .records()
         .collect::<Result<_, _>>()
-        .map_err(|why| anyhow!(why))?;
-    let is_cut = |field: &&str| field.contains("-----BEGIN") && !field.contains("-----END");
-    if let Some(cut) = records
+        .map_err(|error| anyhow!(error))?;
+
+    let is_truncated = |field: &&str| field.contains("-----BEGIN") && !field.contains("-----END");
+    if let Some(truncated) = records
         .iter()
-        .find(|record| record.fields().iter().any(is_cut))
+        .find(|record| record.fields().iter().any(is_truncated))
     {
         bail!(
             "line {}: a CSR that spans several lines must be in double quotes",
-            cut.line
+            truncated.line
         );
     }
+
     let mut top = records.iter().take(TITLE_ROWS_MAX + 1).enumerate();
-    let header = top.find_map(|(at, record)| Some((at, Columns::from_header(record, at == 0)?)));
-    if let Some((at, columns)) = header {
-        let titles = records.iter().take(at).map(|title| title.line.to_string());
+    let header =
+        top.find_map(|(index, record)| Some((index, Columns::from_header(record, index == 0)?)));
+    if let Some((index, columns)) = header {
+        let titles = records
+            .iter()
+            .take(index)
+            .map(|title| title.line.to_string());
         let titles: Vec<_> = titles.collect();
         if !titles.is_empty() {
             print_error(format!(
@@ -127,8 +138,9 @@ fn parse_csv(text: &str) -> Result<Vec<(usize, Result<Row>)>> {
                 titles.join(", ")
             ));
         }
-        return Ok(read_table(records.iter().skip(at), columns));
+        return Ok(read_table(records.iter().skip(index), columns));
     }
+
     let rows = records.iter().map(|record| {
         Columns {
             id: Some(0),
@@ -138,12 +150,13 @@ fn parse_csv(text: &str) -> Result<Vec<(usize, Result<Row>)>> {
     });
     let rows: Vec<_> = rows.collect();
     if let [first, others @ ..] = rows.as_slice()
-        && let Some(word) = first.id.as_ref().filter(|id| is_like_header(id, others))
+        && let Some(first_id) = first.id.as_ref().filter(|id| is_like_header(id, others))
     {
         bail!(
-            "`{word}` looks like a header: name the column of the device IDs `id`, or add that header above it"
+            "`{first_id}` looks like a header: name the column of the device IDs `id`, or add that header above it"
         );
     }
+
     Ok(records
         .iter()
         .map(|record| record.line)
@@ -243,14 +256,14 @@ mod tests {
 
     #[test]
     fn a_list_that_could_issue_wrong_certificates_is_rejected() {
-        for (list, cause) in [
+        for (list, expected) in [
             ("", "no devices"),
             ("id\n", "no devices"),
             ("Kamera\ncam-1\ncam-2\n", "looks like a header"),
             ("cam-1,-----BEGIN X\nMIIB\n-----END X\n", "double quotes"),
         ] {
-            let why = read(list.as_bytes()).unwrap_err().to_string();
-            assert!(why.contains(cause), "{list}: {why}");
+            let error = read(list.as_bytes()).unwrap_err().to_string();
+            assert!(error.contains(expected), "{list}: {error}");
         }
     }
 }

@@ -154,20 +154,21 @@ async fn list_all(
     filter: CertificateFilter,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let texts = [
+    let filters = [
         ("device", filter.device),
         ("issuer", filter.issuer),
         ("ends_before", filter.ends_within.map(Timestamp::rfc3339)),
         ("policy", filter.policy),
     ];
-    let texts = texts
+    let filters = filters
         .into_iter()
         .filter_map(|(name, text)| Some((name, text?)));
     let statuses = filter.status.into_iter().map(|status| ("status", status));
-    let query: Vec<_> = texts.chain(statuses).collect();
+    let query: Vec<_> = filters.chain(statuses).collect();
+
     if filter.by_month {
-        let counted = client.get(&["api", "v1", "certificates", "expiry"], &query);
-        return Ok(stdout_output(style.render(&counted.await?, months)));
+        let counts = client.get(&["api", "v1", "certificates", "expiry"], &query);
+        return Ok(stdout_output(style.render(&counts.await?, months)));
     }
     let page = filter.page.list(client, &CERTIFICATES, query).await?;
     Ok(page.print(style, certificates))
@@ -200,36 +201,37 @@ pub(super) async fn run(
             without_ca,
         } => {
             let body = registration(&file, device, without_ca)?;
-            let known = post(client, &CERTIFICATES, body).await?;
-            Ok(stdout_output(style.render(&known, certificate)))
+            let record = post(client, &CERTIFICATES, body).await?;
+            Ok(stdout_output(style.render(&record, certificate)))
         },
         CertificateCommand::Revoke {
-            which,
+            which: selector,
             until,
             block,
         } => {
-            let done = if let Some(device) = &which.device {
+            let response = if let Some(device) = &selector.device {
                 let path = ["api", "v1", "devices", device, "certificates", "revoke"];
                 post(client, &path, revocation(until, block)).await?
             } else {
-                change_status(client, which.id.as_deref(), "revoke").await?
+                change_status(client, selector.id.as_deref(), "revoke").await?
             };
-            Ok(revocation_output(&done, (until, block), style))
+            Ok(revocation_output(&response, (until, block), style))
         },
         CertificateCommand::Deactivate { id } => {
-            let done = change_status(client, Some(&id), "deactivate").await?;
-            Ok(status_change_output(&done, style))
+            let response = change_status(client, Some(&id), "deactivate").await?;
+            Ok(status_change_output(&response, style))
         },
-        CertificateCommand::Activate { which } => {
-            if let Some(device) = &which.device {
+        CertificateCommand::Activate { which: selector } => {
+            if let Some(device) = &selector.device {
                 let path = ["api", "v1", "devices", device, "certificates", "readmit"];
                 post(client, &path, json!({})).await?;
                 return Ok(stderr_output(format!(
                     "{device} may connect again with certificates that are not individually revoked\n"
                 )));
             }
-            let done = change_status(client, which.id.as_deref(), "activate").await?;
-            Ok(status_change_output(&done, style))
+
+            let response = change_status(client, selector.id.as_deref(), "activate").await?;
+            Ok(status_change_output(&response, style))
         },
         CertificateCommand::Attach { id, policy, inline } => {
             policies::attach(client, &id, &policy, inline.as_deref(), style).await
@@ -262,15 +264,18 @@ fn registration(
 
 /// Registers a newly issued certificate and returns its ID. Returns `None` if no server was
 /// specified.
-pub(crate) async fn register(to: &Connection, pem: &str) -> Option<Result<String, CommandError>> {
-    to.server.as_ref()?;
-    let known = async {
-        let client = Client::from_args(to)?;
+pub(crate) async fn register(
+    connection: &Connection,
+    pem: &str,
+) -> Option<Result<String, CommandError>> {
+    connection.server.as_ref()?;
+    let record = async {
+        let client = Client::from_args(connection)?;
         let body = json!({ "pem": pem, "origin": "ca" });
-        let known = post(&client, &CERTIFICATES, body).await?;
-        Ok(known.get("id").map(text).unwrap_or_default())
+        let record = post(&client, &CERTIFICATES, body).await?;
+        Ok(record.get("id").map(text).unwrap_or_default())
     };
-    Some(known.await)
+    Some(record.await)
 }
 
 /// Resolves a certificate ID. An unknown certificate given as a file is registered first, so that
@@ -278,8 +283,8 @@ pub(crate) async fn register(to: &Connection, pem: &str) -> Option<Result<String
 async fn resolve_and_register(client: &Client, id: &str) -> Result<String, CommandError> {
     let name = resolve_id(id)?;
     if id.parse::<CertificateId>().is_err() {
-        let known = client.get(&["api", "v1", "certificates", &name], &[]).await;
-        if matches!(known, Err(CommandError::Refused { status: 404, .. })) {
+        let record = client.get(&["api", "v1", "certificates", &name], &[]).await;
+        if matches!(record, Err(CommandError::Refused { status: 404, .. })) {
             let body = json!({ "pem": read_leaf_pem(id)?, "origin": "ctl" });
             post(client, &CERTIFICATES, body).await?;
         }
@@ -308,7 +313,7 @@ fn resolve_id(id: &str) -> Result<String, CommandError> {
         return Ok(id.to_string());
     }
     let certificates = umbel_pki::load_certificates(Path::new(id));
-    let first = certificates.ok().and_then(|all| all.into_iter().next());
+    let first = certificates.ok().and_then(|chain| chain.into_iter().next());
     let first = first.ok_or_else(|| {
         CommandError::Usage(format!(
             "{id}: neither a certificate ID (64 hexadecimal digits) nor a certificate file"
@@ -322,12 +327,11 @@ fn read_leaf_pem(file: &str) -> Result<String, CommandError> {
     const END: &str = "-----END CERTIFICATE-----";
     let text = crate::text_file::read(file);
     let text = text.map_err(|error| CommandError::Usage(format!("{file}: {error}")))?;
-    let end = text.find(END).map(|at| at + END.len());
+    let end = text.find(END).map(|index| index + END.len());
     let begin = text.find("-----BEGIN CERTIFICATE-----");
-    let part = begin.zip(end).and_then(|(begin, end)| text.get(begin..end));
-    let part =
-        part.ok_or_else(|| CommandError::Usage(format!("{file}: it holds no certificate")))?;
-    Ok(format!("{part}\n"))
+    let pem = begin.zip(end).and_then(|(begin, end)| text.get(begin..end));
+    let pem = pem.ok_or_else(|| CommandError::Usage(format!("{file}: it holds no certificate")))?;
+    Ok(format!("{pem}\n"))
 }
 
 /// Parses a timestamp, or a duration from now.
@@ -339,7 +343,7 @@ fn later(text: &str) -> Result<Timestamp, String> {
 }
 
 fn certificates(body: &Value, style: Style) -> String {
-    let head = [
+    let headers = [
         "ID",
         "STATUS",
         "DEVICE",
@@ -348,45 +352,47 @@ fn certificates(body: &Value, style: Style) -> String {
         "ORIGIN",
         "KNOWN SINCE",
     ];
-    let rows = items(body, "items").map(|one| {
+
+    let rows = items(body, "items").map(|record| {
         vec![
-            cell(one, "id"),
-            status(one),
-            cell(one, "device"),
-            cell(one, "not_after"),
-            cell(one, "last_used"),
-            cell(one, "origin"),
-            cell(one, "made_at"),
+            cell(record, "id"),
+            status(record),
+            cell(record, "device"),
+            cell(record, "not_after"),
+            cell(record, "last_used"),
+            cell(record, "origin"),
+            cell(record, "made_at"),
         ]
     });
-    columns(&head, rows.collect(), style.is_colored)
+    columns(&headers, rows.collect(), style.is_colored)
 }
 
-fn certificate(one: &Value, style: Style) -> String {
-    let policies = one["policies"].as_array().into_iter().flatten();
+fn certificate(record: &Value, style: Style) -> String {
+    let policies = record["policies"].as_array().into_iter().flatten();
     let policies: Vec<_> = policies
         .map(text)
-        .map(|name| match one["inline_policies"].get(&name) {
+        .map(|name| match record["inline_policies"].get(&name) {
             Some(_) => format!("{name} (inline)"),
             None => name,
         })
         .collect();
+
     let rows = vec![
-        ("id", cell(one, "id")),
-        ("status", status(one)),
-        ("device", cell(one, "device")),
+        ("id", cell(record, "id")),
+        ("status", status(record)),
+        ("device", cell(record, "device")),
         ("policies", Cell::new(&policies.join(", "))),
-        ("common name", cell(one, "common_name")),
-        ("serial", cell(one, "serial")),
-        ("issuer", cell(one, "issuer")),
-        ("valid from", cell(one, "not_before")),
-        ("expires", cell(one, "not_after")),
-        ("origin", cell(one, "origin")),
-        ("other devices", cell(one, "other_devices")),
-        ("client IDs", cell(one, "client_ids")),
-        ("known since", cell(one, "made_at")),
-        ("last change", cell(one, "changed_at")),
-        ("last used", cell(one, "last_used")),
+        ("common name", cell(record, "common_name")),
+        ("serial", cell(record, "serial")),
+        ("issuer", cell(record, "issuer")),
+        ("valid from", cell(record, "not_before")),
+        ("expires", cell(record, "not_after")),
+        ("origin", cell(record, "origin")),
+        ("other devices", cell(record, "other_devices")),
+        ("client IDs", cell(record, "client_ids")),
+        ("known since", cell(record, "made_at")),
+        ("last change", cell(record, "changed_at")),
+        ("last used", cell(record, "last_used")),
     ];
     pairs(rows, style.is_colored)
 }
@@ -397,16 +403,16 @@ pub(super) fn is_expired(certificate: &Value) -> bool {
     certificate["status"] == "active" && expiry.is_some_and(|expiry| expiry < clock::now())
 }
 
-fn status(one: &Value) -> Cell {
-    if is_expired(one) {
+fn status(record: &Value) -> Cell {
+    if is_expired(record) {
         return Cell::new("expired").colored(Color::Bad);
     }
-    let color = match one["status"].as_str() {
+    let color = match record["status"].as_str() {
         Some("active") => Color::Good,
         Some("revoked" | "inactive") => Color::Bad,
         _ => Color::None,
     };
-    cell(one, "status").colored(color)
+    cell(record, "status").colored(color)
 }
 
 fn months(body: &Value, style: Style) -> String {
@@ -423,42 +429,45 @@ fn revocation(until: Option<Timestamp>, block: bool) -> Value {
 }
 
 fn revocation_output(
-    done: &Value,
+    response: &Value,
     (until, block): (Option<Timestamp>, bool),
     style: Style,
 ) -> CommandOutput {
-    let mut printed = status_change_output(done, style);
+    let mut output = status_change_output(response, style);
     let end = until.map(|until| format!("until {}", until.rfc3339()));
     let end = end.or_else(|| block.then(|| "as long as its certificates are valid".to_owned()));
     if let Some(end) = end.filter(|_| !style.is_structured()) {
-        printed.out = format!("the device is blocked {end}\n");
+        output.out = format!("the device is blocked {end}\n");
     }
-    printed
+    output
 }
 
 /// Formats the changed certificates and the disconnected clients.
-fn status_change_output(done: &Value, style: Style) -> CommandOutput {
-    let names = |member: &str| -> Vec<String> {
-        let names = done[member].as_array().into_iter().flatten();
+fn status_change_output(response: &Value, style: Style) -> CommandOutput {
+    let names = |field: &str| -> Vec<String> {
+        let names = response[field].as_array().into_iter().flatten();
         names.map(text).collect()
     };
-    let certificates = done["certificates"].as_array().into_iter().flatten();
+    let certificates = response["certificates"].as_array().into_iter().flatten();
     let mut lines: Vec<_> = certificates
-        .map(|one| format!("{} is {}", text(&one["id"]), text(&one["status"])))
+        .map(|record| format!("{} is {}", text(&record["id"]), text(&record["status"])))
         .collect();
-    let (gone, left) = (names("disconnected"), names("remaining"));
-    if !gone.is_empty() {
-        lines.push(format!("disconnected: {}", gone.join(", ")));
+
+    let disconnected = names("disconnected");
+    let remaining = names("remaining");
+    if !disconnected.is_empty() {
+        lines.push(format!("disconnected: {}", disconnected.join(", ")));
     }
-    if !left.is_empty() {
-        let left = left.join(", ");
+    if !remaining.is_empty() {
+        let remaining = remaining.join(", ");
         lines.push(format!(
-            "still connected, because their node does not answer: {left}"
+            "still connected, because their node does not answer: {remaining}"
         ));
     }
+
     let note = lines.into_iter().map(|line| line + "\n").collect();
     let out = if style.is_structured() {
-        style.render(done, |_, _| String::new())
+        style.render(response, |_, _| String::new())
     } else {
         String::new()
     };

@@ -22,8 +22,8 @@ pub(super) async fn attach(
 
     let id = resolve_and_register(client, id).await?;
     let path = ["api", "v1", "certificates", &id, collection, policy];
-    let known = client.send(Method::PUT, &path, &[], document, None).await?;
-    Ok(stdout_output(style.render(&known, certificate)))
+    let record = client.send(Method::PUT, &path, &[], document, None).await?;
+    Ok(stdout_output(style.render(&record, certificate)))
 }
 
 pub(super) async fn detach(
@@ -34,6 +34,6 @@ pub(super) async fn detach(
 ) -> Result<CommandOutput, CommandError> {
     let id = resolve_and_register(client, id).await?;
     let path = ["api", "v1", "certificates", &id, "policies", policy];
-    let known = client.send(Method::DELETE, &path, &[], None, None).await?;
-    Ok(stdout_output(style.render(&known, certificate)))
+    let record = client.send(Method::DELETE, &path, &[], None, None).await?;
+    Ok(stdout_output(style.render(&record, certificate)))
 }

@@ -68,10 +68,11 @@ impl Client {
             Ok((
                 self.read(response)
                     .await
-                    .map_err(|_broken| "the response is incomplete")?,
+                    .map_err(|_error| "the response is incomplete")?,
                 error_type,
             ))
         };
+
         timeout(REQUEST_TIMEOUT, exchange)
             .await
             .map_err(|_elapsed| "no answer in time")?

@@ -178,19 +178,20 @@ pub(super) async fn node(
                 wait_for_node(client, node, is_drained).await?;
                 return safe_stop::after_drain(client, node).await;
             }
-            let found = find_node(client, node).await.ok().flatten();
-            let warning = found
+
+            let status = find_node(client, node).await.ok().flatten();
+            let warning = status
                 .as_ref()
                 .and_then(safe_stop::blocker)
-                .map_or_else(String::new, |why| format!("warning: {why}\n"));
+                .map_or_else(String::new, |reason| format!("warning: {reason}\n"));
             Ok(stderr_output(format!(
                 "the shards and clients of node {node} are moving to other nodes; `umbel ctl node list --watch` shows the progress\n{warning}"
             )))
         },
         NodeCommand::Change(NodeChange::Undrain { node }) => {
             change_node(client, node, "undrain", json!({})).await?;
-            let told = format!("node {node} accepts shards and clients again\n");
-            Ok(stderr_output(told))
+            let message = format!("node {node} accepts shards and clients again\n");
+            Ok(stderr_output(message))
         },
         NodeCommand::Change(NodeChange::Remove { node, force, wait }) => {
             remove(client, node, force, wait).await
@@ -204,9 +205,14 @@ pub(super) async fn shard(
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
     match command {
-        ShardCommand::List(ShardFilter { trouble, .. }) => {
+        ShardCommand::List(ShardFilter {
+            trouble: unhealthy_only,
+            ..
+        }) => {
             let mut shards = client.get(&["api", "v1", "cluster", "shards"], &[]).await?;
-            if trouble && let Some(items) = shards.get_mut("items").and_then(Value::as_array_mut) {
+            if unhealthy_only
+                && let Some(items) = shards.get_mut("items").and_then(Value::as_array_mut)
+            {
                 items.retain(|shard| shard["state"] != "ok");
             }
             Ok(stdout_output(style.render(&shards, show::shards)))
@@ -227,9 +233,10 @@ pub(super) async fn run(
 ) -> Result<CommandOutput, CommandError> {
     match command {
         ClusterCommand::JoinToken { ttl } => {
-            let (path, ttl) = (["api", "v1", "cluster", "tokens"], ttl.as_secs());
-            let made = post(client, &path, json!({ "ttl_seconds": ttl })).await?;
-            Ok(stdout_output(style.render(&made, show::token)))
+            let path = ["api", "v1", "cluster", "tokens"];
+            let ttl = ttl.as_secs();
+            let token = post(client, &path, json!({ "ttl_seconds": ttl })).await?;
+            Ok(stdout_output(style.render(&token, show::token)))
         },
         ClusterCommand::Repair(args) => Box::pin(repair::run(client, args, style)).await,
         ClusterCommand::Replicas { count } => settings::replicas(client, count, style).await,
@@ -254,25 +261,26 @@ async fn remove(
 ) -> Result<CommandOutput, CommandError> {
     // The command often runs against the node being removed, which exits as soon as the removal
     // completes.
-    let answers = wait
+    let is_serving_node = wait
         && find_node(client, node)
             .await?
             .as_ref()
-            .is_some_and(|found| found["is_me"] == true);
+            .is_some_and(|status| status["is_me"] == true);
     change_node(client, node, "remove", json!({ "force": force })).await?;
-    let lost = if force {
+
+    let loss_note = if force {
         format!("Data that only node {node} stored is lost: {LOCAL_DATA}.\n")
     } else {
         String::new()
     };
     if wait {
-        match wait_for_node(client, node, |found| found.is_none()).await {
-            Err(CommandError::NoResponse { .. }) if answers => {
+        match wait_for_node(client, node, |status| status.is_none()).await {
+            Err(CommandError::NoResponse { .. }) if is_serving_node => {
                 return Ok(stderr_output(format!(
-                    "node {node}, which received the request, is removed and has exited; run `umbel ctl node list` against another node\n{lost}"
+                    "node {node}, which received the request, is removed and has exited; run `umbel ctl node list` against another node\n{loss_note}"
                 )));
             },
-            watched => watched?,
+            result => result?,
         }
     } else if !force && find_node(client, node).await.ok().flatten().is_some() {
         return Ok(stderr_output(format!(
@@ -280,9 +288,10 @@ async fn remove(
              code 3); `umbel ctl node list --watch` shows the progress\n"
         )));
     }
+
     Ok(stderr_output(format!(
         "node {node} is removed from the cluster, and its ID is never reused. If it runs, it \
-         exits (exit code 3).\n{lost}To use its machine again, empty its data folder and let it join \
+         exits (exit code 3).\n{loss_note}To use its machine again, empty its data folder and let it join \
          with a new token.\n"
     )))
 }
@@ -310,7 +319,10 @@ pub(super) async fn post(
 async fn find_node(client: &Client, node: u64) -> Result<Option<Value>, CommandError> {
     let nodes = client.get(&["api", "v1", "cluster", "nodes"], &[]).await?;
     let items = nodes.get("items").and_then(Value::as_array);
-    let found = items.into_iter().flatten().find(|one| one["id"] == node);
+    let found = items
+        .into_iter()
+        .flatten()
+        .find(|status| status["id"] == node);
     Ok(found.cloned())
 }
 
@@ -320,26 +332,30 @@ async fn wait_for_node(
     node: u64,
     is_done: impl Fn(Option<&Value>) -> bool,
 ) -> Result<(), CommandError> {
-    let (began, mut progress) = (Instant::now(), Progress::start());
-    let mut unblocked_at = began;
+    let started = Instant::now();
+    let mut progress = Progress::start();
+    let mut unblocked_at = started;
+
     loop {
-        let found = find_node(client, node).await?;
-        if is_done(found.as_ref()) {
+        let status = find_node(client, node).await?;
+        if is_done(status.as_ref()) {
             return Ok(());
         }
-        let Some(found) = found else { return Ok(()) };
-        if found.get("draining") == Some(&Value::Bool(false)) {
+        let Some(status) = status else { return Ok(()) };
+
+        if status.get("draining") == Some(&Value::Bool(false)) {
             let detail = format!("the drain of node {node} was cancelled");
             return Err(CommandError::Refused {
                 status: 409,
                 detail,
             });
         }
-        match found.get("removal_blocked").and_then(Value::as_str) {
+
+        match status.get("removal_blocked").and_then(Value::as_str) {
             None => unblocked_at = Instant::now(),
-            Some(why) if unblocked_at.elapsed() > BLOCKED_TIMEOUT => {
+            Some(reason) if unblocked_at.elapsed() > BLOCKED_TIMEOUT => {
                 let detail = format!(
-                    "the removal is blocked: {why}. It continues once the cause is fixed. `umbel ctl node undrain {node}` cancels \
+                    "the removal is blocked: {reason}. It continues once the cause is fixed. `umbel ctl node undrain {node}` cancels \
                      it, and `umbel ctl node remove {node} --force` loses what remains of {LOCAL_DATA}"
                 );
                 return Err(CommandError::Refused {
@@ -349,7 +365,8 @@ async fn wait_for_node(
             },
             Some(_) => {},
         }
-        if began.elapsed() > DRAIN_TIMEOUT {
+
+        if started.elapsed() > DRAIN_TIMEOUT {
             let detail =
                 format!("node {node} is not done yet; the operation continues in the background");
             return Err(CommandError::Refused {
@@ -357,10 +374,11 @@ async fn wait_for_node(
                 detail,
             });
         }
+
         let [shards, replicas, clients] = ["owned", "copies", "connections"]
-            .map(|field| found.get(field).unwrap_or(&Value::Null));
+            .map(|field| status.get(field).unwrap_or(&Value::Null));
         // The data moves after the replicas, and the last reason describes that.
-        let handover = items(&found, "why").last().and_then(Value::as_str);
+        let handover = items(&status, "why").last().and_then(Value::as_str);
         match handover.filter(|_| *replicas == 0 && *clients == 0) {
             Some(handover) => progress.update(format_args!("node {node}: {handover}")),
             None => progress.update(format_args!(
@@ -373,13 +391,13 @@ async fn wait_for_node(
 
 /// Returns whether a node owns no shard and has no client. An unresponsive node is assumed to have
 /// clients, unless it is down.
-fn is_drained(found: Option<&Value>) -> bool {
-    found.is_none_or(|found| {
-        let is_empty = found["connections"] == 0 && !found["version"].is_null();
+fn is_drained(status: Option<&Value>) -> bool {
+    status.is_none_or(|status| {
+        let is_empty = status["connections"] == 0 && !status["version"].is_null();
         // A node of release 0.1 does not report `drained`.
-        let is_drained = found["drained"]
+        let is_drained = status["drained"]
             .as_bool()
-            .unwrap_or_else(|| found["owned"] == 0 && found["state"] != "draining");
-        is_drained && (is_empty || found["state"] == "down")
+            .unwrap_or_else(|| status["owned"] == 0 && status["state"] != "draining");
+        is_drained && (is_empty || status["state"] == "down")
     })
 }

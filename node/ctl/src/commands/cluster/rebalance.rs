@@ -35,14 +35,18 @@ pub(super) async fn run(
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
     let mut balance = read_balance(client).await?;
-    let (mut disconnected, mut progress) = (0, Progress::start());
-    let (mut best, mut stalled) = (number(&balance, "surplus"), 0);
-    while best > 0 && !args.dry_run {
+    let mut disconnected = 0;
+    let mut progress = Progress::start();
+    let mut lowest_surplus = number(&balance, "surplus");
+    let mut stalled = 0;
+
+    while lowest_surplus > 0 && !args.dry_run {
         if stalled == STEPS_WITHOUT_PROGRESS_MAX {
-            let why = "the clients return to their previous nodes: use a load balancer that prefers the node with the fewest \
+            let reason = "the clients return to their previous nodes: use a load balancer that prefers the node with the fewest \
                        connections, or set `cluster.gateway_address` for MQTT 5 clients";
-            return Err(stopped(disconnected, why));
+            return Err(stopped(disconnected, reason));
         }
+
         let path = ["api", "v1", "cluster", "connections", "rebalance"];
         let step = post(client, &path, json!({ "rate": args.rate })).await?;
         let moved = number(&step, "disconnected");
@@ -50,17 +54,24 @@ pub(super) async fn run(
         progress.update(format_args!(
             "disconnected {disconnected} clients; waiting for them to reconnect"
         ));
+
         // Absent clients lower the mean, so the next step would disconnect too many.
         let expected = total(&balance).saturating_sub(moved / 10);
         let Some(next) = wait_for_total(client, expected).await? else {
-            let why = "the clients of the last step have not reconnected within a minute";
-            return Err(stopped(disconnected, why));
+            let reason = "the clients of the last step have not reconnected within a minute";
+            return Err(stopped(disconnected, reason));
         };
         balance = next;
+
         let surplus = number(&balance, "surplus");
-        stalled = if surplus < best { 0 } else { stalled + 1 };
-        best = best.min(surplus);
+        stalled = if surplus < lowest_surplus {
+            0
+        } else {
+            stalled + 1
+        };
+        lowest_surplus = lowest_surplus.min(surplus);
     }
+
     if let Some(fields) = balance.as_object_mut() {
         fields.insert("disconnected".to_owned(), disconnected.into());
     }
@@ -77,8 +88,8 @@ async fn read_balance(client: &Client) -> Result<Value, CommandError> {
 
 /// Returns the balance once the cluster has `expected` connections, or `None` on timeout.
 async fn wait_for_total(client: &Client, expected: u64) -> Result<Option<Value>, CommandError> {
-    let began = Instant::now();
-    while began.elapsed() < RECONNECT_TIMEOUT {
+    let started = Instant::now();
+    while started.elapsed() < RECONNECT_TIMEOUT {
         sleep(POLL_INTERVAL).await;
         let balance = read_balance(client).await?;
         if total(&balance) >= expected {
@@ -88,10 +99,10 @@ async fn wait_for_total(client: &Client, expected: u64) -> Result<Option<Value>,
     Ok(None)
 }
 
-fn stopped(disconnected: u64, why: &str) -> CommandError {
+fn stopped(disconnected: u64, reason: &str) -> CommandError {
     CommandError::Refused {
         status: 409,
-        detail: format!("the rebalance stopped after {disconnected} disconnects, because {why}"),
+        detail: format!("the rebalance stopped after {disconnected} disconnects, because {reason}"),
     }
 }
 
@@ -119,6 +130,7 @@ fn describe(balance: &Value) -> String {
     let missing = list(balance, "missing_nodes").map(|node| {
         format!("node {node}: ignored, because it does not respond or is still joining\n")
     });
+
     let summary = match number(balance, "surplus") {
         0 => format!(
             "balanced; {} clients were disconnected\n",

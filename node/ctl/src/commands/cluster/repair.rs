@@ -56,6 +56,7 @@ pub(super) async fn run(
 
     let mut report = post(client, &path, body(false)).await?;
     copy_last_changes(&plan, &mut report);
+
     let skipped = items(&report, "skipped")
         .filter(|shard| shard["in_progress"] == false)
         .count();
@@ -69,6 +70,7 @@ pub(super) async fn run(
             detail,
         });
     }
+
     Ok(CommandOutput {
         out: style.render(&report, table),
         note: "The lost nodes are banned, and all shards are available. Stop no node until `umbel ctl shard list --trouble` is empty.\n".to_owned(),
@@ -93,6 +95,7 @@ fn copy_last_changes(plan: &Value, report: &mut Value) {
 async fn wait_for_shards(client: &Client, skipped: usize) -> Result<(), CommandError> {
     let deadline = Instant::now() + REPAIR_TIMEOUT;
     let mut progress = Progress::start();
+
     loop {
         let shards = client.get(&["api", "v1", "cluster", "shards"], &[]).await?;
         let waiting = items(&shards, "items")
@@ -101,6 +104,7 @@ async fn wait_for_shards(client: &Client, skipped: usize) -> Result<(), CommandE
         if waiting <= skipped {
             return Ok(());
         }
+
         if Instant::now() > deadline {
             let detail = format!(
                 "{waiting} shards are still unavailable, and the repair continues: see `umbel ctl shard list --trouble`"
@@ -134,6 +138,7 @@ fn table(report: &Value, _style: Style) -> String {
             Cell::new(loss),
         ]
     });
+
     let skipped = items(report, "skipped").map(|shard| {
         vec![
             cell(shard, "id"),
@@ -142,6 +147,7 @@ fn table(report: &Value, _style: Style) -> String {
             cell(shard, "why"),
         ]
     });
+
     let rows: Vec<_> = rows.chain(skipped).collect();
     if rows.is_empty() {
         return "no shard needs a rebuild\n".to_owned();

@@ -9,19 +9,20 @@ use crate::commands::{
 };
 
 pub(super) async fn check(client: &Client, node: u64) -> Result<CommandOutput, CommandError> {
-    let found = find_node(client, node)
+    let status = find_node(client, node)
         .await?
         .ok_or_else(|| CommandError::Refused {
             status: 404,
             detail: format!("there is no node {node}"),
         })?;
-    if found.get("safe_to_stop") == Some(&Value::Bool(true)) {
+    if status.get("safe_to_stop") == Some(&Value::Bool(true)) {
         return Ok(stderr_output(format!("node {node} is safe to stop\n")));
     }
-    let why = blocker(&found).unwrap_or("the server's release cannot check this");
+
+    let reason = blocker(&status).unwrap_or("the server's release cannot check this");
     Err(CommandError::Refused {
         status: 409,
-        detail: format!("do not stop node {node}: {why}"),
+        detail: format!("do not stop node {node}: {reason}"),
     })
 }
 
@@ -30,28 +31,33 @@ pub(super) async fn after_drain(client: &Client, node: u64) -> Result<CommandOut
     let drained = format!("node {node} owns no shard and has no client");
     let choices = format!("`umbel ctl node remove {node}`, or `umbel ctl node undrain {node}`");
     let deadline = Instant::now() + BLOCKED_TIMEOUT;
+
     loop {
         let list = client.get(&["api", "v1", "cluster", "nodes"], &[]).await?;
         let nodes = || items(&list, "items");
-        let Some(why) = nodes().find(|one| one["id"] == node).and_then(blocker) else {
+        let Some(reason) = nodes()
+            .find(|status| status["id"] == node)
+            .and_then(blocker)
+        else {
             let advice = stop_advice(&list, node);
             return Ok(stderr_output(format!("{drained}{advice} {choices}\n")));
         };
-        let detail = format!("{drained}, but do not stop it: {why}");
+        let detail = format!("{drained}, but do not stop it: {reason}");
 
         // One of two nodes is never safe to stop, but its removal starts with a drain.
         let is_pair = |role: &str| {
             nodes()
-                .filter(|one| items(one, "roles").any(|has| has == role))
+                .filter(|status| items(status, "roles").any(|name| name == role))
                 .count()
                 == 2
         };
-        let is_other_down = nodes().any(|one| one["id"] != node && one["state"] == "down");
+        let is_other_down = nodes().any(|status| status["id"] != node && status["state"] == "down");
         if !is_other_down && (is_pair("shards") || is_pair("voter")) {
             return Ok(stderr_output(format!(
                 "warning: {detail}. You can run {choices}\n"
             )));
         }
+
         if is_other_down || Instant::now() > deadline {
             return Err(CommandError::Refused {
                 status: 409,
@@ -64,8 +70,9 @@ pub(super) async fn after_drain(client: &Client, node: u64) -> Result<CommandOut
 
 /// The check covers one stop, and another drained node may be about to stop too.
 fn stop_advice(list: &Value, node: u64) -> String {
-    let is_other_drained = items(list, "items")
-        .any(|one| one["id"] != node && one["draining"] == true && one["state"] != "down");
+    let is_other_drained = items(list, "items").any(|status| {
+        status["id"] != node && status["draining"] == true && status["state"] != "down"
+    });
     if is_other_drained {
         format!(
             "\nwarning: another node is drained too, and stopping both can end a quorum. Run \

@@ -43,13 +43,13 @@ pub(super) async fn show_gossip_key(
 ) -> Result<CommandOutput, CommandError> {
     let key = gossip_key(client).await?;
     Ok(stdout_output(style.render(&key, |key, _| {
-        let made = text(&key["created_at"]);
+        let created_at = text(&key["created_at"]);
         if key.is_null() {
             "this node is standalone and has no gossip key\n".to_owned()
         } else if is_rotating(key) {
-            format!("the key created at {made} is replacing the previous key\n")
+            format!("the key created at {created_at} is replacing the previous key\n")
         } else {
-            format!("gossip is encrypted with the key created at {made}\n")
+            format!("gossip is encrypted with the key created at {created_at}\n")
         }
     })))
 }
@@ -62,9 +62,10 @@ pub(super) async fn rotate_gossip_key(
     client: &Client,
     wait: bool,
 ) -> Result<CommandOutput, CommandError> {
-    let before = get_field(&gossip_key(client).await?, "created_at");
+    let old_created_at = get_field(&gossip_key(client).await?, "created_at");
     let path = ["api", "v1", "cluster", "gossip-key", "rotate"];
     post(client, &path, json!({})).await?;
+
     if !wait {
         return Ok(stderr_output(
             "every node has a new key, encrypts gossip with it in 10 seconds, and refuses the old \
@@ -72,21 +73,24 @@ pub(super) async fn rotate_gossip_key(
                 .to_owned(),
         ));
     }
-    let (began, mut progress) = (Instant::now(), Progress::start());
+
+    let started = Instant::now();
+    let mut progress = Progress::start();
     loop {
         let key = gossip_key(client).await?;
         // A lagging node still reports the old key.
-        if get_field(&key, "created_at") != before && !is_rotating(&key) {
-            let done = "gossip is encrypted with a new key, and the old one is refused\n";
-            return Ok(stderr_output(done.to_owned()));
+        if get_field(&key, "created_at") != old_created_at && !is_rotating(&key) {
+            let message = "gossip is encrypted with a new key, and the old one is refused\n";
+            return Ok(stderr_output(message.to_owned()));
         }
-        if began.elapsed() > ROTATION_TIMEOUT {
+        if started.elapsed() > ROTATION_TIMEOUT {
             let detail = "the rotation is not finished yet; it continues in the background, and both keys work until then";
             return Err(CommandError::Refused {
                 status: 503,
                 detail: detail.to_owned(),
             });
         }
+
         progress.update("waiting until all nodes reject the old key (about 20s)");
         sleep(POLL_INTERVAL).await;
     }
@@ -95,24 +99,26 @@ pub(super) async fn rotate_gossip_key(
 /// Shows the setting, or changes it.
 pub(super) async fn replace_after(
     client: &Client,
-    after: Option<ReplaceAfter>,
+    delay: Option<ReplaceAfter>,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    if let Some(after) = after {
-        let seconds = match after {
+    if let Some(delay) = delay {
+        let seconds = match delay {
             ReplaceAfter::Never => None,
-            ReplaceAfter::Span(after) => Some(after.as_secs()),
+            ReplaceAfter::Span(delay) => Some(delay.as_secs()),
         };
         let path = ["api", "v1", "cluster", "replace-after"];
         post(client, &path, json!({ "seconds": seconds })).await?;
         let cluster = cluster(client).await?;
         return Ok(stderr_output(explain_replace_after(seconds, &cluster)));
     }
+
     let cluster = cluster(client).await?;
     let seconds = get_field(&cluster, "replace_after_seconds").as_u64();
     let note = explain_replace_after(seconds, &cluster);
-    let shown = json!({ "replace_after_seconds": seconds });
-    let out = style.render(&shown, |_, _| {
+
+    let body = json!({ "replace_after_seconds": seconds });
+    let out = style.render(&body, |_, _| {
         let text = seconds.map_or_else(|| "never".to_owned(), span);
         format!("{text}\n")
     });
@@ -136,6 +142,7 @@ pub(super) async fn replicas(
             "each shard gets {count} replicas, at most one per node; `umbel ctl shard list --trouble` shows the progress\n"
         )));
     }
+
     let count = replica_count(&cluster(client).await?);
     Ok(stdout_output(
         style.render(&json!({ "replicas": count }), |_, _| format!("{count}\n")),
@@ -154,7 +161,8 @@ fn explain_replace_after(seconds: Option<u64>, cluster: &Value) -> String {
     let Some(seconds) = seconds else {
         return "a node that is down keeps its replicas until it is removed\n".to_owned();
     };
-    let spare = match get_field(cluster, "nodes").as_u64() {
+
+    let spare_note = match get_field(cluster, "nodes").as_u64() {
         Some(nodes) if nodes <= replica_count(cluster) => {
             format!(
                 "; with {nodes} nodes there is no spare node, so this takes effect when you add one"
@@ -164,6 +172,6 @@ fn explain_replace_after(seconds: Option<u64>, cluster: &Value) -> String {
     };
     let span = span(seconds);
     format!(
-        "when a node is down for {span}, its replicas move to other nodes; it gets replicas again when it returns{spare}\n"
+        "when a node is down for {span}, its replicas move to other nodes; it gets replicas again when it returns{spare_note}\n"
     )
 }

@@ -11,10 +11,11 @@ use crate::commands::{
 const REASONS_MAX: usize = 3;
 
 pub(super) fn nodes(body: &Value, style: Style) -> String {
-    let head = [
+    let headers = [
         "NODE", "STATE", "META", "OWNS", "REPLICAS", "LAG", "CLIENTS", "ZONE", "ROLES", "ADDRESS",
         "VERSION", "NAME", "STOP", "WHY",
     ];
+
     let rows = items(body, "items").map(|node| {
         let is_me = node["is_me"].as_bool().unwrap_or_default();
         let id = format!("{}{}", text(&node["id"]), if is_me { "*" } else { "" });
@@ -39,11 +40,12 @@ pub(super) fn nodes(body: &Value, style: Style) -> String {
             Cell::new(&reasons(&node["why"])),
         ]
     });
-    columns(&head, rows.collect(), style.is_colored)
+
+    columns(&headers, rows.collect(), style.is_colored)
 }
 
 pub(super) fn shards(body: &Value, style: Style) -> String {
-    let head = ["SHARD", "STATE", "OWNER", "TERM", "REPLICAS", "LAG", "WHY"];
+    let headers = ["SHARD", "STATE", "OWNER", "TERM", "REPLICAS", "LAG", "WHY"];
     let rows = items(body, "items").map(|shard| {
         let owner = text(&shard["owner"]);
         let is_settled = shard["owner"] == shard["preferred"] || shard["preferred"].is_null();
@@ -55,20 +57,23 @@ pub(super) fn shards(body: &Value, style: Style) -> String {
                 Cell::new(&text).colored(Color::Warning)
             },
         };
-        let most = items(shard, "copies").filter_map(|copy| copy["lag"].as_u64());
-        let most = most.max().map_or(Value::Null, Value::from);
-        let copies: Vec<_> = items(shard, "copies").map(format_replica).collect();
+
+        let max_lag = items(shard, "copies").filter_map(|replica| replica["lag"].as_u64());
+        let max_lag = max_lag.max().map_or(Value::Null, Value::from);
+        let replicas: Vec<_> = items(shard, "copies").map(format_replica).collect();
+
         vec![
             cell(shard, "id"),
             state(&shard["state"]),
             owner,
             Cell::new(&term(&shard["term"])),
-            Cell::new(&copies.join(", ")),
-            lag(&most),
+            Cell::new(&replicas.join(", ")),
+            lag(&max_lag),
             Cell::new(&reasons(&shard["why"])),
         ]
     });
-    columns(&head, rows.collect(), style.is_colored)
+
+    columns(&headers, rows.collect(), style.is_colored)
 }
 
 /// Formats only the token, so that scripts can capture it.
@@ -84,18 +89,18 @@ fn term(value: &Value) -> String {
     changes.map_or_else(String::new, |changes| changes.to_string())
 }
 
-fn format_replica(copy: &Value) -> String {
-    format!("{} {}", text(&copy["node"]), text(&copy["role"]))
+fn format_replica(replica: &Value) -> String {
+    format!("{} {}", text(&replica["node"]), text(&replica["role"]))
 }
 
 fn state(value: &Value) -> Cell {
-    let word = text(value);
-    let color = match word.as_str() {
+    let name = text(value);
+    let color = match name.as_str() {
         "up" | "ok" => Color::Good,
         "down" | "unreachable" | "no-quorum" | "no-owner" => Color::Bad,
         _ => Color::Warning,
     };
-    Cell::new(&word).colored(color)
+    Cell::new(&name).colored(color)
 }
 
 /// Highlights a replica that lags far behind. A lag of one batch is normal.
@@ -118,15 +123,19 @@ fn list(value: &Value) -> String {
 
 /// Formats the first reasons. JSON output has all of them.
 fn reasons(value: &Value) -> String {
-    let words: Vec<_> = value.as_array().into_iter().flatten().map(text).collect();
-    let shown = words.iter().take(REASONS_MAX).cloned().collect::<Vec<_>>();
-    match words.len().saturating_sub(REASONS_MAX) {
+    let reasons: Vec<_> = value.as_array().into_iter().flatten().map(text).collect();
+    let shown = reasons
+        .iter()
+        .take(REASONS_MAX)
+        .cloned()
+        .collect::<Vec<_>>();
+    match reasons.len().saturating_sub(REASONS_MAX) {
         0 => shown.join("; "),
-        more => format!("{}; and {more} more", shown.join("; ")),
+        omitted => format!("{}; and {omitted} more", shown.join("; ")),
     }
 }
 
-fn joined(value: &Value, between: &str) -> String {
-    let words: Vec<_> = value.as_array().into_iter().flatten().map(text).collect();
-    words.join(between)
+fn joined(value: &Value, separator: &str) -> String {
+    let texts: Vec<_> = value.as_array().into_iter().flatten().map(text).collect();
+    texts.join(separator)
 }

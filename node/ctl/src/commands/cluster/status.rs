@@ -31,6 +31,7 @@ pub(crate) async fn run(client: &Client, style: Style) -> Result<CommandOutput, 
     else {
         return Err(CommandError::from_response(status, &body));
     };
+
     let cluster = tokio::join!(
         Box::pin(check(client, "nodes", "nodes", nodes)),
         Box::pin(check(client, "shards", "shards", shards)),
@@ -40,25 +41,26 @@ pub(crate) async fn run(client: &Client, style: Style) -> Result<CommandOutput, 
         Box::pin(check(client, "firmware", "artifact-status", firmware))
     );
     report.insert("cluster_checks".to_owned(), json!(cluster));
-    let shown = style.render(&body, table);
+
+    let output = style.render(&body, table);
     if status == 200 {
-        Ok(stdout_output(shown))
+        Ok(stdout_output(output))
     } else {
-        Err(CommandError::NotReady { shown })
+        Err(CommandError::NotReady { shown: output })
     }
 }
 
 async fn check(
     client: &Client,
     name: &str,
-    list: &str,
+    route: &str,
     assess: fn(&Value) -> (&'static str, String),
 ) -> Value {
     let mut path = vec!["api", "v1", "cluster"];
-    path.extend((!list.is_empty()).then_some(list));
+    path.extend((!route.is_empty()).then_some(route));
     let (state, detail) = match timeout(CLUSTER_TIMEOUT, client.get(&path, &[])).await {
         Ok(Ok(body)) => assess(&body),
-        Ok(Err(failure)) => ("unknown", failure.to_string()),
+        Ok(Err(error)) => ("unknown", error.to_string()),
         Err(_elapsed) => ("unknown", format!("no response within {CLUSTER_TIMEOUT:?}")),
     };
     json!({ "name": name, "state": state, "detail": detail })
@@ -69,16 +71,18 @@ fn nodes(body: &Value) -> (&'static str, String) {
     let problems: Vec<_> = problems
         .map(|node| format!("node {} is {}", node["id"], text(&node["state"])))
         .collect();
-    let all = items(body, "items").count();
+    let total = items(body, "items").count();
     let responding = items(body, "items")
         .filter(|node| node["state"] != "down" && node["state"] != "unreachable");
-    let up = format!("{} of {all} up", responding.count());
+    let up = format!("{} of {total} up", responding.count());
+
     let warnings = items(body, "items")
         .filter(|node| node["state"] == "up")
         .flat_map(|node| {
-            items(node, "why").map(move |why| format!("node {}: {}", node["id"], text(why)))
+            items(node, "why").map(move |reason| format!("node {}: {}", node["id"], text(reason)))
         });
     let problems: Vec<_> = problems.into_iter().chain(warnings).collect();
+
     if problems.is_empty() {
         return ("ok", up);
     }
@@ -98,6 +102,7 @@ fn shards(body: &Value) -> (&'static str, String) {
         .map(|(state, count)| format!("{count} {state}"))
         .collect();
     let mut detail = detail.join(", ");
+
     let state = if counts.contains_key("no-quorum") || counts.contains_key("no-owner") {
         detail.push_str(
             "; start the nodes that are down, or run `umbel ctl cluster repair` if they are lost",
@@ -130,6 +135,7 @@ fn quorum(cluster: &Value) -> (&'static str, String) {
     if cluster["id"].is_null() {
         return ("ok", "this node is standalone".to_owned());
     }
+
     let safe: Vec<_> = items(cluster, "safe_to_stop").map(text).collect();
     let mut details: Vec<_> = items(cluster, "warnings").map(text).collect();
     let is_ok = details.is_empty() && cluster["nodes_up"] == safe.len();
@@ -179,7 +185,7 @@ fn backups(body: &Value) -> (&'static str, String) {
 
 fn table(body: &Value, style: Style) -> String {
     let ok = || Cell::new("ok").colored(Color::Good);
-    let node = items(body, "checks").map(|check| {
+    let node_rows = items(body, "checks").map(|check| {
         let state = if check["ok"] != true {
             Cell::new("FAILS").colored(Color::Bad)
         } else if items(body, "warnings").any(|warning| *warning == check["detail"]) {
@@ -189,7 +195,8 @@ fn table(body: &Value, style: Style) -> String {
         };
         vec![cell(check, "name"), state, cell(check, "detail")]
     });
-    let cluster = items(body, "cluster_checks").map(|check| {
+
+    let cluster_rows = items(body, "cluster_checks").map(|check| {
         let state = match text(&check["state"]).as_str() {
             "ok" => ok(),
             "unavailable" => Cell::new("UNAVAILABLE").colored(Color::Bad),
@@ -197,21 +204,23 @@ fn table(body: &Value, style: Style) -> String {
         };
         vec![cell(check, "name"), state, cell(check, "detail")]
     });
-    let mut shown = columns(
+
+    let mut output = columns(
         &["CHECK", "STATE", "DETAIL"],
-        node.collect(),
+        node_rows.collect(),
         style.is_colored,
     );
     for warning in items(body, "warnings").filter_map(Value::as_str) {
         if items(body, "checks").all(|check| check["detail"] != warning) {
-            shown.extend(["warning: ", warning, "\n"]);
+            output.extend(["warning: ", warning, "\n"]);
         }
     }
-    shown
+
+    output
         + "\n"
         + &columns(
             &["CLUSTER", "STATE", "DETAIL"],
-            cluster.collect(),
+            cluster_rows.collect(),
             style.is_colored,
         )
 }

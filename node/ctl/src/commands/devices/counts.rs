@@ -19,13 +19,13 @@ pub(crate) async fn run(
     mut query: Vec<(&'static str, String)>,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let route = if let Some(by) = &filter.by {
+    let route = if let Some(group_by) = &filter.by {
         let limit = if filter.all {
             crate::commands::PAGE_SIZE
         } else {
             filter.limit
         };
-        query.push(("by", by.clone()));
+        query.push(("by", group_by.clone()));
         query.push(("limit", limit.min(crate::commands::PAGE_SIZE).to_string()));
         "counts"
     } else {
@@ -35,39 +35,43 @@ pub(crate) async fn run(
         }
         "count"
     };
-    let counted = client.get(&["api", "v1", "devices", route], &query).await?;
-    let shards = show::items(&counted, "missing_shards").filter_map(Value::as_u64);
+
+    let counts = client.get(&["api", "v1", "devices", route], &query).await?;
+    let shards = show::items(&counts, "missing_shards").filter_map(Value::as_u64);
     let note = missing_shards_note(&shards.collect());
     if !note.is_empty() {
-        let (count, note) = (
-            show::text(counted.get("count").unwrap_or(&Value::Null)),
-            note.trim_end(),
-        );
+        let count = show::text(counts.get("count").unwrap_or(&Value::Null));
+        let note = note.trim_end();
         return Err(CommandError::Incomplete(format!(
             "the count is incomplete (at least {count}): {note}"
         )));
     }
-    let out = style.render(&counted, if filter.by.is_some() { values } else { number });
+
+    let out = style.render(&counts, if filter.by.is_some() { values } else { number });
     Ok(crate::commands::stdout_output(out))
 }
 
-fn number(counted: &Value, _: Style) -> String {
-    format!("{}\n", show::text(&counted["count"]))
+fn number(counts: &Value, _: Style) -> String {
+    format!("{}\n", show::text(&counts["count"]))
 }
 
-fn values(counted: &Value, style: Style) -> String {
-    let by = show::text(&counted["by"]).to_uppercase();
-    let values = show::items(counted, "items");
+fn values(counts: &Value, style: Style) -> String {
+    let header = show::text(&counts["by"]).to_uppercase();
+    let values = show::items(counts, "items");
     let values = values.map(|item| vec![show::cell(item, "value"), show::cell(item, "count")]);
-    let more = [("others", "(others)"), ("without", "(none)")];
-    let more = more.into_iter().filter(|(name, _)| counted[*name] != 0);
-    let more = more.map(|(name, shown)| {
-        let shown = Cell::new(shown).colored(Color::Faint);
-        vec![shown, show::cell(counted, name)]
+
+    let extra_rows = [("others", "(others)"), ("without", "(none)")];
+    let extra_rows = extra_rows
+        .into_iter()
+        .filter(|(name, _)| counts[*name] != 0);
+    let extra_rows = extra_rows.map(|(name, label)| {
+        let label = Cell::new(label).colored(Color::Faint);
+        vec![label, show::cell(counts, name)]
     });
+
     columns(
-        &[&by, "DEVICES"],
-        values.chain(more).collect(),
+        &[&header, "DEVICES"],
+        values.chain(extra_rows).collect(),
         style.is_colored,
     )
 }

@@ -34,6 +34,7 @@ pub(super) async fn run(
         delete(client, id, args, 0).await?;
         return Ok(stderr_output(format!("{id} is deleted\n")));
     }
+
     let ids = Vec::from_iter(select(client, args).await?);
     let devices = confirm::devices(Some(ids.len() as u64));
     let result = |verb: &str| {
@@ -41,6 +42,7 @@ pub(super) async fn run(
             format!("{verb} {devices}\n")
         }))
     };
+
     if args.dry_run {
         return Ok(result("would delete"));
     }
@@ -54,34 +56,39 @@ pub(super) async fn run(
         style,
         &format!("This deletes {devices}. It cannot be undone."),
     )?;
-    let (mut progress, mut deleted) = (Progress::start(), 0);
-    let (mut status, mut errors) = (404, Vec::new());
+
+    let mut progress = Progress::start();
+    let mut deleted = 0;
+    let mut status = 404;
+    let mut errors = Vec::new();
     for batch in ids.chunks(CONCURRENCY) {
         let results = join_all(batch.iter().map(|id| delete(client, id, args, RETRIES_MAX))).await;
         for (id, result) in batch.iter().zip(results) {
-            let Err(failure) = result else {
+            let Err(error) = result else {
                 deleted += 1;
                 continue;
             };
-            errors.push(format!("{id}: {failure}"));
-            if failure.status() != 404 {
-                status = failure.status();
+            errors.push(format!("{id}: {error}"));
+            if error.status() != 404 {
+                status = error.status();
             }
         }
+
         // Any failure but a missing device would probably repeat for all the others.
         if status != 404 {
             break;
         }
         progress.update(format_args!("deleted {deleted} of {devices}"));
     }
+
     if errors.is_empty() {
         return Ok(result("deleted"));
     }
-    let refused = format!("deleted only {deleted} of {devices}\n{}", errors.join("\n"));
+    let message = format!("deleted only {deleted} of {devices}\n{}", errors.join("\n"));
     Err(CommandError::Partial {
         shown: String::new(),
         status,
-        refused,
+        refused: message,
     })
 }
 
@@ -96,25 +103,27 @@ async fn select(client: &Client, args: &DeleteArgs) -> Result<BTreeSet<String>, 
             "the query is empty: to delete all devices, use -q '*'".to_owned(),
         ));
     }
-    let found = list(
+
+    let listing = list(
         client,
         &DEVICES,
         vec![("q", query.clone())],
         DEVICES_MAX + 1,
     )
     .await?;
-    if found.items.len() > DEVICES_MAX {
+    if listing.items.len() > DEVICES_MAX {
         return Err(CommandError::Usage(format!(
             "more than {DEVICES_MAX} devices match: use a narrower query"
         )));
     }
-    if !found.missing.is_empty() {
+    if !listing.missing.is_empty() {
         return Err(CommandError::Incomplete(format!(
             "nothing was deleted: {}",
-            missing_shards_note(&found.missing).trim_end()
+            missing_shards_note(&listing.missing).trim_end()
         )));
     }
-    Ok(found
+
+    Ok(listing
         .items
         .iter()
         .map(|device| text(&device["id"]))
@@ -131,6 +140,7 @@ async fn delete(
     // Older releases reject these parameters.
     query.extend(args.retained.then(|| ("retained", "true".to_owned())));
     query.extend(args.history.then(|| ("history", "true".to_owned())));
+
     loop {
         let reply = client
             .request(Method::DELETE, &path(id), &query, None, None)

@@ -60,6 +60,7 @@ fn describe(erasure: &Value) -> String {
     } else {
         "not scrubbed yet (see `history.scrub_interval`)"
     };
+
     format!(
         "the history of {} before {} is erased; its purge from the history stores is {state}\n\
          the Raft logs and state files are {scrub}\n\

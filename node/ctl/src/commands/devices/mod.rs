@@ -43,6 +43,7 @@ pub(super) async fn run(
             ));
         },
     };
+
     match command {
         DeviceCommand::List(filter) => list_devices(client, &filter, style).await,
         DeviceCommand::Get { id } => Box::pin(get(client, &id, style)).await,
@@ -63,7 +64,7 @@ async fn list_devices(
     let mut query = Vec::new();
     query.extend(filter.state.iter().map(|state| ("state", state.clone())));
     query.extend(filter.tag.iter().map(|tag| ("tag", tag.clone())));
-    let texts = [
+    let filters = [
         ("q", &filter.query),
         ("q", &filter.wanted),
         ("search", &filter.search),
@@ -72,9 +73,10 @@ async fn list_devices(
         ("site", &filter.site),
         ("region", &filter.region),
     ];
-    for (name, text) in texts {
+    for (name, text) in filters {
         query.extend(text.iter().map(|text| (name, text.clone())));
     }
+
     if filter.count || filter.by.is_some() {
         return counts::run(client, filter, query, style).await;
     }
@@ -93,13 +95,14 @@ async fn create(
         .then(|| Request::prepare(id, args.credentials))
         .transpose()?;
     let record = Json::Object(args.fields.into_record()).to_text();
-    let issue = format!("umbel ctl certificate create {id}");
+    let issue_command = format!("umbel ctl certificate create {id}");
+
     let reply = client.put_new(&path(id), record).await?;
     match reply.status {
         200..300 => {},
         412 => {
             let detail = format!(
-                "device {id} already exists: use `umbel ctl device edit {id}` or `{issue}`"
+                "device {id} already exists: use `umbel ctl device edit {id}` or `{issue_command}`"
             );
             return Err(CommandError::Refused {
                 status: 412,
@@ -108,14 +111,15 @@ async fn create(
         },
         status => return Err(CommandError::from_response(status, &reply.body)),
     }
+
     let Some(request) = request else {
         return Ok(stdout_output(style.render(&json!({ "id": id }), |_, _| {
             format!("device {id} created\n")
         })));
     };
-    request.issue(client, style).await.map_err(|failure| {
+    request.issue(client, style).await.map_err(|error| {
         CommandError::Incomplete(format!(
-            "device {id} was created without a certificate: {failure}\nRetry with `{issue}`"
+            "device {id} was created without a certificate: {error}\nRetry with `{issue_command}`"
         ))
     })
 }
@@ -143,6 +147,7 @@ async fn edit(
         },
         None => Json::Object(patch),
     };
+
     if let Some(query) = &args.query {
         return Box::pin(rollouts::edit(client, query, patch, args.bulk, style)).await;
     }
@@ -193,6 +198,7 @@ impl Fields {
                 set(&mut record, path, value);
             }
         }
+
         for (map, entries) in [("tags", self.tag), ("attributes", self.attribute)] {
             for (name, value) in entries {
                 set(&mut record, &[map, &name], text(value));

@@ -13,7 +13,7 @@ use crate::{
 };
 
 pub(super) fn devices(body: &Value, style: Style) -> String {
-    let head = [
+    let headers = [
         "ID",
         "STATE",
         "SINCE",
@@ -23,6 +23,7 @@ pub(super) fn devices(body: &Value, style: Style) -> String {
         "REGION",
         "LAST SEEN",
     ];
+
     let rows = items(body, "items").map(|device| {
         vec![
             cell(device, "id"),
@@ -35,7 +36,7 @@ pub(super) fn devices(body: &Value, style: Style) -> String {
             cell(device, "last_seen"),
         ]
     });
-    columns(&head, rows.collect(), style.is_colored)
+    columns(&headers, rows.collect(), style.is_colored)
 }
 
 pub(super) fn device(device: &Value, style: Style) -> String {
@@ -58,7 +59,8 @@ pub(super) fn device(device: &Value, style: Style) -> String {
         ("epoch", cell(device, "epoch")),
         ("known since", cell(device, "created_at")),
     ];
-    let at = &device["location"];
+
+    let location = &device["location"];
     let blocked = device["blocked_until"].as_str();
     rows.extend(blocked.map(|until| {
         (
@@ -66,13 +68,14 @@ pub(super) fn device(device: &Value, style: Style) -> String {
             Cell::new(&clock::with_age(until, clock::now())),
         )
     }));
+
     let inventory = [
         ("relay", &device["relay"]),
         ("maintenance", &device["maintenance"]),
-        ("zone", &at["zone"]),
-        ("floor", &at["floor"]),
-        ("place", &at["description"]),
-        ("position", &at["gps"]),
+        ("zone", &location["zone"]),
+        ("floor", &location["floor"]),
+        ("place", &location["description"]),
+        ("position", &location["gps"]),
         ("firmware", &device["firmware_version"]),
         ("capabilities", &device["capabilities"]),
         ("models", &device["cv_model_versions"]),
@@ -90,6 +93,7 @@ pub(super) fn device(device: &Value, style: Style) -> String {
                 },
             }),
     );
+
     let session = &device["session"];
     if session.is_object() {
         rows.extend([
@@ -102,6 +106,7 @@ pub(super) fn device(device: &Value, style: Style) -> String {
             ("principal", cell(session, "principal")),
         ]);
     }
+
     if let Some(fields) = device.get("unavailable") {
         rows.push(("lookup failed", names(fields).colored(Color::Warning)));
     }

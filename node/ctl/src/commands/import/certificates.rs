@@ -82,12 +82,14 @@ impl Import {
                     Ok(Action::Withdraw(status.max(Status::Inactive))),
                 ));
             }
+
             if let Ok(certificate) = certificate {
                 self.predict_connects(&key, certificate, &report)?;
                 self.list_inline_edits(&key, &report)?;
             }
             self.record(key, report, Entry::Imported)?;
         }
+
         for (key, report) in self.submit(withdrawals).await? {
             self.list_findings(&key, &report)?;
         }
@@ -116,6 +118,7 @@ impl Import {
             .describe(DESCRIBE_CERTIFICATE, string(summary, "/certificateId"))
             .await?;
         let list = operation("ListPrincipalThings", "/principals/things", "things");
+
         Ok(SourceCertificate {
             pem: string(&description, "/certificatePem").to_owned(),
             status: status_of(&description),
@@ -197,6 +200,7 @@ impl Import {
             .filter(|name| skipped_things.contains(name) || is_imported(THING, name))
             .cloned()
             .collect();
+
         let mut policies = BTreeMap::new();
         for name in certificate.policies.iter().map(|name| policy_name(name)) {
             if is_imported(POLICY, &name) {
@@ -215,6 +219,7 @@ impl Import {
             // Umbel may trust its CA, so it needs the status. The remaining policies could lack a `Deny`.
             policies.clear();
         }
+
         Ok(Action::Certificate(CertificateCopy {
             pem: certificate.pem.clone(),
             status: certificate.status,
@@ -265,6 +270,7 @@ fn unfit_for_inline(
             }
         }
     }
+
     unfit.into_iter().collect()
 }
 

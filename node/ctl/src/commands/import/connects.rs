@@ -28,18 +28,21 @@ impl Import {
         let is_active = certificate.status == Status::Active;
         let to_entry = |obstacle: Option<String>| match obstacle {
             None => Entry::Imported,
-            Some(why) if is_active => Entry::Failed(Failure::Rejected(format!("{key}: {why}"))),
-            Some(why) => Entry::Failed(Failure::Skipped(format!("{key}: {why}"))),
+            Some(reason) if is_active => {
+                Entry::Failed(Failure::Rejected(format!("{key}: {reason}")))
+            },
+            Some(reason) => Entry::Failed(Failure::Skipped(format!("{key}: {reason}"))),
         };
+
         for thing in &certificate.things {
             let obstacle = self
                 .obstacle(report, Some(thing))
                 .or_else(|| self.client_id_obstacle(certificate, report, thing));
-            if let Some(why) = obstacle
+            if let Some(reason) = obstacle
                 .as_ref()
                 .filter(|_| is_active && report.failure.is_none())
             {
-                self.warning(key, &format!("it cannot connect as {thing}: {why}"))?;
+                self.warning(key, &format!("it cannot connect as {thing}: {reason}"))?;
             }
             self.update_device(thing, to_entry(obstacle))?;
         }
@@ -52,8 +55,8 @@ impl Import {
         } else {
             Some("its policy allows this client ID, but it is attached to another thing: attach it to this one too".to_owned())
         };
-        if let Some(why) = obstacle.as_ref().filter(|_| certificate.things.is_empty()) {
-            let detail = format!("it cannot connect: {why}");
+        if let Some(reason) = obstacle.as_ref().filter(|_| certificate.things.is_empty()) {
+            let detail = format!("it cannot connect: {reason}");
             if certificate.policies.is_empty() {
                 return self.warning(key, &detail);
             }
@@ -79,13 +82,13 @@ impl Import {
 
     /// Returns the reason why a certificate cannot connect.
     fn obstacle(&self, report: &Report, thing: Option<&str>) -> Option<String> {
-        if let Some(why) = report
+        if let Some(reason) = report
             .failure
             .as_ref()
             .map(Failure::detail)
             .or(report.unusable.as_deref())
         {
-            return Some(why.to_owned());
+            return Some(reason.to_owned());
         }
         if thing
             .is_some_and(|thing| !names_in(&report.fields, THING).any(|(name, _)| name == thing))
@@ -116,6 +119,7 @@ impl Import {
             .into_iter()
             .map(|document| document.replace(COMMON_NAME, replacement))
             .collect();
+
         let others: Vec<String> = documents
             .iter()
             .map(String::as_str)
@@ -129,6 +133,7 @@ impl Import {
             let deny = json!({"Effect": "Deny", "Action": "iot:Connect", "Resource": resource});
             documents.push(json!({"Version": "2012-10-17", "Statement": [deny]}).to_string());
         }
+
         let policy = Policy::merge(documents.iter().map(String::as_str).flat_map(Policy::parse));
         let device = DeviceId::parse(thing).ok()?;
         (!policy.can_connect(Some(&device))).then(|| {
@@ -161,7 +166,7 @@ impl Import {
         if self
             .state
             .get(DEVICE, thing)
-            .is_some_and(|known| rank(known) >= rank(&entry))
+            .is_some_and(|existing| rank(existing) >= rank(&entry))
         {
             return Ok(());
         }
@@ -190,6 +195,7 @@ impl Import {
                 problems.push((Key::new(PATTERN, pattern), detail));
             }
         }
+
         problems
             .iter()
             .try_for_each(|(key, detail)| self.problem(key, detail))
@@ -202,11 +208,12 @@ impl Import {
             .all(THING)
             .map(|(name, _)| Key::new(DEVICE, name))
             .collect();
+
         let mut devices = 0;
         for key in &things {
             match self.state.get(DEVICE, &key.name).cloned() {
-                Some(Entry::Failed(Failure::Rejected(why))) => {
-                    self.problem(key, &format!("it cannot connect with {why}"))?;
+                Some(Entry::Failed(Failure::Rejected(reason))) => {
+                    self.problem(key, &format!("it cannot connect with {reason}"))?;
                 },
                 Some(Entry::Failed(failure)) => {
                     self.warning(
@@ -224,6 +231,7 @@ impl Import {
                 )?,
             }
         }
+
         if self.state.all(CERTIFICATE).next().is_none() {
             return Ok(());
         }

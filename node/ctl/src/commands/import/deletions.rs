@@ -26,6 +26,7 @@ impl Import {
         if self.state.position.unlisted.contains(kind) {
             return Ok(());
         }
+
         let is_paged = [THING, CERTIFICATE].contains(&kind);
         let local = if is_paged {
             let (page, next) = self
@@ -45,6 +46,7 @@ impl Import {
             .map(|name| (Key::new(kind, name), Ok(Action::CheckOrigin)))
             .collect::<Vec<_>>();
         let obsolete = self.find_obsolete(unseen).await?;
+
         if kind == THING {
             let shadows = obsolete
                 .iter()
@@ -127,6 +129,7 @@ impl Import {
             },
             _ => return Ok(false),
         };
+
         match self.source.get(describe, &[name]).await {
             // `GetTopicRule` has no `ResourceNotFoundException`, and reports a missing rule as unauthorized.
             Err(CommandError::Refused { status: 401, .. }) if key.kind == RULE => Ok(true),

@@ -31,6 +31,7 @@ impl Import {
         let mut reports = Vec::new();
         let mut batch = Vec::new();
         let mut bytes = 0;
+
         for (key, action) in planned {
             let text = action.and_then(|action| encode(&key, action));
             failures.push((key, text.as_ref().err().cloned()));
@@ -48,8 +49,8 @@ impl Import {
         let mut reports = reports.into_iter().map(|report| {
             let mut report = self.within_limits(report);
             // `Rejected` deactivates dependent certificates. A limit or an old node is no reason for that.
-            if let Some(Failure::Rejected(why)) = &report.failure {
-                report.failure = Some(Failure::Skipped(why.clone()));
+            if let Some(Failure::Rejected(reason)) = &report.failure {
+                report.failure = Some(Failure::Skipped(reason.clone()));
             }
             report
         });
@@ -74,13 +75,14 @@ impl Import {
         for limit in &report.limits {
             let used = limit.used + planned.get(&limit.unit).copied().unwrap_or(0);
             if limit.needed > 0 && used + limit.needed > limit.max {
-                let why = format!(
+                let reason = format!(
                     "the catalog is full: it holds at most {} {}",
                     limit.max, limit.unit
                 );
-                return Failure::Rejected(why).into();
+                return Failure::Rejected(reason).into();
             }
         }
+
         for limit in &report.limits {
             *planned.entry(limit.unit.clone()).or_default() += limit.needed;
         }
@@ -91,6 +93,7 @@ impl Import {
         if batch.is_empty() {
             return Ok(Vec::new());
         }
+
         let body = format!(
             r#"{{"run":{},"items":[{}]}}"#,
             json!(self.run),
@@ -106,8 +109,8 @@ impl Import {
             .await
         {
             Err(CommandError::Refused { detail, .. }) if detail.contains("unknown field `run`") => {
-                let why = "the node runs release 0.3: upgrade it, or import with the `umbel` program of that release";
-                return Err(CommandError::Incomplete(why.to_owned()));
+                let reason = "the node runs release 0.3: upgrade it, or import with the `umbel` program of that release";
+                return Err(CommandError::Incomplete(reason.to_owned()));
             },
             response => response?,
         };
@@ -136,13 +139,13 @@ impl Import {
     }
 
     pub(super) async fn local_list(&self, collection: &str) -> Outcome<Vec<Value>> {
-        let (mut all, mut cursor) = self.local_page(collection, None).await?;
+        let (mut items, mut cursor) = self.local_page(collection, None).await?;
         while cursor.is_some() {
-            let (more, next) = self.local_page(collection, cursor).await?;
-            all.extend(more);
+            let (page, next) = self.local_page(collection, cursor).await?;
+            items.extend(page);
             cursor = next;
         }
-        Ok(all)
+        Ok(items)
     }
 
     /// Retries while the cluster is busy or unreachable.

@@ -51,6 +51,7 @@ impl Import {
                 Ok(Action::CheckOrigin),
             )
         });
+
         for (key, report) in self.submit(checks.collect()).await? {
             self.list_findings(&key, &report)?;
             if report.failure.is_none() && !report.obsolete.contains(&key) {
@@ -104,6 +105,7 @@ impl Import {
                 groups.push(group);
             }
         }
+
         let attributes = serde_json::from_value::<Option<_>>(at(thing, "/attributes").clone());
         Ok(Action::Thing(Thing {
             type_name: thing_type(thing),
@@ -122,8 +124,8 @@ impl Import {
             "/api/things/shadow/ListNamedShadowsForThing/{}?pageSize=100",
             "results",
         );
-        let listed = unless_fatal(self.source.all(list, &[name]).await)?;
-        let paths = listed
+        let shadow_names = unless_fatal(self.source.all(list, &[name]).await)?;
+        let paths = shadow_names
             .iter()
             .flatten()
             .map(|shadow| format!("{name}/{}", string(shadow, "")));
@@ -140,9 +142,10 @@ impl Import {
                 present.push(path);
             }
         }
+
         planned.push((
             Key::new(THING, name),
-            listed.map(|_| Action::CompareShadows(present)),
+            shadow_names.map(|_| Action::CompareShadows(present)),
         ));
         Ok(planned)
     }

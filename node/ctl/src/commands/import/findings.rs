@@ -93,11 +93,11 @@ impl Import {
             "warnings_file": state.warnings.path.display().to_string(),
         });
 
-        let shown = style.render(&summary, |summary, _| render(summary));
+        let output = style.render(&summary, |summary, _| render(summary));
         match position.problems {
-            0 => Ok(stdout_output(shown)),
+            0 => Ok(stdout_output(output)),
             count => Err(CommandError::Unsuccessful {
-                shown,
+                shown: output,
                 why: format!(
                     "{count} item(s) need attention; {} lists all of them",
                     state.problems.path.display()
@@ -119,6 +119,7 @@ fn render(summary: &Value) -> String {
             .map(|line| format!("  {}", text(line)))
             .collect()
     };
+
     let [imported, deleted] = if summary["dry_run"] == true {
         ["Would import:", "Would delete:"]
     } else {

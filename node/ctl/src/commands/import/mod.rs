@@ -169,6 +169,7 @@ async fn import(args: &AwsArgs, style: Style) -> Outcome<CommandOutput> {
     let target = Target::resolve(&args.destination.connection)?;
     let client = Client::for_target(&target)?;
     client.get(&["api", "v1", "me"], &[]).await?;
+
     let source = Source::connect(args).await?;
     let run = Run {
         source: source.identify().await?,
@@ -199,6 +200,7 @@ async fn import(args: &AwsArgs, style: Style) -> Outcome<CommandOutput> {
         };
         CommandError::Incomplete(format!("{error}\n{advice}"))
     })?;
+
     import.list_interruption()?;
     import.state.finish().map_err(state_error)?;
     import.summary(style)
@@ -237,7 +239,7 @@ fn state_error(error: impl Display) -> CommandError {
 fn at<'a>(value: &'a Value, pointer: &str) -> &'a Value {
     value
         .pointer(pointer)
-        .filter(|found| *found != "")
+        .filter(|field| *field != "")
         .unwrap_or_default()
 }
 

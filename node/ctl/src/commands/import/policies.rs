@@ -68,6 +68,7 @@ impl Import {
             return Ok(());
         }
         self.state.position.prefers_inline = true;
+
         // An inline copy would hide the changes that users have made to the catalog policy.
         for policy in self.local_list("policies").await? {
             self.remember(
@@ -109,6 +110,7 @@ impl Import {
                 !(self.options.delete && Box::pin(self.can_move_inline(name, stored)).await?)
             );
         }
+
         let count = position.counts.get(POLICY).copied().unwrap_or(0);
         if count >= SHARED_MAX {
             return Ok(false);
@@ -138,6 +140,7 @@ impl Import {
         if !self.options.delete {
             return Ok(());
         }
+
         let planned: Vec<_> = self
             .state
             .all(EXISTING)
@@ -167,6 +170,7 @@ impl Import {
                     self.problem(&key, problem)?;
                 }
             }
+
             planned.push((
                 key,
                 policy.map(|policy| Action::Resource {

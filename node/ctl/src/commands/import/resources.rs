@@ -51,6 +51,7 @@ impl Import {
             });
             (Key::new(TYPE, string(summary, "/thingTypeName")), Ok(resource(&spec, Vec::new())))
         });
+
         for (key, report) in self.submit(planned.collect()).await? {
             self.record(key, report, Entry::Imported)?;
         }
@@ -65,6 +66,7 @@ impl Import {
         );
         let names = names_at(&self.source.all(list, &[]).await?, "/groupName");
         let groups = read_each(&names, |name| self.read_group(name)).await?;
+
         let mut waiting = Vec::new();
         for (name, group) in names.iter().zip(groups) {
             match group {
@@ -77,16 +79,17 @@ impl Import {
 
         // Each round copies one level of the hierarchy. The last one reports the groups without a parent.
         while !waiting.is_empty() {
-            let (mut ready, mut later): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|group| {
-                group
-                    .parent()
-                    .is_none_or(|parent| self.state.get(GROUP, parent).is_some())
-            });
+            let (mut ready, mut deferred): (Vec<_>, Vec<_>) =
+                waiting.into_iter().partition(|group| {
+                    group
+                        .parent()
+                        .is_none_or(|parent| self.state.get(GROUP, parent).is_some())
+                });
             if ready.is_empty() {
-                ready.append(&mut later);
+                ready.append(&mut deferred);
             }
             Box::pin(self.copy_groups(&ready)).await?;
-            waiting = later;
+            waiting = deferred;
         }
         Ok(())
     }
@@ -118,6 +121,7 @@ impl Import {
                         self.state.dependency(GROUP, parent)?;
                         requires.push(Key::new(GROUP, parent));
                     }
+
                     let properties = at(&group.description, "/thingGroupProperties");
                     let spec = json!({
                         "description": at(properties, "/thingGroupDescription"),
@@ -138,11 +142,12 @@ impl Import {
                 self.remember(key, Entry::Imported)?;
                 continue;
             }
-            let own = report
+
+            let own_policies = report
                 .fields
                 .get("policies")
                 .and_then(|text| serde_json::from_str(text).ok());
-            let mut policies: Vec<String> = own.unwrap_or_default();
+            let mut policies: Vec<String> = own_policies.unwrap_or_default();
             policies.extend_from_slice(
                 self.state
                     .group_policies(GROUP, group.parent().unwrap_or_default()),
@@ -189,13 +194,13 @@ impl Import {
         };
 
         let mut policies = default_policies(&mut document);
-        let parts = document.get_mut("Resources").and_then(Value::as_object_mut);
-        for (_, part) in parts.into_iter().flatten() {
-            if let Some(Value::String(name)) = part.pointer_mut("/Properties/PolicyName") {
+        let resources = document.get_mut("Resources").and_then(Value::as_object_mut);
+        for (_, definition) in resources.into_iter().flatten() {
+            if let Some(Value::String(name)) = definition.pointer_mut("/Properties/PolicyName") {
                 policies.push(name.clone());
                 *name = policy_name(name);
             }
-            let Some(inline) = part.pointer_mut("/Properties/PolicyDocument") else {
+            let Some(inline) = definition.pointer_mut("/Properties/PolicyDocument") else {
                 continue;
             };
             match import_policy_document(inline, self.run.source.arn_scope()) {
@@ -219,6 +224,7 @@ impl Import {
             self.problem(&Key::new("renewal", &key.name), "certificates from this template expire after one year: make the firmware renew them, and add `--ignore renewal`",
             )?;
         }
+
         let spec = json!({
             "document": document,
             "description": at(template, "/description"),
@@ -243,6 +249,7 @@ impl Import {
             Err(CommandError::Refused { status: 404, .. }) => return Ok(()),
             result => unless_fatal(result)?,
         };
+
         let action = switches.map(|switches| {
             let enabled = EventType::ALL
                 .map(EventType::as_str)
@@ -258,6 +265,7 @@ impl Import {
         let mut report = self.submit_one(&key, action).await?;
         // Other sources enable further types. A rule whose type is off gets its own warning.
         report.warnings.clear();
+
         let enabled = report.fields.iter().filter(|(_, value)| *value == "true");
         self.state.position.events = enabled.map(|(name, _)| name.to_uppercase()).collect();
         if report.fields.is_empty() {
@@ -272,6 +280,7 @@ impl Import {
             .iter()
             .map(|sink| (string(sink, "/name").to_owned(), at(sink, "/spec").clone()))
             .collect();
+
         let list = operation("ListTopicRules", "/rules?maxResults=250", "rules");
         let names = names_at(&self.optional_list(RULE, list).await?, "/ruleName");
         let rules = read_each(&names, |name| self.source.describe(GET_RULE, name)).await?;
@@ -293,6 +302,7 @@ impl Import {
         }
 
         Box::pin(self.test_sinks(&mut plans, &sinks)).await?;
+
         for (plan, (key, mut report)) in plans.into_iter().zip(self.submit(planned).await?) {
             let enabled = &self.state.position.events;
             if !plan.events.is_empty() && !plan.events.iter().any(|name| enabled.contains(*name)) {
@@ -301,6 +311,7 @@ impl Import {
                     plan.events.join(" or ")
                 ));
             }
+
             // A user who has set `any_device` has followed the advice.
             let is_decided = report.fields.contains_key("any_device");
             report.problems.extend(
@@ -316,7 +327,7 @@ impl Import {
 
     /// Tests each destination once. Omits webhooks, because their consumers would get a test event.
     async fn test_sinks(&mut self, plans: &mut [RulePlan], sinks: &[NamedSink]) -> Outcome {
-        let mut users = BTreeMap::<_, Vec<usize>>::new();
+        let mut plans_by_sink = BTreeMap::<_, Vec<usize>>::new();
         for (index, plan) in plans.iter().enumerate() {
             for action in aws::actions(&plan.spec) {
                 let sink = string(action, "/sink");
@@ -325,7 +336,7 @@ impl Import {
                     .any(|(name, spec)| name == sink && at(spec, "/type") != "webhook");
                 if is_testable && at(&plan.spec, "/disabled") != true {
                     let resource = at(action, "/resource").as_str().map(str::to_owned);
-                    users
+                    plans_by_sink
                         .entry((Key::new("sink", sink), resource))
                         .or_default()
                         .push(index);
@@ -333,7 +344,7 @@ impl Import {
             }
         }
 
-        for ((key, resource), indexes) in users {
+        for ((key, resource), indexes) in plans_by_sink {
             let report = self
                 .submit_one(&key, Ok(Action::CheckSink { resource }))
                 .await?;
@@ -403,7 +414,7 @@ impl Import {
         match self.source.all(list, &[]).await {
             Err(CommandError::Refused { status: 404, .. }) => {},
             result => match unless_fatal(result)? {
-                Ok(all) => return Ok(all),
+                Ok(items) => return Ok(items),
                 Err(failure) => self.problem(&Key::new("all", list.field), failure.detail())?,
             },
         }
@@ -414,9 +425,9 @@ impl Import {
 
 /// Returns the policies that a template names in the defaults of parameters, and gives them their names in Umbel.
 fn default_policies(template: &mut Value) -> Vec<String> {
-    let parts = at(template, "/Resources").as_object().into_iter().flatten();
-    let pointers: BTreeSet<_> = parts
-        .filter_map(|(_, part)| at(part, "/Properties/PolicyName/Ref").as_str())
+    let resources = at(template, "/Resources").as_object().into_iter().flatten();
+    let pointers: BTreeSet<_> = resources
+        .filter_map(|(_, definition)| at(definition, "/Properties/PolicyName/Ref").as_str())
         .map(|parameter| format!("/Parameters/{parameter}/Default"))
         .collect();
 

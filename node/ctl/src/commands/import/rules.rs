@@ -123,6 +123,7 @@ impl RuleArgs {
         for action in &self.drop_action {
             add(action, Replacement::Drop)?;
         }
+
         Ok(RuleOptions {
             region: region.to_owned(),
             replacements,
@@ -143,22 +144,24 @@ impl RuleOptions {
         // A queue's URL need not name a region. The first sink then applies.
         let mut sinks = sinks.to_vec();
         sinks.sort_by_key(|(_, spec)| spec["region"] != self.region);
+
         let spec = aws::to_spec(&payload, &sinks, |action| {
             match self.replacement(name, action)? {
                 Replacement::Sink(sink) => Some(sink.as_str()),
                 Replacement::Drop => None,
             }
         })
-        .map_err(|why| format!("{why}; see also --map-action and --drop-action"))?;
+        .map_err(|reason| format!("{reason}; see also --map-action and --drop-action"))?;
         let fields = members(&spec.to_string()).map_err(|error| error.to_string())?;
         let parsed = Rule::from_spec(&fields)
             .map_err(|error| format!("{}: {}", error.pointer, error.detail))?;
 
         let filter = parsed.filter.as_ref().map_or("#", Filter::as_str);
         plan.events = required_events(filter)?;
+
         // The spec stores no headers.
-        let listed = at(&payload, "/actions").as_array().into_iter().flatten();
-        let originals = listed.chain(payload.get("errorAction"));
+        let actions = at(&payload, "/actions").as_array().into_iter().flatten();
+        let originals = actions.chain(payload.get("errorAction"));
         for (action, original) in aws::actions(&spec).zip(originals) {
             if let Some(sink) = sinks.iter().find(|(sink, _)| action["sink"] == *sink) {
                 let is_mapped = self.replacement(name, original).is_some();
@@ -171,17 +174,18 @@ impl RuleOptions {
                 plan.check_delivery(filter, sink);
             }
         }
+
         plan.check_error_action(&spec);
         if aws::may_need_any_device(&spec) {
             plan.problems.push("the payload chooses the device: set `any_device: true` if publishers name devices that their policy does not cover".to_owned());
         }
         if rule["awsIotSqlVersion"] != SQL_VERSION {
-            let list = if aws::depends_on_sql_version(&parsed) {
+            let findings = if aws::depends_on_sql_version(&parsed) {
                 &mut plan.problems
             } else {
                 &mut plan.warnings
             };
-            list.push(format!("the rule now uses the SQL version {SQL_VERSION}: check its results with `umbel ctl rule test`"));
+            findings.push(format!("the rule now uses the SQL version {SQL_VERSION}: check its results with `umbel ctl rule test`"));
         }
 
         if parsed.is_disabled {
@@ -207,6 +211,7 @@ impl RuleOptions {
             }
             !is_dropped
         };
+
         let mut payload = rule.clone();
         if let Some(Value::Array(actions)) = payload.get_mut("actions") {
             actions.retain(&mut is_kept);
@@ -248,6 +253,7 @@ impl RulePlan {
         if sink["type"] != "sqs" {
             return;
         }
+
         let queue = at(action, "/resource")
             .as_str()
             .unwrap_or_else(|| string(sink, "/resource"));
@@ -269,17 +275,19 @@ impl RulePlan {
 
     /// Lists the settings that the consumer of a mapped action would miss.
     fn check_settings(&mut self, action: &Value, (name, sink): &NamedSink) {
-        let sent = at(sink, "/authorization_header")
+        let auth_header = at(sink, "/authorization_header")
             .as_str()
             .unwrap_or("authorization");
         for header in at(action, "/http/headers").as_array().into_iter().flatten() {
             let header = string(header, "/key");
             let is_sent = header.eq_ignore_ascii_case("content-type")
-                || header.eq_ignore_ascii_case(sent) && at(sink, "/authorization").is_string();
+                || header.eq_ignore_ascii_case(auth_header)
+                    && at(sink, "/authorization").is_string();
             if !is_sent {
                 self.problems.push(format!("the sink `{name}` does not send the header `{header}`: set its `authorization` and `authorization_header`"));
             }
         }
+
         for setting in ["/http/auth", "/kafka/key", "/kafka/partition"] {
             if !at(action, setting).is_null() {
                 self.problems.push(format!(
@@ -295,11 +303,12 @@ impl RulePlan {
         }
         let mappings = sink["out"].as_array().into_iter().flatten();
         let mut outbound = mappings.filter_map(|mapping| mapping["filter"].as_str());
-        if sink["type"] == "mqtt" && !outbound.any(|wide| covers(wide, filter)) {
+        if sink["type"] == "mqtt" && !outbound.any(|out_filter| covers(out_filter, filter)) {
             self.problems.push(format!(
                 "the bridge `{name}` needs an `out` mapping for `{filter}`"
             ));
         }
+
         if sink["type"] == "postgres" && filter.starts_with("$aws/events/") {
             self.problems.push(format!("the Postgres sink `{name}` needs a device: set the action's `topic` to `umbel/devices/ID/…`"));
         }

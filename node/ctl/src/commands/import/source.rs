@@ -137,6 +137,7 @@ impl Source {
         ) else {
             return Err(CommandError::Usage("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; for a profile, run: eval \"$(aws configure export-credentials --format env)\"".to_owned()));
         };
+
         let suffix = if args.region.starts_with("cn-") {
             ".cn"
         } else {
@@ -147,6 +148,7 @@ impl Source {
             .clone()
             .unwrap_or_else(|| format!("https://iot.{}.amazonaws.com{suffix}", args.region));
         let control_url = control_url.trim_end_matches('/').to_owned();
+
         let mut source = Self {
             client: Client::for_target(&Target {
                 ca: args.source_ca.clone(),
@@ -163,6 +165,7 @@ impl Source {
             has_failed: Cell::new(false),
             paces: Mutex::default(),
         };
+
         if args.endpoint_url.is_none() {
             let address = source
                 .get(
@@ -206,6 +209,7 @@ impl Source {
                 break;
             }
         }
+
         Ok(SourceId {
             // The ARNs of every Umbel cluster have only zeros.
             account: account.filter(|id| id.bytes().any(|digit| digit != b'0')),
@@ -279,6 +283,7 @@ impl Source {
         let Some(Reply { mut body, .. }) = self.call(operation, arguments, cursor).await? else {
             return Ok((Vec::new(), None));
         };
+
         let next = [("nextToken", "nextToken"), ("nextMarker", "marker")]
             .into_iter()
             .find_map(|(field, parameter)| {
@@ -294,6 +299,7 @@ impl Source {
                 operation.name
             )));
         }
+
         Ok((
             body.get_mut(operation.field)
                 .and_then(Value::as_array_mut)
@@ -308,13 +314,13 @@ impl Source {
         operation: Operation,
         arguments: &[&str],
     ) -> Result<Vec<Value>, CommandError> {
-        let (mut all, mut cursor) = self.page(operation, arguments, None).await?;
+        let (mut items, mut cursor) = self.page(operation, arguments, None).await?;
         while cursor.is_some() {
-            let (more, next) = self.page(operation, arguments, cursor.as_deref()).await?;
-            all.extend(more);
+            let (page, next) = self.page(operation, arguments, cursor.as_deref()).await?;
+            items.extend(page);
             cursor = next;
         }
-        Ok(all)
+        Ok(items)
     }
 
     /// Returns `None` if the resource in `arguments` does not exist.
@@ -326,23 +332,24 @@ impl Source {
     ) -> Result<Option<Reply>, CommandError> {
         let mut attempt = 0;
         loop {
-            let (planned_at, turn) = (
-                Instant::now(),
-                self.pace(operation, |pace| {
-                    pace.next = Instant::now().max(pace.next + pace.interval);
-                    pace.next
-                }),
-            );
-            if turn > Instant::now() {
-                sleep_until(turn).await;
+            let planned_at = Instant::now();
+            let send_at = self.pace(operation, |rate_limit| {
+                rate_limit.next = Instant::now().max(rate_limit.next + rate_limit.interval);
+                rate_limit.next
+            });
+            if send_at > Instant::now() {
+                sleep_until(send_at).await;
             }
+
             let request = self.request(operation, arguments, cursor)?.map(Into::into);
-            let (attempts, error) = match Box::pin(self.client.send_to_aws(request)).await {
+            let (max_attempts, error) = match Box::pin(self.client.send_to_aws(request)).await {
                 Ok((reply, _))
                     if reply.status == 200 && reply.body.is_object()
                         || reply.status == 404 && !arguments.is_empty() =>
                 {
-                    self.pace(operation, |pace| pace.interval = pace.interval * 99 / 100);
+                    self.pace(operation, |rate_limit| {
+                        rate_limit.interval = rate_limit.interval * 99 / 100
+                    });
                     return Ok(Some(reply).filter(|reply| reply.status == 200));
                 },
                 Ok((reply, error_type)) => {
@@ -357,13 +364,14 @@ impl Source {
                             message.unwrap_or("unexpected response")
                         ),
                     };
+
                     if reply.status == 429 || error_type.starts_with("Throttling") {
                         // Concurrent calls that are throttled together count once.
-                        self.pace(operation, |pace| {
-                            if pace.slowed_at <= planned_at {
-                                (pace.slowed_at, pace.interval) = (
+                        self.pace(operation, |rate_limit| {
+                            if rate_limit.slowed_at <= planned_at {
+                                (rate_limit.slowed_at, rate_limit.interval) = (
                                     Instant::now(),
-                                    (pace.interval * 2).clamp(INTERVAL_MIN, INTERVAL_MAX),
+                                    (rate_limit.interval * 2).clamp(INTERVAL_MIN, INTERVAL_MAX),
                                 );
                             }
                         });
@@ -372,19 +380,20 @@ impl Source {
                         (if reply.status >= 500 { ATTEMPTS } else { 0 }, error)
                     }
                 },
-                Err(why) => (
-                    if why.contains("certificate") {
+                Err(reason) => (
+                    if reason.contains("certificate") {
                         0
                     } else {
                         ATTEMPTS
                     },
                     CommandError::Incomplete(format!(
-                        "{} failed at {}: {why}",
+                        "{} failed at {}: {reason}",
                         operation.name, self.control_url
                     )),
                 ),
             };
-            if attempt + 1 >= attempts {
+
+            if attempt + 1 >= max_attempts {
                 self.has_failed.set(true);
                 return Err(error);
             }
@@ -421,6 +430,7 @@ impl Source {
         if let Some(cursor) = cursor {
             url.extend([if url.contains('?') { "&" } else { "?" }, cursor]);
         }
+
         let request = match operation.name {
             "ListAttachedPolicies" | "ListTargetsForPolicy" => Request::builder()
                 .method(Method::POST)
@@ -435,6 +445,7 @@ impl Source {
                 "cannot build a request from the endpoint and the credentials: {error}"
             ))
         };
+
         let (mut parts, body) = request
             .uri(url)
             .body("")

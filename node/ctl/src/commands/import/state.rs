@@ -124,8 +124,9 @@ impl State {
             entries: BTreeMap::new(),
             position_path: path("position.json"),
         };
-        let locked = state.problems.file.try_lock();
-        locked.map_err(|_locked| io::Error::other("another import uses this directory"))?;
+
+        let lock_result = state.problems.file.try_lock();
+        lock_result.map_err(|_error| io::Error::other("another import uses this directory"))?;
 
         // Starting again is always safe, so an unreadable position is ignored.
         let sizes = state.file_bytes()?;
@@ -145,6 +146,7 @@ impl State {
             state.position.paused_seconds = pause;
             state.is_resumed = true;
         }
+
         for (file, bytes) in state.files().into_iter().zip(state.position.file_bytes) {
             file.set_len(bytes)?;
         }
@@ -159,6 +161,7 @@ impl State {
                 .or_default()
                 .insert(key.name, entry);
         }
+
         state.save()?;
         Ok(state)
     }
@@ -202,10 +205,10 @@ impl State {
 
     /// Returns an item that another one needs. A dependent item fails in the same way, because it could lack a `Deny`.
     pub(super) fn dependency(&self, kind: &str, name: &str) -> Result<&Entry, Failure> {
-        let why = || format!("its {kind} {name} was not imported");
+        let reason = || format!("its {kind} {name} was not imported");
         match self.get(kind, name) {
-            Some(Entry::Failed(Failure::Rejected(_))) => Err(Failure::Rejected(why())),
-            Some(Entry::Failed(_)) | None => Err(Failure::Skipped(why())),
+            Some(Entry::Failed(Failure::Rejected(_))) => Err(Failure::Rejected(reason())),
+            Some(Entry::Failed(_)) | None => Err(Failure::Skipped(reason())),
             Some(entry) => Ok(entry),
         }
     }

@@ -68,14 +68,17 @@ fn show_log(log: &Value, style: Style) -> String {
         } else {
             Color::None
         };
-        let who = ["at", "door", "by", "address", "device"].map(|member| cell(entry, member));
-        let what = ["outcome", "count", "why"].map(|member| cell(entry, member).colored(color));
-        who.into_iter().chain(what).collect()
+        let source_cells =
+            ["at", "door", "by", "address", "device"].map(|field| cell(entry, field));
+        let outcome_cells =
+            ["outcome", "count", "why"].map(|field| cell(entry, field).colored(color));
+        source_cells.into_iter().chain(outcome_cells).collect()
     });
-    let head = [
+
+    let headers = [
         "AT", "METHOD", "BY", "FROM", "DEVICE", "OUTCOME", "TIMES", "WHY",
     ];
-    columns(&head, rows.collect(), style.is_colored)
+    columns(&headers, rows.collect(), style.is_colored)
 }
 
 async fn test_template(
@@ -90,34 +93,36 @@ async fn test_template(
         .map(|(name, value)| (name, Value::from(value)))
         .collect();
     let certificate = certificate.map(|file| {
-        let read = crate::text_file::read(&file);
-        read.map_err(|error| CommandError::Usage(format!("{}: {error}", file.display())))
+        let pem = crate::text_file::read(&file);
+        pem.map_err(|error| CommandError::Usage(format!("{}: {error}", file.display())))
     });
-    let attempt = json!({ "parameters": parameters, "certificate": certificate.transpose()? });
+
+    let body = json!({ "parameters": parameters, "certificate": certificate.transpose()? });
     let path = ["api", "v1", "templates", template, "test"];
-    let tried = post(client, &path, attempt).await?;
-    let shown = style.render(&tried, show);
-    if tried.get("allowed") == Some(&Value::Bool(true)) {
-        return Ok(stdout_output(shown));
+    let result = post(client, &path, body).await?;
+    let output = style.render(&result, show);
+    if result.get("allowed") == Some(&Value::Bool(true)) {
+        return Ok(stdout_output(output));
     }
-    let whys = items(&tried, "refusals").map(|one| text(&one["why"]));
+
+    let reasons = items(&result, "refusals").map(|refusal| text(&refusal["why"]));
     Err(CommandError::Partial {
-        shown,
+        shown: output,
         status: 409,
         refused: format!(
             "the device would be refused: {}",
-            whys.collect::<Vec<_>>().join("; ")
+            reasons.collect::<Vec<_>>().join("; ")
         ),
     })
 }
 
-fn show(tried: &Value, style: Style) -> String {
-    let device = &tried["device"];
+fn show(result: &Value, style: Style) -> String {
+    let device = &result["device"];
     let mut rows = Vec::new();
     if device.is_object() {
-        let list = |member: &str| {
-            let all = device[member].as_array().into_iter().flatten();
-            Cell::new(&all.map(text).collect::<Vec<_>>().join(", "))
+        let list = |field: &str| {
+            let values = device[field].as_array().into_iter().flatten();
+            Cell::new(&values.map(text).collect::<Vec<_>>().join(", "))
         };
         rows = vec![
             ("device", cell(device, "id")),
@@ -137,18 +142,23 @@ fn show(tried: &Value, style: Style) -> String {
             ("configuration", entries(&device["configuration"])),
         ];
     }
-    if tried["hook"].is_string() {
-        rows.push(("hook", cell(tried, "hook")));
+    if result["hook"].is_string() {
+        rows.push(("hook", cell(result, "hook")));
     }
-    let mut shown = pairs(rows, style.is_colored);
-    let refusals = items(tried, "refusals");
-    let refusals =
-        refusals.map(|one| vec![cell(one, "code").colored(Color::Bad), cell(one, "why")]);
+
+    let mut output = pairs(rows, style.is_colored);
+    let refusals = items(result, "refusals");
+    let refusals = refusals.map(|refusal| {
+        vec![
+            cell(refusal, "code").colored(Color::Bad),
+            cell(refusal, "why"),
+        ]
+    });
     let refusals: Vec<_> = refusals.collect();
     if !refusals.is_empty() {
-        shown.push_str(&columns(&["REFUSED", "WHY"], refusals, style.is_colored));
+        output.push_str(&columns(&["REFUSED", "WHY"], refusals, style.is_colored));
     }
-    shown
+    output
 }
 
 #[cfg(test)]

@@ -102,21 +102,22 @@ async fn list_rollouts(
     page: &Page,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let mut listed = list(
+    let mut listing = list(
         client,
         &["api", "v1", "rollouts"],
         Vec::new(),
         page.entries_to_read(),
     )
     .await?;
-    for item in std::mem::take(&mut listed.items) {
+
+    for item in std::mem::take(&mut listing.items) {
         let name = text(show::get_field(&item, "name"));
         match client.get(&path(&name, "status"), &[]).await {
             Err(CommandError::Refused { status: 404, .. }) => {},
-            found => listed.items.push(found?),
+            status => listing.items.push(status?),
         }
     }
-    Ok(page.arrange(listed)?.print(style, show::rollouts))
+    Ok(page.arrange(listing)?.print(style, show::rollouts))
 }
 
 /// Asks before an operation that changes more devices. Stopping a rollout never waits for an answer.
@@ -129,6 +130,7 @@ async fn confirm_operation(
     if !style.confirms || ["pause", "abort"].contains(&operation) {
         return Ok(());
     }
+
     let count = if operation == "start" {
         let rollout = client.get(&["api", "v1", "rollouts", name], &[]).await?;
         catalog::rollout_targets(client, name, show::get_field(&rollout, "spec")).await
@@ -138,6 +140,7 @@ async fn confirm_operation(
         let counts = show::get_field(&status, "counts").as_object();
         counts.map(|counts| counts.values().filter_map(Value::as_u64).sum())
     };
+
     confirm(
         style,
         &format!(
@@ -156,14 +159,14 @@ pub(super) async fn run(
     command: RolloutCommand,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let skips = matches!(
+    let skips_absent = matches!(
         command,
         RolloutCommand::Resume {
             skip_absent: true,
             ..
         }
     );
-    let (word, OperationArgs { name, reason }, force) = match command {
+    let (operation, OperationArgs { name, reason }, force) = match command {
         RolloutCommand::Resource(catalog::Verb::List(page)) => {
             return list_rollouts(client, &page, style).await;
         },
@@ -181,30 +184,32 @@ pub(super) async fn run(
                 .await?;
             return Ok(page.print(style, show::executions));
         },
-        RolloutCommand::Start(order) => ("start", order, false),
-        RolloutCommand::Pause(order) => ("pause", order, false),
-        RolloutCommand::Resume { order, .. } => ("resume", order, false),
-        RolloutCommand::Advance(order) => ("advance", order, false),
-        RolloutCommand::Abort { order, force } => ("abort", order, force),
-        RolloutCommand::Rollback(order) => ("rollback", order, false),
+        RolloutCommand::Start(args) => ("start", args, false),
+        RolloutCommand::Pause(args) => ("pause", args, false),
+        RolloutCommand::Resume { order: args, .. } => ("resume", args, false),
+        RolloutCommand::Advance(args) => ("advance", args, false),
+        RolloutCommand::Abort { order: args, force } => ("abort", args, force),
+        RolloutCommand::Rollback(args) => ("rollback", args, false),
     };
-    confirm_operation(client, &name, word, style).await?;
+
+    confirm_operation(client, &name, operation, style).await?;
     // Release 0.2 rejects a field that it does not know.
-    let body = if skips {
+    let body = if skips_absent {
         json!({ "reason": reason, "skip_absent": true })
     } else {
         json!({ "reason": reason, "force": force })
     };
     let body = body.to_string();
-    let found = client
-        .send(Method::POST, &path(&name, word), &[], Some(body), None)
+    let rollout = client
+        .send(Method::POST, &path(&name, operation), &[], Some(body), None)
         .await?;
+
     if style.is_structured() {
-        return Ok(stdout_output(style.render(&found, show::status)));
+        return Ok(stdout_output(style.render(&rollout, show::status)));
     }
     Ok(stderr_output(format!(
         "rollout {name}: {}\n",
-        show::line(&found)
+        show::line(&rollout)
     )))
 }
 
@@ -214,23 +219,24 @@ async fn status(
     wait: bool,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let is_still = |found: &Value| {
-        let state = text(show::get_field(found, "state"));
+    let is_settled = |rollout: &Value| {
+        let state = text(show::get_field(rollout, "state"));
         ["draft", "paused", "aborted", "rolled_back", "done"].contains(&state.as_str())
     };
-    let found = if wait {
-        poll_until(client, &path(name, "status"), is_still, show::line).await?
+    let rollout = if wait {
+        poll_until(client, &path(name, "status"), is_settled, show::line).await?
     } else {
         client.get(&path(name, "status"), &[]).await?
     };
-    let unwell = Status::FAILURES.into_iter().chain([Status::Skipped]);
-    let unwell = unwell.filter(|status| show::count(&found, *status) != Some(0));
-    let filter: Vec<_> = unwell
+
+    let unsuccessful = Status::FAILURES.into_iter().chain([Status::Skipped]);
+    let unsuccessful = unsuccessful.filter(|status| show::count(&rollout, *status) != Some(0));
+    let filter: Vec<_> = unsuccessful
         .map(|status| ("status", status.as_str().to_owned()))
         .collect();
-    let mut listed = Ok(Vec::new());
+    let mut executions = Ok(Vec::new());
     if !filter.is_empty() {
-        listed = list(
+        executions = list(
             client,
             &path(name, "executions"),
             filter,
@@ -239,39 +245,45 @@ async fn status(
         .await
         .map(|page| page.items);
     }
+
     // The status is useful without the executions, but the exit code of `--wait` depends on them.
-    let listed = if wait {
-        listed?
+    let executions = if wait {
+        executions?
     } else {
-        listed.unwrap_or_default()
+        executions.unwrap_or_default()
     };
-    let explained = [listed.clone(), stalled(client, name, &found).await].concat();
-    let shown = style.render(&found, |found, style| {
-        show::status(found, style) + &show::reasons(&explained, style)
+    let with_reasons = [executions.clone(), stalled(client, name, &rollout).await].concat();
+    let output = style.render(&rollout, |rollout, style| {
+        show::status(rollout, style) + &show::reasons(&with_reasons, style)
     });
+
     let has_failed = Status::FAILURES.iter().any(|status| {
-        show::count(&found, *status) > Some(0)
-            || listed
+        show::count(&rollout, *status) > Some(0)
+            || executions
                 .iter()
-                .any(|one| show::get_field(one, "status") == status.as_str())
+                .any(|execution| show::get_field(execution, "status") == status.as_str())
     });
     // Release 0.2 sends no outcome, and a scoped user gets no counts.
-    let reached_none = show::get_field(&found, "outcome") == Outcome::NoDevices.as_str()
-        || show::count(&found, Status::Succeeded) == Some(0);
-    let why = match text(show::get_field(&found, "state")).as_str() {
-        _ if !wait => return Ok(stdout_output(shown)),
+    let reached_none = show::get_field(&rollout, "outcome") == Outcome::NoDevices.as_str()
+        || show::count(&rollout, Status::Succeeded) == Some(0);
+
+    let reason = match text(show::get_field(&rollout, "state")).as_str() {
+        _ if !wait => return Ok(stdout_output(output)),
         "done" if !has_failed && reached_none => {
             format!("rollout {name} reached no device: check its targets")
         },
-        "done" | "rolled_back" if !has_failed => return Ok(stdout_output(shown)),
+        "done" | "rolled_back" if !has_failed => return Ok(stdout_output(output)),
         "done" | "rolled_back" => format!("rollout {name} failed on some devices"),
         state => format!("rollout {name} is {state}"),
     };
-    Err(CommandError::Unsuccessful { shown, why })
+    Err(CommandError::Unsuccessful {
+        shown: output,
+        why: reason,
+    })
 }
 
 /// Some of the executions that have a reason for waiting. The status is worth showing without them.
-async fn stalled(client: &Client, name: &str, found: &Value) -> Vec<Value> {
+async fn stalled(client: &Client, name: &str, rollout: &Value) -> Vec<Value> {
     let waiting = [
         Status::Queued,
         Status::Sent,
@@ -279,13 +291,14 @@ async fn stalled(client: &Client, name: &str, found: &Value) -> Vec<Value> {
         Status::Reverting,
     ]
     .into_iter();
-    let waiting = waiting.filter(|status| show::count(found, *status) > Some(0));
+    let waiting = waiting.filter(|status| show::count(rollout, *status) > Some(0));
     let filter: Vec<_> = waiting
         .map(|status| ("status", status.as_str().to_owned()))
         .collect();
     if filter.is_empty() {
         return Vec::new();
     }
+
     let page = list(
         client,
         &path(name, "executions"),
@@ -294,7 +307,7 @@ async fn stalled(client: &Client, name: &str, found: &Value) -> Vec<Value> {
     )
     .await;
     let mut items = page.map(|page| page.items).unwrap_or_default();
-    items.retain(|one| show::get_field(one, "reason").is_string());
+    items.retain(|execution| show::get_field(execution, "reason").is_string());
     items
 }
 
@@ -302,7 +315,7 @@ async fn stalled(client: &Client, name: &str, found: &Value) -> Vec<Value> {
 async fn poll_until(
     client: &Client,
     path: &[&str],
-    is_over: impl Fn(&Value) -> bool,
+    is_finished: impl Fn(&Value) -> bool,
     line: impl Fn(&Value) -> String,
 ) -> Result<Value, CommandError> {
     let backoff = Backoff {
@@ -310,18 +323,22 @@ async fn poll_until(
         max: POLL_INTERVAL_MAX,
         jitter: Jitter::None,
     };
-    let (mut polls, mut failures, mut told) = (0, 0, String::new());
-    let mut found = client.get(path, &[]).await?;
-    while !is_over(&found) {
-        let now = line(&found);
-        if now != told {
-            drop(writeln!(stderr(), "{}", escape_text(&now)));
-            told = now;
+    let mut polls = 0;
+    let mut failures = 0;
+    let mut last_line = String::new();
+    let mut status = client.get(path, &[]).await?;
+
+    while !is_finished(&status) {
+        let current_line = line(&status);
+        if current_line != last_line {
+            drop(writeln!(stderr(), "{}", escape_text(&current_line)));
+            last_line = current_line;
         }
+
         tokio::time::sleep(backoff.delay(polls, 0)).await;
         polls += 1;
         match client.get(path, &[]).await {
-            Ok(next) => (found, failures) = (next, 0),
+            Ok(next) => (status, failures) = (next, 0),
             Err(
                 CommandError::NoResponse { .. }
                 | CommandError::Refused {
@@ -329,8 +346,8 @@ async fn poll_until(
                     ..
                 },
             ) if failures < FAILURES_MAX => failures += 1,
-            Err(failure) => return Err(failure),
+            Err(error) => return Err(error),
         }
     }
-    Ok(found)
+    Ok(status)
 }

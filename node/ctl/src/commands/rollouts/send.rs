@@ -111,11 +111,11 @@ pub struct RunOptions {
 
 /// Builds an object from the fields that are set. Uses `Json` rather than `Value`, so that numbers
 /// in user input keep every digit.
-fn object<const N: usize>(members: [(&str, Option<Json>); N]) -> Json {
-    let members = members
+fn object<const N: usize>(fields: [(&str, Option<Json>); N]) -> Json {
+    let fields = fields
         .into_iter()
         .filter_map(|(name, value)| Some((name.into(), value?)));
-    Json::Object(members.collect())
+    Json::Object(fields.collect())
 }
 
 fn json_string(text: &str) -> Json {
@@ -138,10 +138,10 @@ pub(in crate::commands) async fn command(
         },
         CommandVerb::Cancel { device, id } => {
             let path = ["api", "v1", "devices", &device, "commands", &id, "cancel"];
-            let found = client
+            let canceled = client
                 .send(Method::POST, &path, &[], Some("{}".to_owned()), None)
                 .await?;
-            Ok(stdout_output(style.render(&found, show::command)))
+            Ok(stdout_output(style.render(&canceled, show::command)))
         },
     }
 }
@@ -151,15 +151,17 @@ async fn send(
     args: SendArgs,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let named = if args.query.is_some() { 1 } else { 2 };
-    let (words, parameters) = args.words.split_at(named.min(args.words.len()));
-    let given = args.payload.map(|text| text.read("payload")).transpose()?;
-    let payload = ("payload", with_parameters(given, parameters)?);
-    let name = ("name", words.last().map(|name| json_string(name)));
+    let positional_count = if args.query.is_some() { 1 } else { 2 };
+    let (positional, parameters) = args.words.split_at(positional_count.min(args.words.len()));
+    let base_payload = args.payload.map(|text| text.read("payload")).transpose()?;
+
+    let payload = ("payload", with_parameters(base_payload, parameters)?);
+    let name = ("name", positional.last().map(|name| json_string(name)));
     let serial = ("serial", args.serial.then_some(Json::Bool(true)));
     let expires = ("expires", Some(json_string(&args.expires)));
     let timeout = ("timeout", Some(json_string(&args.timeout)));
-    match (words, &args.query) {
+
+    match (positional, &args.query) {
         ([_], Some(query)) => {
             let action = object([("command", Some(object([name, payload, serial])))]);
             let spec = object([targets(query), ("action", Some(action)), expires, timeout]);
@@ -188,16 +190,17 @@ fn with_parameters(
     if parameters.is_empty() {
         return Ok(payload);
     }
-    let mut members = payload
+
+    let mut fields = payload
         .as_ref()
         .and_then(Json::as_object)
         .cloned()
         .unwrap_or_default();
     for parameter in parameters {
         let (name, value) = parameter.split_once('=').ok_or_else(usage)?;
-        members.insert(name, json_string(value));
+        fields.insert(name, json_string(value));
     }
-    Ok(Some(Json::Object(members)))
+    Ok(Some(Json::Object(fields)))
 }
 
 async fn send_to_device(
@@ -208,22 +211,28 @@ async fn send_to_device(
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
     let path = ["api", "v1", "devices", device, "commands"];
-    let mut found = client
+    let mut command = client
         .send(Method::POST, &path, &[], Some(body.to_text()), None)
         .await?;
-    let status = |found: &Value| text(get_field(found, "status"));
+
+    let status = |command: &Value| text(get_field(command, "status"));
     if wait {
-        let id = text(get_field(&found, "id"));
-        let is_over = |found: &Value| !Status::parse(&status(found)).is_some_and(Status::is_open);
-        let line = |found: &Value| format!("command {id}: {}", status(found));
-        found = poll_until(client, &[&path[..], &[&id]].concat(), is_over, line).await?;
+        let id = text(get_field(&command, "id"));
+        let is_finished =
+            |command: &Value| !Status::parse(&status(command)).is_some_and(Status::is_open);
+        let line = |command: &Value| format!("command {id}: {}", status(command));
+        command = poll_until(client, &[&path[..], &[&id]].concat(), is_finished, line).await?;
     }
-    let shown = style.render(&found, show::command);
-    if wait && status(&found) != Status::Succeeded.as_str() {
-        let why = format!("the command did not succeed: {}", status(&found));
-        return Err(CommandError::Unsuccessful { shown, why });
+
+    let output = style.render(&command, show::command);
+    if wait && status(&command) != Status::Succeeded.as_str() {
+        let reason = format!("the command did not succeed: {}", status(&command));
+        return Err(CommandError::Unsuccessful {
+            shown: output,
+            why: reason,
+        });
     }
-    Ok(stdout_output(shown))
+    Ok(stdout_output(output))
 }
 
 pub(in crate::commands) async fn edit(
@@ -252,23 +261,25 @@ async fn roll_out(
     options: RunOptions,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let made_up = || {
+    let generate_name = || {
         format!(
             "{kind}-{:x}{:03x}",
             clock::now().millis(),
             rand::random::<u16>() >> 4
         )
     };
-    let name = options.id.clone().unwrap_or_else(made_up);
+    let name = options.id.clone().unwrap_or_else(generate_name);
     let path = ["api", "v1", "rollouts", &name];
     let body = object([("spec", Some(spec))]).to_text();
-    let trial = [("dry_run", "true".to_owned())];
-    let tried = client
-        .send(Method::PUT, &path, &trial, Some(body.clone()), None)
+
+    let dry_run_query = [("dry_run", "true".to_owned())];
+    let preview = client
+        .send(Method::PUT, &path, &dry_run_query, Some(body.clone()), None)
         .await?;
-    let count = get_field(&tried, "device_count").as_u64();
+    let count = get_field(&preview, "device_count").as_u64();
     let devices = confirm::devices(count);
-    let say = |line: String| {
+
+    let render = |line: String| {
         stdout_output(
             style.render(&json!({ "rollout": name, "devices": count }), |_, _| {
                 format!("{line}\n")
@@ -276,14 +287,19 @@ async fn roll_out(
         )
     };
     if options.dry_run {
-        return Ok(say(format!("it would reach {devices}")));
+        return Ok(render(format!("it would reach {devices}")));
     }
     // After an edit, its query may match nothing. Repeating the command with the same ID is not an
     // error.
     if count == Some(0) && client.get(&path, &[]).await.is_err() {
-        let (shown, why) = (String::new(), "no device matches the query".to_owned());
-        return Err(CommandError::Unsuccessful { shown, why });
+        let output = String::new();
+        let reason = "no device matches the query".to_owned();
+        return Err(CommandError::Unsuccessful {
+            shown: output,
+            why: reason,
+        });
     }
+
     confirm(style, &format!("This {kind} affects {devices}."))?;
     client
         .send(Method::PUT, &path, &[], Some(body), None)
@@ -291,7 +307,7 @@ async fn roll_out(
     if options.wait {
         return super::status(client, &name, true, style).await;
     }
-    Ok(say(format!(
+    Ok(render(format!(
         "on its way to {devices}: umbel ctl rollout status {name}"
     )))
 }

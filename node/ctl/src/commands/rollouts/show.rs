@@ -13,32 +13,32 @@ use crate::commands::{
 /// Maximum number of distinct reasons shown below a status.
 const REASONS_MAX: usize = 10;
 
-pub(super) fn get_field<'a>(found: &'a Value, name: &str) -> &'a Value {
-    &found[name]
+pub(super) fn get_field<'a>(value: &'a Value, name: &str) -> &'a Value {
+    &value[name]
 }
 
-pub(super) fn count(found: &Value, status: Status) -> Option<u64> {
-    get_field(get_field(found, "counts"), status.as_str()).as_u64()
+pub(super) fn count(rollout: &Value, status: Status) -> Option<u64> {
+    get_field(get_field(rollout, "counts"), status.as_str()).as_u64()
 }
 
-fn counts(found: &Value) -> String {
+fn counts(rollout: &Value) -> String {
     let counts = Status::ALL.into_iter().filter_map(|status| {
-        let count = count(found, status).filter(|count| *count > 0)?;
+        let count = count(rollout, status).filter(|count| *count > 0)?;
         Some(format!("{count} {status}"))
     });
     counts.collect::<Vec<_>>().join(", ")
 }
 
-fn stage(found: &Value) -> String {
-    format!("{} of {}", found["stage"], found["stages"])
+fn stage(rollout: &Value) -> String {
+    format!("{} of {}", rollout["stage"], rollout["stages"])
 }
 
 /// Formats a rollout state or an execution status as a colored cell.
-fn colored(found: &Value, name: &str) -> Cell {
+fn colored(item: &Value, name: &str) -> Cell {
     // The outcome of a finished rollout decides the color of its state.
-    let outcome = found["outcome"].as_str();
-    cell(found, name).colored(
-        match outcome.or_else(|| found[name].as_str()).unwrap_or_default() {
+    let outcome = item["outcome"].as_str();
+    cell(item, name).colored(
+        match outcome.or_else(|| item[name].as_str()).unwrap_or_default() {
             "done" | "succeeded" => Color::Good,
             "paused" | "rolling_back" | "rolled_back" | "skipped" | "partial" | "no_devices" => {
                 Color::Warning
@@ -57,25 +57,25 @@ fn reason(execution: &Value) -> String {
 }
 
 /// Summarizes a rollout on one line.
-pub(super) fn line(found: &Value) -> String {
+pub(super) fn line(rollout: &Value) -> String {
     let line = format!(
         "{}, stage {}: {}",
-        text(&found["state"]),
-        stage(found),
-        counts(found)
+        text(&rollout["state"]),
+        stage(rollout),
+        counts(rollout)
     );
     line.trim_end_matches(": ").to_owned()
 }
 
 pub(super) fn rollouts(body: &Value, style: Style) -> String {
-    let rows = items(body, "items").map(|one| {
+    let rows = items(body, "items").map(|rollout| {
         vec![
-            cell(one, "name"),
-            cell(one, "action"),
-            colored(one, "state"),
-            cell(one, "outcome"),
-            Cell::new(&stage(one)),
-            Cell::new(&counts(one)),
+            cell(rollout, "name"),
+            cell(rollout, "action"),
+            colored(rollout, "state"),
+            cell(rollout, "outcome"),
+            Cell::new(&stage(rollout)),
+            Cell::new(&counts(rollout)),
         ]
     });
     columns(
@@ -85,19 +85,20 @@ pub(super) fn rollouts(body: &Value, style: Style) -> String {
     )
 }
 
-pub(super) fn status(found: &Value, style: Style) -> String {
+pub(super) fn status(rollout: &Value, style: Style) -> String {
     let mut rows = vec![
-        ("rollout", cell(found, "name")),
-        ("state", colored(found, "state")),
+        ("rollout", cell(rollout, "name")),
+        ("state", colored(rollout, "state")),
     ];
     for (label, name) in [
         ("outcome", "outcome"),
         ("because", "reason"),
         ("waits for", "waits_for"),
     ] {
-        rows.extend(found.get(name).map(|_| (label, cell(found, name))));
+        rows.extend(rollout.get(name).map(|_| (label, cell(rollout, name))));
     }
-    for artifact in items(found, "artifacts") {
+
+    for artifact in items(rollout, "artifacts") {
         let [name, version, sha256] =
             ["name", "version", "sha256"].map(|field| text(get_field(artifact, field)));
         rows.push((
@@ -105,15 +106,16 @@ pub(super) fn status(found: &Value, style: Style) -> String {
             Cell::new(&format!("{name}, version {version}, SHA-256 {sha256}")),
         ));
     }
-    rows.push(("stage", Cell::new(&stage(found))));
+    rows.push(("stage", Cell::new(&stage(rollout))));
     rows.extend(
-        found
+        rollout
             .get("counts")
-            .map(|_| ("devices", Cell::new(&counts(found)))),
+            .map(|_| ("devices", Cell::new(&counts(rollout)))),
     );
-    let history = items(found, "history").map(|one| {
+
+    let history = items(rollout, "history").map(|entry| {
         ["at", "by", "state", "stage", "reason"]
-            .map(|name| cell(one, name))
+            .map(|name| cell(entry, name))
             .into()
     });
     let history = columns(
@@ -129,28 +131,34 @@ pub(super) fn reasons(executions: &[Value], style: Style) -> String {
     if executions.is_empty() {
         return String::new();
     }
+
     let mut sums = BTreeMap::new();
-    for one in executions {
-        sums.entry((text(&one["status"]), reason(one)))
-            .or_insert((0_u32, one))
+    for execution in executions {
+        sums.entry((text(&execution["status"]), reason(execution)))
+            .or_insert((0_u32, execution))
             .0 += 1;
     }
     let mut sums: Vec<_> = sums.into_values().collect();
     sums.sort_by_key(|(count, _)| Reverse(*count));
+
     // At the sample limit, the counts are lower bounds.
-    let more = if executions.len() < super::REASON_SAMPLE_SIZE {
+    let suffix = if executions.len() < super::REASON_SAMPLE_SIZE {
         ""
     } else {
         "+"
     };
-    let rows = sums.into_iter().take(REASONS_MAX).map(|(count, one)| {
-        vec![
-            Cell::new(&format!("{count}{more}")),
-            colored(one, "status"),
-            cell(one, "device"),
-            Cell::new(&reason(one)),
-        ]
-    });
+    let rows = sums
+        .into_iter()
+        .take(REASONS_MAX)
+        .map(|(count, execution)| {
+            vec![
+                Cell::new(&format!("{count}{suffix}")),
+                colored(execution, "status"),
+                cell(execution, "device"),
+                Cell::new(&reason(execution)),
+            ]
+        });
+
     format!(
         "\n{}",
         columns(
@@ -161,25 +169,26 @@ pub(super) fn reasons(executions: &[Value], style: Style) -> String {
     )
 }
 
-fn table(body: &Value, style: Style, first: [(&str, &str); 2]) -> String {
-    let rows = items(body, "items").map(|one| {
+fn table(body: &Value, style: Style, first_columns: [(&str, &str); 2]) -> String {
+    let rows = items(body, "items").map(|item| {
         let rest = [
-            colored(one, "status"),
-            cell(one, "updated_at"),
-            Cell::new(&reason(one)),
+            colored(item, "status"),
+            cell(item, "updated_at"),
+            Cell::new(&reason(item)),
         ];
-        first
+        first_columns
             .iter()
-            .map(|(_, name)| cell(one, name))
+            .map(|(_, name)| cell(item, name))
             .chain(rest)
             .collect()
     });
-    let head = [
-        &first.map(|(head, _)| head)[..],
+
+    let header = [
+        &first_columns.map(|(header, _)| header)[..],
         &["STATUS", "SINCE", "REASON"],
     ]
     .concat();
-    columns(&head, rows.collect(), style.is_colored)
+    columns(&header, rows.collect(), style.is_colored)
 }
 
 pub(super) fn executions(body: &Value, style: Style) -> String {
@@ -194,13 +203,13 @@ pub(super) fn commands(body: &Value, style: Style) -> String {
     table(body, style, [("ID", "id"), ("COMMAND", "command")])
 }
 
-pub(super) fn command(found: &Value, style: Style) -> String {
+pub(super) fn command(command: &Value, style: Style) -> String {
     let names = [
         "id", "device", "command", "status", "deadline", "code", "reason", "result",
     ];
-    let there = names.into_iter().filter(|name| found.get(name).is_some());
+    let present = names.into_iter().filter(|name| command.get(name).is_some());
     pairs(
-        there.map(|name| (name, colored(found, name))).collect(),
+        present.map(|name| (name, colored(command, name))).collect(),
         style.is_colored,
     )
 }

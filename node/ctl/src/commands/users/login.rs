@@ -17,28 +17,33 @@ use crate::{
 
 /// Runs `login`, `logout` or `context`. Returns `None` for other commands.
 pub(crate) async fn run(
-    said: &Connection,
+    connection: &Connection,
     command: &Command,
     style: Style,
 ) -> Option<Result<CommandOutput, CommandError>> {
-    if let Command::Login(who) = command {
-        return Some(login(said, who.clone()).await);
+    if let Command::Login(args) = command {
+        return Some(login(connection, args.clone()).await);
     }
     if let Command::Context { name } = command {
-        return Some(context(said, name.clone(), style));
+        return Some(context(connection, name.clone(), style));
     }
     if matches!(command, Command::Logout) {
-        return Some(logout(said).await);
+        return Some(logout(connection).await);
     }
     None
 }
 
 /// Authenticates with a token or password and saves the server as the current context.
-async fn login(said: &Connection, login: Login) -> Result<CommandOutput, CommandError> {
-    let file = connection::contexts_path(said)?;
+async fn login(connection: &Connection, login: Login) -> Result<CommandOutput, CommandError> {
+    let file = connection::contexts_path(connection)?;
     let mut contexts = Contexts::read(&file)?;
-    let ca = said.ca.as_deref().map(std::path::absolute).transpose();
+    let ca = connection
+        .ca
+        .as_deref()
+        .map(std::path::absolute)
+        .transpose();
     let ca = ca.map_err(|error| CommandError::Usage(format!("--ca: {error}")))?;
+
     let url = with_scheme(&login.url);
     let mut target = Target::anonymous(&url);
     target.ca.clone_from(&ca);
@@ -47,13 +52,14 @@ async fn login(said: &Connection, login: Login) -> Result<CommandOutput, Command
         ca,
         ..Context::default()
     };
-    let who = if let Some(token) = said.token() {
+
+    let user_name = if let Some(token) = connection.token() {
         target.proof = Credentials::Token(token.to_owned());
         context.token = Some(token.to_owned());
-        let me = Client::for_target(&target)?
+        let identity = Client::for_target(&target)?
             .get(&["api", "v1", "me"], &[])
             .await?;
-        string_field(&me, "name")
+        string_field(&identity, "name")
     } else {
         let user = login.user.ok_or_else(|| {
             CommandError::Usage("specify --user NAME or --token TOKEN".to_owned())
@@ -67,19 +73,22 @@ async fn login(said: &Connection, login: Login) -> Result<CommandOutput, Command
         if reply.status != 200 {
             return Err(CommandError::from_response(reply.status, &reply.body));
         }
+
         context.session = reply.session;
         context.csrf = Some(string_field(&reply.body, "csrf"));
         context.user = Some(user);
         string_field(&reply.body, "name")
     };
+
     let host = context.url.rsplit('/').next().unwrap_or_default();
     let name = login.name.unwrap_or_else(|| host.to_owned());
     let url = context.url.clone();
     contexts.context.insert(name.clone(), context);
     contexts.current = Some(name.clone());
     contexts.write(&file)?;
+
     Ok(stderr_output(format!(
-        "{who} is logged in to {url}; commands use this server until you switch with `umbel ctl context` (context {name})\n"
+        "{user_name} is logged in to {url}; commands use this server until you switch with `umbel ctl context` (context {name})\n"
     )))
 }
 
@@ -88,9 +97,9 @@ fn with_scheme(url: &str) -> String {
     if url.contains("://") {
         return url.to_owned();
     }
-    let clear = format!("http://{url}");
-    if clear.parse().is_ok_and(|uri| is_loopback(&uri)) {
-        clear
+    let http_url = format!("http://{url}");
+    if http_url.parse().is_ok_and(|uri| is_loopback(&uri)) {
+        http_url
     } else {
         format!("https://{url}")
     }
@@ -102,20 +111,22 @@ fn string_field(value: &Value, name: &str) -> String {
 }
 
 /// Ends the current session on the server and deletes its context.
-async fn logout(said: &Connection) -> Result<CommandOutput, CommandError> {
-    let file = connection::contexts_path(said)?;
+async fn logout(connection: &Connection) -> Result<CommandOutput, CommandError> {
+    let file = connection::contexts_path(connection)?;
     let mut contexts = Contexts::read(&file)?;
     let name = contexts.current.take();
-    let known = name.filter(|name| contexts.context.contains_key(name));
-    let name = known.ok_or_else(|| CommandError::Usage("you are not logged in".to_owned()))?;
-    let client = Client::for_target(&Target::resolve(said)?)?;
+    let saved_name = name.filter(|name| contexts.context.contains_key(name));
+    let name = saved_name.ok_or_else(|| CommandError::Usage("you are not logged in".to_owned()))?;
+
+    let client = Client::for_target(&Target::resolve(connection)?)?;
     let path = ["api", "v1", "logout"];
-    let ended = client.send(Method::POST, &path, &[], None, None).await;
-    match ended {
+    let result = client.send(Method::POST, &path, &[], None, None).await;
+    match result {
         // 401 means that the session had already ended.
         Ok(_) | Err(CommandError::Refused { status: 401, .. }) => {},
-        Err(failure) => return Err(failure),
+        Err(error) => return Err(error),
     }
+
     contexts.context.remove(&name);
     contexts.write(&file)?;
     Ok(stderr_output(format!(
@@ -125,32 +136,34 @@ async fn logout(said: &Connection) -> Result<CommandOutput, CommandError> {
 
 /// Lists the contexts or switches to one. `local` is the node on this machine.
 fn context(
-    said: &Connection,
-    wanted: Option<String>,
+    connection: &Connection,
+    name: Option<String>,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let file = connection::contexts_path(said)?;
+    let file = connection::contexts_path(connection)?;
     let mut contexts = Contexts::read(&file)?;
-    let Some(wanted) = wanted else {
+    let Some(name) = name else {
         return Ok(stdout_output(format_contexts(&contexts, style)));
     };
-    let is_local = wanted == "local";
-    if !is_local && !contexts.context.contains_key(&wanted) {
-        let known: Vec<_> = contexts.context.keys().map(String::as_str).collect();
-        let known = known.join(", ");
-        let detail = format!("there is no context `{wanted}`; there are local, {known}");
+
+    let is_local = name == "local";
+    if !is_local && !contexts.context.contains_key(&name) {
+        let names: Vec<_> = contexts.context.keys().map(String::as_str).collect();
+        let names = names.join(", ");
+        let detail = format!("there is no context `{name}`; there are local, {names}");
         return Err(CommandError::Usage(detail));
     }
-    contexts.current = (!is_local).then(|| wanted.clone());
+
+    contexts.current = (!is_local).then(|| name.clone());
     contexts.write(&file)?;
     Ok(stderr_output(format!(
-        "commands now use the context {wanted}\n"
+        "commands now use the context {name}\n"
     )))
 }
 
 /// Formats one line per context and marks the current one with `*`. Secrets are omitted.
 fn format_contexts(contexts: &Contexts, style: Style) -> String {
-    let all = contexts.context.iter().map(|(name, context)| {
+    let entries = contexts.context.iter().map(|(name, context)| {
         json!({
             "name": name,
             "url": context.url,
@@ -158,8 +171,9 @@ fn format_contexts(contexts: &Contexts, style: Style) -> String {
             "current": contexts.current.as_ref() == Some(name),
         })
     });
-    let all = Value::Array(all.collect());
-    style.render(&all, |all, _| {
+    let entries = Value::Array(entries.collect());
+
+    style.render(&entries, |entries, _| {
         let line = |context: &Value| {
             let star = if context["current"] == true { "*" } else { " " };
             format!(
@@ -168,7 +182,7 @@ fn format_contexts(contexts: &Contexts, style: Style) -> String {
                 string_field(context, "url")
             )
         };
-        let lines = all.as_array().into_iter().flatten().map(line);
+        let lines = entries.as_array().into_iter().flatten().map(line);
         let local = if contexts.current.is_none() { "*" } else { " " };
         format!("{local} local\n") + &lines.collect::<String>()
     })

@@ -113,13 +113,12 @@ fn lasts(text: &str) -> Result<Duration, String> {
 }
 
 /// Runs an `umbel user` command.
-pub fn user(asker: &ClientArgs, command: UserCommand) -> Exit<'_> {
+pub fn user(args: &ClientArgs, command: UserCommand) -> Exit<'_> {
     Box::pin(async move {
-        let style = style(asker.output);
-        let done = async {
-            run_user_command(&Client::from_args(&asker.connection)?, command, style).await
-        };
-        print_result("user", done.await, style)
+        let style = style(args.output);
+        let task =
+            async { run_user_command(&Client::from_args(&args.connection)?, command, style).await };
+        print_result("user", task.await, style)
     })
 }
 
@@ -127,7 +126,7 @@ pub fn user(asker: &ClientArgs, command: UserCommand) -> Exit<'_> {
 pub fn token(args: TokenArgs) -> Exit<'static> {
     Box::pin(async move {
         let style = style(args.asker.output);
-        let done = async {
+        let task = async {
             run_token_command(
                 &Client::from_args(&args.asker.connection)?,
                 args.command,
@@ -135,27 +134,29 @@ pub fn token(args: TokenArgs) -> Exit<'static> {
             )
             .await
         };
-        print_result("token", done.await, style)
+        print_result("token", task.await, style)
     })
 }
 
 /// Creates a CA in the catalog, or replaces its certificate and key.
-pub(crate) async fn put_ca(asker: &ClientArgs, name: &str, spec: &Value) -> ExitCode {
-    let done = async {
+pub(crate) async fn put_ca(args: &ClientArgs, name: &str, spec: &Value) -> ExitCode {
+    let task = async {
         let path = ["api", "v1", "authorities", name];
         let body = json!({ "spec": spec }).to_string();
-        Client::from_args(&asker.connection)?
+        Client::from_args(&args.connection)?
             .send(Method::PUT, &path, &[], Some(body), None)
             .await?;
-        let has = |member: &str| spec.get(member).is_some_and(|member| !member.is_null());
-        let more = match (has("bootstrap"), has("key")) {
+
+        let has_field = |field: &str| spec.get(field).is_some_and(|field| !field.is_null());
+        let suffix = match (has_field("bootstrap"), has_field("key")) {
             (true, _) => " for provisioning only",
             (false, true) => " and signs with it",
             (false, false) => "",
         };
-        Ok(stderr_output(format!("every node trusts {name}{more}\n")))
+        Ok(stderr_output(format!("every node trusts {name}{suffix}\n")))
     };
-    print_result("ca", done.await, style(asker.output))
+
+    print_result("ca", task.await, style(args.output))
 }
 
 pub(super) fn style(output: Output) -> Style {
@@ -173,7 +174,7 @@ async fn run_user_command(
     command: UserCommand,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let change = async |name: &str, spec: Value| {
+    let patch_user = async |name: &str, spec: Value| {
         let [api, version, users] = USERS;
         let body = json!({ "spec": spec }).to_string();
         let path = [api, version, users, name];
@@ -181,6 +182,7 @@ async fn run_user_command(
             .send(Method::PATCH, &path, &[], Some(body), None)
             .await
     };
+
     match command {
         UserCommand::Create {
             name,
@@ -201,17 +203,17 @@ async fn run_user_command(
             Ok(page.print(style, users))
         },
         UserCommand::Password { name } => {
-            change(&name, json!({ "password": login::password()? })).await?;
+            patch_user(&name, json!({ "password": login::password()? })).await?;
             Ok(stderr_output(format!(
                 "the password of {name} is changed\n"
             )))
         },
         UserCommand::Disable { name } => {
-            change(&name, json!({ "disabled": true })).await?;
+            patch_user(&name, json!({ "disabled": true })).await?;
             Ok(stderr_output(format!("{name} is disabled\n")))
         },
         UserCommand::Enable { name } => {
-            change(&name, json!({ "disabled": null })).await?;
+            patch_user(&name, json!({ "disabled": null })).await?;
             Ok(stderr_output(format!("{name} is enabled\n")))
         },
         UserCommand::Delete { name } => {
@@ -247,20 +249,24 @@ async fn run_token_command(
                 "user": user, "roles": roles, "devices": devices, "expires_at": expires, "description": description,
                 "aws": aws.then_some(true),
             });
+
             let body = json!({ "name": name, "spec": spec }).to_string();
-            let made = client
+            let created = client
                 .send(Method::POST, &TOKENS, &[], Some(body), None)
                 .await?;
-            let shown = style.render(&made, |made, _| format!("{}\n", text(&made["token"])));
-            let of_aws = if aws {
+
+            let out = style.render(&created, |created, _| {
+                format!("{}\n", text(&created["token"]))
+            });
+            let aws_hint = if aws {
                 format!(
                     "for AWS clients: AWS_ACCESS_KEY_ID={name}, and this as AWS_SECRET_ACCESS_KEY\n"
                 )
             } else {
                 String::new()
             };
-            let note = format!("save it now: it cannot be shown again\n{of_aws}");
-            Ok(CommandOutput { out: shown, note })
+            let note = format!("save it now: it cannot be shown again\n{aws_hint}");
+            Ok(CommandOutput { out, note })
         },
         TokenCommand::List => {
             let page: ListResult = list(client, &TOKENS, Vec::new(), usize::MAX).await?;
@@ -276,46 +282,48 @@ async fn run_token_command(
 }
 
 /// Formats a list field of a spec as a cell.
-fn list_cell(spec: &Value, member: &str) -> Cell {
-    let words = spec[member].as_array().into_iter().flatten();
-    let words: Vec<_> = words.filter_map(Value::as_str).collect();
-    Cell::new(&words.join(", "))
+fn list_cell(spec: &Value, field: &str) -> Cell {
+    let values = spec[field].as_array().into_iter().flatten();
+    let values: Vec<_> = values.filter_map(Value::as_str).collect();
+    Cell::new(&values.join(", "))
 }
 
 fn users(body: &Value, style: Style) -> String {
-    let rows = items(body, "items").map(|one| {
-        let spec = &one["spec"];
+    let rows = items(body, "items").map(|user| {
+        let spec = &user["spec"];
         let state = match (&spec["disabled"], &spec["password"]) {
             (Value::Bool(true), _) => "disabled",
             (_, Value::Null) => "no password",
             _ => "enabled",
         };
         vec![
-            cell(one, "name"),
+            cell(user, "name"),
             list_cell(spec, "roles"),
             Cell::new(state),
             cell(spec, "full_name"),
             cell(spec, "email"),
         ]
     });
-    let head = ["NAME", "ROLES", "STATE", "FULL NAME", "EMAIL"];
-    columns(&head, rows.collect(), style.is_colored)
+
+    let headers = ["NAME", "ROLES", "STATE", "FULL NAME", "EMAIL"];
+    columns(&headers, rows.collect(), style.is_colored)
 }
 
 fn tokens(body: &Value, style: Style) -> String {
-    let rows = items(body, "items").map(|one| {
-        let spec = &one["spec"];
+    let rows = items(body, "items").map(|token| {
+        let spec = &token["spec"];
         vec![
-            cell(one, "name"),
+            cell(token, "name"),
             cell(spec, "user"),
             list_cell(spec, "roles"),
             cell(spec, "devices"),
             cell(spec, "expires_at"),
-            cell(one, "last_used_at"),
+            cell(token, "last_used_at"),
             cell(spec, "description"),
         ]
     });
-    let head = [
+
+    let headers = [
         "NAME",
         "USER",
         "ROLES",
@@ -324,5 +332,5 @@ fn tokens(body: &Value, style: Style) -> String {
         "LAST USED",
         "DESCRIPTION",
     ];
-    columns(&head, rows.collect(), style.is_colored)
+    columns(&headers, rows.collect(), style.is_colored)
 }

@@ -283,9 +283,9 @@ fn conclude(report: &Value, style: Style) -> Result<CommandOutput, CommandError>
         print_error(format!("line {}", parts.join(": ")));
     }
 
-    let shown = style.render(report, show);
+    let output = style.render(report, show);
     let failed = count(report, "failed");
-    let why = match field(report, "state").as_str() {
+    let reason = match field(report, "state").as_str() {
         "canceled" => "the import was canceled. Import the file again to continue".to_owned(),
         "interrupted" => format!(
             "the import was interrupted: {}. Import the file again to continue",
@@ -298,9 +298,12 @@ fn conclude(report: &Value, style: Style) -> Result<CommandOutput, CommandError>
             "{failed} of {} rows failed: correct them, and import the file again",
             field(report, "total")
         ),
-        _ => return Ok(stdout_output(shown)),
+        _ => return Ok(stdout_output(output)),
     };
-    Err(CommandError::Unsuccessful { shown, why })
+    Err(CommandError::Unsuccessful {
+        shown: output,
+        why: reason,
+    })
 }
 
 fn show(report: &Value, style: Style) -> String {

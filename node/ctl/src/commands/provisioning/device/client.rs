@@ -41,14 +41,14 @@ pub(super) enum Trust {
 impl Trust {
     /// Loads the CAs of a file. Without a file, uses the system roots.
     pub(super) fn load(ca: Option<&Path>) -> Result<Self, DeviceCommandError> {
-        let named = ca.map(load_certificates).transpose()?;
-        Ok(named.map_or(Self::System, Self::Custom))
+        let custom = ca.map(load_certificates).transpose()?;
+        Ok(custom.map_or(Self::System, Self::Custom))
     }
 
     fn roots(&self) -> RootCertStore {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(match self {
-            Self::Custom(all) => all.clone(),
+            Self::Custom(cas) => cas.clone(),
             Self::System => rustls_native_certs::load_native_certs().certs,
         });
         roots
@@ -92,32 +92,36 @@ impl Server {
     pub(super) fn new(
         url: &str,
         trust: Trust,
-        shown: ClientCredentials,
+        credentials: ClientCredentials,
     ) -> Result<Self, DeviceCommandError> {
         let url = url.trim_end_matches('/');
-        let wrong =
+        let invalid_url =
             || DeviceCommandError::Usage(format!("--server {url}: must be https://HOST:PORT"));
-        let uri: Uri = url.parse().map_err(|_odd| wrong())?;
+        let uri: Uri = url.parse().map_err(|_error| invalid_url())?;
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         if uri.scheme_str() != Some("https") || host.is_empty() || uri.path().len() > 1 {
-            return Err(wrong());
+            return Err(invalid_url());
         }
-        let unfit = |error: rustls::Error| {
+
+        let tls_error = |error: rustls::Error| {
             DeviceCommandError::Usage(format!(
                 "the certificate cannot be used with this key: {error}"
             ))
         };
         let config = ClientConfig::builder_with_provider(umbel_pki::provider())
             .with_safe_default_protocol_versions()
-            .map_err(unfit)?
+            .map_err(tls_error)?
             .with_root_certificates(trust.roots());
-        let (tls, token) = match shown {
+        let (tls, token) = match credentials {
             ClientCredentials::Certificate(chain, key) => (
-                config.with_client_auth_cert(chain, key).map_err(unfit)?,
+                config
+                    .with_client_auth_cert(chain, key)
+                    .map_err(tls_error)?,
                 None,
             ),
             ClientCredentials::Token(token) => (config.with_no_client_auth(), Some(token)),
         };
+
         Ok(Self {
             host: host.to_owned(),
             port: uri.port_u16().unwrap_or(443),
@@ -130,28 +134,32 @@ impl Server {
 
     /// Resolves the host, connects and verifies the server certificate.
     pub(super) async fn connect(&self) -> Result<Connection, DeviceCommandError> {
-        let connecting = timeout(CONNECT_TIMEOUT, self.dial()).await;
-        let late = |_elapsed| self.connect_error(&"no answer in time");
-        connecting.map_err(late)?
+        let result = timeout(CONNECT_TIMEOUT, self.dial()).await;
+        let timeout_error = |_elapsed| self.connect_error(&"no answer in time");
+        result.map_err(timeout_error)?
     }
 
     async fn dial(&self) -> Result<Connection, DeviceCommandError> {
-        let found = lookup_host((self.host.as_str(), self.port)).await;
-        let found: Vec<_> = found.map_err(|error| self.resolve_error(&error))?.collect();
-        let stream = TcpStream::connect(found.as_slice()).await;
+        let addresses = lookup_host((self.host.as_str(), self.port)).await;
+        let addresses: Vec<_> = addresses
+            .map_err(|error| self.resolve_error(&error))?
+            .collect();
+        let stream = TcpStream::connect(addresses.as_slice()).await;
         let stream = stream.map_err(|error| self.connect_error(&error))?;
+
         let name = ServerName::try_from(self.host.clone());
         let name = name.map_err(|error| self.resolve_error(&error))?;
         let connector = TlsConnector::from(Arc::clone(&self.tls));
         let stream = connector.connect(name, stream).await;
         let stream = stream.map_err(|error| self.classify_error(&error))?;
-        let shown = stream.get_ref().1.peer_certificates();
-        let shown = shown.unwrap_or_default().to_vec();
-        let connected = http1::handshake(TokioIo::new(stream)).await;
-        let (asking, connection) = connected.map_err(|error| self.classify_error(&error))?;
+        let server_chain = stream.get_ref().1.peer_certificates();
+        let server_chain = server_chain.unwrap_or_default().to_vec();
+
+        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let (sender, connection) = handshake.map_err(|error| self.classify_error(&error))?;
         Ok(Connection {
-            asking,
-            shown,
+            asking: sender,
+            shown: server_chain,
             end: tokio::spawn(connection),
         })
     }
@@ -176,40 +184,44 @@ impl Server {
         let request = request.body(Full::new(Bytes::from(body)));
         let request =
             request.map_err(|error| DeviceCommandError::Usage(format!("--token: {error}")))?;
-        let asking = async {
-            let answer = match connection.asking.send_request(request).await {
-                Ok(answer) => answer,
+
+        let exchange = async {
+            let response = match connection.asking.send_request(request).await {
+                Ok(response) => response,
                 Err(error) => {
                     return Err(self
                         .classify_request_error(&mut connection.end, &error)
                         .await);
                 },
             };
-            let wait = answer.headers().get(header::RETRY_AFTER);
-            let wait = wait.and_then(|wait| wait.to_str().ok()?.parse().ok());
-            let status = answer.status().as_u16();
-            let body = Limited::new(answer.into_body(), RESPONSE_BYTES_MAX).collect();
+
+            let retry_after = response.headers().get(header::RETRY_AFTER);
+            let retry_after =
+                retry_after.and_then(|retry_after| retry_after.to_str().ok()?.parse().ok());
+            let status = response.status().as_u16();
+            let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect();
             let body = body.await.map_err(|error| self.classify_error(&*error))?;
             Ok::<_, DeviceCommandError>(RawResponse {
                 status,
-                wait: wait.map(Duration::from_secs),
+                wait: retry_after.map(Duration::from_secs),
                 body: body.to_bytes(),
             })
         };
-        let answered = timeout(RESPONSE_TIMEOUT, asking).await;
-        answered.map_err(|_elapsed| self.no_response(&"no answer in time"))?
+
+        let result = timeout(RESPONSE_TIMEOUT, exchange).await;
+        result.map_err(|_elapsed| self.no_response(&"no answer in time"))?
     }
 
     /// Returns the given CAs that signed a certificate in the server's chain.
     pub(super) fn signers(&self, connection: &Connection) -> Vec<CertificateDer<'static>> {
-        let Trust::Custom(all) = &self.trust else {
+        let Trust::Custom(cas) = &self.trust else {
             return Vec::new();
         };
-        let has_signed = |one: &&CertificateDer<'static>| {
-            let mut shown = connection.shown.iter();
-            shown.any(|shown| umbel_pki::has_signed(one, shown))
+        let has_signed = |ca: &&CertificateDer<'static>| {
+            let mut presented = connection.shown.iter();
+            presented.any(|presented| umbel_pki::has_signed(ca, presented))
         };
-        all.iter().filter(has_signed).cloned().collect()
+        cas.iter().filter(has_signed).cloned().collect()
     }
 
     /// Returns whether the server is verified with the system roots.
@@ -217,24 +229,24 @@ impl Server {
         matches!(self.trust, Trust::System)
     }
 
-    fn resolve_error(&self, why: &dyn std::fmt::Display) -> DeviceCommandError {
+    fn resolve_error(&self, reason: &dyn std::fmt::Display) -> DeviceCommandError {
         DeviceCommandError::Resolve {
             host: self.host.clone(),
-            why: why.to_string(),
+            why: reason.to_string(),
         }
     }
 
-    fn connect_error(&self, why: &dyn std::fmt::Display) -> DeviceCommandError {
+    fn connect_error(&self, reason: &dyn std::fmt::Display) -> DeviceCommandError {
         DeviceCommandError::Connect {
             server: self.url.clone(),
-            why: why.to_string(),
+            why: reason.to_string(),
         }
     }
 
-    fn no_response(&self, why: &dyn std::fmt::Display) -> DeviceCommandError {
+    fn no_response(&self, reason: &dyn std::fmt::Display) -> DeviceCommandError {
         DeviceCommandError::NoResponse {
             server: self.url.clone(),
-            why: why.to_string(),
+            why: reason.to_string(),
         }
     }
 
@@ -242,14 +254,14 @@ impl Server {
     /// the alert may reach only the connection task.
     async fn classify_request_error(
         &self,
-        end: &mut JoinHandle<hyper::Result<()>>,
+        task: &mut JoinHandle<hyper::Result<()>>,
         error: &hyper::Error,
     ) -> DeviceCommandError {
         if find_tls_error(error).is_none()
-            && let Ok(Ok(Err(end))) = timeout(CLOSE_ERROR_TIMEOUT, end).await
-            && find_tls_error(&end).is_some()
+            && let Ok(Ok(Err(task))) = timeout(CLOSE_ERROR_TIMEOUT, task).await
+            && find_tls_error(&task).is_some()
         {
-            return self.classify_error(&end);
+            return self.classify_error(&task);
         }
         self.classify_error(error)
     }
@@ -263,32 +275,37 @@ impl Server {
         if let rustls::Error::AlertReceived(alert) = cause
             && self.token.is_none()
         {
-            let why = format!("{alert:?}");
-            return DeviceCommandError::ClientCertificateRejected { server, why };
+            let reason = format!("{alert:?}");
+            return DeviceCommandError::ClientCertificateRejected {
+                server,
+                why: reason,
+            };
         }
-        let rustls::Error::InvalidCertificate(wrong) = cause else {
+
+        let rustls::Error::InvalidCertificate(certificate_error) = cause else {
             return self.connect_error(cause);
         };
-        let is_elsewhere = matches!(
-            wrong,
+        let is_name_mismatch = matches!(
+            certificate_error,
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }
         );
-        let is_of_another_time = matches!(
-            wrong,
+        let is_outside_validity = matches!(
+            certificate_error,
             CertificateError::Expired
                 | CertificateError::ExpiredContext { .. }
                 | CertificateError::NotValidYet
                 | CertificateError::NotValidYetContext { .. }
         );
+
         // `BadSignature` can mean that a different CA with the same name signed the certificate.
         if matches!(
-            wrong,
+            certificate_error,
             CertificateError::UnknownIssuer | CertificateError::BadSignature
         ) {
             DeviceCommandError::Untrusted(server)
-        } else if is_elsewhere {
+        } else if is_name_mismatch {
             DeviceCommandError::HostnameMismatch(server)
-        } else if is_of_another_time {
+        } else if is_outside_validity {
             let now = clock::now().rfc3339();
             DeviceCommandError::ServerCertificateValidity { server, now }
         } else {
@@ -304,10 +321,10 @@ fn find_tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Er
         let inner = cause
             .downcast_ref::<io::Error>()
             .and_then(io::Error::get_ref);
-        let found = cause.downcast_ref();
-        let found = found.or_else(|| inner.and_then(|inner| inner.downcast_ref()));
-        if found.is_some() {
-            return found;
+        let tls_error = cause.downcast_ref();
+        let tls_error = tls_error.or_else(|| inner.and_then(|inner| inner.downcast_ref()));
+        if tls_error.is_some() {
+            return tls_error;
         }
         next = cause.source();
     }

@@ -55,8 +55,8 @@ impl ServerSettings {
     const SYSTEM_ROOTS: &str = "system";
 
     /// `is_of_system` means that the system roots verify the server.
-    pub(super) fn new(broker_url: &str, is_of_system: bool) -> Self {
-        let ca = if is_of_system {
+    pub(super) fn new(broker_url: &str, uses_system_roots: bool) -> Self {
+        let ca = if uses_system_roots {
             Self::SYSTEM_ROOTS
         } else {
             CA_CHAIN
@@ -74,20 +74,22 @@ impl DeviceDir {
         if !is_new && !path.join(CERTIFICATE).exists() {
             return Err(DeviceCommandError::NotRegistered(path));
         }
+
         let lock_path = path.join(LOCK);
-        let failed = |source| DeviceCommandError::Io {
+        let io_error = |source| DeviceCommandError::Io {
             path: lock_path.clone(),
             source,
         };
-        create_folder(&path.join("certs")).map_err(failed)?;
-        create_folder(&path.join("config")).map_err(failed)?;
-        let lock = File::create(&lock_path).map_err(failed)?;
+        create_folder(&path.join("certs")).map_err(io_error)?;
+        create_folder(&path.join("config")).map_err(io_error)?;
+
+        let lock = File::create(&lock_path).map_err(io_error)?;
         match lock.try_lock() {
             Ok(()) => {},
             Err(TryLockError::WouldBlock) => return Err(DeviceCommandError::InUse(path)),
-            Err(TryLockError::Error(source)) => return Err(failed(source)),
+            Err(TryLockError::Error(source)) => return Err(io_error(source)),
         }
-        grant_read(Reader::Owner, &lock_path).map_err(failed)?;
+        grant_read(Reader::Owner, &lock_path).map_err(io_error)?;
         Ok(Self { path, _lock: lock })
     }
 
@@ -101,38 +103,42 @@ impl DeviceDir {
         if !path.exists() {
             return Ok(None);
         }
+
         let chain = load_certificates(&path)?;
-        let odd =
+        let invalid =
             || DeviceCommandError::Usage(format!("{}: not a device certificate", path.display()));
-        let leaf = chain.first().ok_or_else(odd)?;
-        let bearer = CertificateIdentity::from_certificate(leaf).map_err(|_nameless| odd())?;
+        let leaf = chain.first().ok_or_else(invalid)?;
+        let identity = CertificateIdentity::from_certificate(leaf).map_err(|_error| invalid())?;
         Ok(Some(StoredCertificate {
-            device: DeviceId::parse(&bearer.common_name).map_err(|_foreign| odd())?,
-            period: ValidityPeriod::from_certificate(leaf).map_err(|_damaged| odd())?,
+            device: DeviceId::parse(&identity.common_name).map_err(|_parse_error| invalid())?,
+            period: ValidityPeriod::from_certificate(leaf).map_err(|_period_error| invalid())?,
             chain,
         }))
     }
 
     /// Describes a file that is missing or does not match the certificate. A copy made by another
     /// user lacks the files that only the owner can read.
-    pub(super) fn find_defect(&self, held: &StoredCertificate) -> Option<String> {
-        let of = |file: &str, why: &str| Some(format!("{} {why}", self.path.join(file).display()));
+    pub(super) fn find_defect(&self, stored: &StoredCertificate) -> Option<String> {
+        let defect =
+            |file: &str, reason: &str| Some(format!("{} {reason}", self.path.join(file).display()));
+
         let key = self.path.join(KEY);
         if !key.exists() {
-            return of(KEY, "is missing");
+            return defect(KEY, "is missing");
         }
-        let key = DeviceKey::load_or_create(&key, &held.device, KeyKind::default());
-        let leaf = held.chain.first();
+        let key = DeviceKey::load_or_create(&key, &stored.device, KeyKind::default());
+        let leaf = stored.chain.first();
         if !key.is_ok_and(|key| leaf.is_some_and(|leaf| key.matches(leaf))) {
-            return of(KEY, "is not the key of the certificate");
+            return defect(KEY, "is not the key of the certificate");
         }
+
         let signers = load_certificates(&self.path.join(CA_CHAIN));
         if !signers.is_ok_and(|signers| !signers.is_empty()) {
-            return of(CA_CHAIN, "is missing or empty");
+            return defect(CA_CHAIN, "is missing or empty");
         }
         self.server_settings()
             .err()
-            .and_then(|_unread| of(CONFIGURATION, "is missing or damaged"))
+            .and_then(|_error| defect(CONFIGURATION, "is missing or damaged"))
     }
 
     /// Loads the key, or generates one.
@@ -147,8 +153,8 @@ impl DeviceDir {
     }
 
     /// Returns the CA file that verifies the server, or `None` for the system roots.
-    pub(super) fn ca_file(&self, home: &ServerSettings) -> Option<PathBuf> {
-        let is_file = home.broker_ca != ServerSettings::SYSTEM_ROOTS;
+    pub(super) fn ca_file(&self, settings: &ServerSettings) -> Option<PathBuf> {
+        let is_file = settings.broker_ca != ServerSettings::SYSTEM_ROOTS;
         is_file.then(|| self.path.join(CA_CHAIN))
     }
 
@@ -167,23 +173,24 @@ impl DeviceDir {
     pub(super) fn store(
         &self,
         device: &DeviceId,
-        (home, told): (&ServerSettings, DeviceSettings),
-        authorities: &str,
+        (server_settings, device_settings): (&ServerSettings, DeviceSettings),
+        ca_chain: &str,
         certificate: &str,
     ) -> Result<(), DeviceCommandError> {
-        let mut configuration = told.config;
+        let mut configuration = device_settings.config;
         for (name, value) in [
             ("device_id", device.as_str()),
-            ("broker_url", home.broker_url.as_str()),
-            ("broker_ca", home.broker_ca.as_str()),
+            ("broker_url", server_settings.broker_url.as_str()),
+            ("broker_ca", server_settings.broker_ca.as_str()),
         ] {
             let value = to_raw_value(value).map_err(|error| serialize_error(&error))?;
             configuration.insert(name.to_owned(), value);
         }
-        configuration.insert("broker_endpoints".to_owned(), told.endpoints);
+        configuration.insert("broker_endpoints".to_owned(), device_settings.endpoints);
         let configuration = serde_json::to_string_pretty(&configuration)
             .map_err(|error| serialize_error(&error))?;
-        umbel_pki::write_certificate(&self.path.join(CA_CHAIN), authorities)?;
+
+        umbel_pki::write_certificate(&self.path.join(CA_CHAIN), ca_chain)?;
         self.chown_to_owner(CA_CHAIN)?;
         // The configuration may contain secrets of the device's software.
         umbel_pki::write_secret(&self.path.join(CONFIGURATION), &configuration)?;

@@ -41,18 +41,19 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(20);
 pub fn run(args: ProvisionArgs) -> Exit<'static> {
     Box::pin(async move {
         let is_new = matches!(args.command, ProvisionCommand::Register(_));
-        let done = match DeviceDir::open(args.dir, is_new) {
+        let result = match DeviceDir::open(args.dir, is_new) {
             Ok(folder) => match args.command {
-                ProvisionCommand::Register(asked) => register(&folder, &asked).await,
-                ProvisionCommand::Renew(asked) => renew(&folder, &asked).await,
+                ProvisionCommand::Register(options) => register(&folder, &options).await,
+                ProvisionCommand::Renew(options) => renew(&folder, &options).await,
             },
-            Err(trouble) => Err(trouble),
+            Err(error) => Err(error),
         };
-        match done {
+
+        match result {
             Ok(()) => ExitCode::SUCCESS,
-            Err(trouble) => {
-                output::print_error(&trouble);
-                ExitCode::from(trouble.exit_code())
+            Err(error) => {
+                output::print_error(&error);
+                ExitCode::from(error.exit_code())
             },
         }
     })
@@ -62,50 +63,53 @@ fn print_step(text: impl std::fmt::Display) -> Result<(), DeviceCommandError> {
     output::print_line(text).map_err(|error| DeviceCommandError::Output(format!("{error:#}")))
 }
 
-async fn register(folder: &DeviceDir, asked: &RegisterArgs) -> Result<(), DeviceCommandError> {
-    let device = DeviceId::parse(&asked.device)
-        .map_err(|error| DeviceCommandError::Usage(format!("`{}`: {error}", asked.device)))?;
+async fn register(folder: &DeviceDir, args: &RegisterArgs) -> Result<(), DeviceCommandError> {
+    let device = DeviceId::parse(&args.device)
+        .map_err(|error| DeviceCommandError::Usage(format!("`{}`: {error}", args.device)))?;
+
     let now = clock::now();
-    if let Some(held) = folder.certificate()? {
-        if held.device != device {
+    if let Some(stored) = folder.certificate()? {
+        if stored.device != device {
             return Err(DeviceCommandError::Usage(format!(
                 "{} is the folder of {}: choose another one with --dir",
                 folder.path().display(),
-                held.device
+                stored.device
             )));
         }
-        match folder.find_defect(&held) {
-            Some(what) => print_step(format!("{what}: {device} is registered again"))?,
-            None if now < held.period.expires_at() && !asked.again => {
-                let end = format_unix_time(held.period.not_after);
-                let again = "if its certificate was revoked, add --again";
+        match folder.find_defect(&stored) {
+            Some(defect) => print_step(format!("{defect}: {device} is registered again"))?,
+            None if now < stored.period.expires_at() && !args.again => {
+                let expiry = format_unix_time(stored.period.not_after);
+                let hint = "if its certificate was revoked, add --again";
                 return print_step(format!(
-                    "{device} is registered already, until {end}; {again}"
+                    "{device} is registered already, until {expiry}; {hint}"
                 ));
             },
             None => {},
         }
     }
-    let facts = device_facts(asked)?;
-    let trust = Trust::load(asked.ca.as_deref())?;
-    let server = Server::new(&asked.server, trust, provisioning_credentials(asked)?)?;
-    let key = folder.key(&device, asked.key_type)?;
+
+    let facts = device_facts(args)?;
+    let trust = Trust::load(args.ca.as_deref())?;
+    let server = Server::new(&args.server, trust, provisioning_credentials(args)?)?;
+    let key = folder.key(&device, args.key_type)?;
     print_step(format!("key: {}", key.path().display()))?;
-    request_certificate(folder, &server, (&device, &key), facts, asked.valid_for).await
+    request_certificate(folder, &server, (&device, &key), facts, args.valid_for).await
 }
 
-async fn renew(folder: &DeviceDir, asked: &RenewArgs) -> Result<(), DeviceCommandError> {
-    let Some(held) = folder.certificate()? else {
+async fn renew(folder: &DeviceDir, args: &RenewArgs) -> Result<(), DeviceCommandError> {
+    let Some(stored) = folder.certificate()? else {
         return Err(DeviceCommandError::NotRegistered(folder.path().to_owned()));
     };
-    if let Some(what) = folder.find_defect(&held) {
-        return Err(DeviceCommandError::Incomplete(what));
+    if let Some(defect) = folder.find_defect(&stored) {
+        return Err(DeviceCommandError::Incomplete(defect));
     }
     let StoredCertificate {
         device,
         chain,
         period,
-    } = held;
+    } = stored;
+
     let now = clock::now();
     if now >= period.expires_at() {
         return Err(DeviceCommandError::Expired {
@@ -114,51 +118,47 @@ async fn renew(folder: &DeviceDir, asked: &RenewArgs) -> Result<(), DeviceComman
         });
     }
     let due = period.renewal_due();
-    if now < due && !asked.force {
-        let (end, due) = (format_unix_time(period.not_after), due.rfc3339());
+    if now < due && !args.force {
+        let expiry = format_unix_time(period.not_after);
+        let due = due.rfc3339();
         return print_step(format!(
-            "the certificate of {device} is valid until {end}, and renewal is due at {due}"
+            "the certificate of {device} is valid until {expiry}, and renewal is due at {due}"
         ));
     }
-    let home = folder.server_settings()?;
-    let known = folder.ca_file(&home);
-    let trust = Trust::load(asked.ca.as_deref().or(known.as_deref()))?;
+
+    let settings = folder.server_settings()?;
+    let stored_ca = folder.ca_file(&settings);
+    let trust = Trust::load(args.ca.as_deref().or(stored_ca.as_deref()))?;
     let key = folder.key(&device, KeyKind::default())?;
-    let pass = ClientCredentials::Certificate(chain, load_key(key.path())?);
-    let server = Server::new(&home.broker_url, trust, pass)?;
-    request_certificate(
-        folder,
-        &server,
-        (&device, &key),
-        Map::new(),
-        asked.valid_for,
-    )
-    .await
+    let credentials = ClientCredentials::Certificate(chain, load_key(key.path())?);
+    let server = Server::new(&settings.broker_url, trust, credentials)?;
+    request_certificate(folder, &server, (&device, &key), Map::new(), args.valid_for).await
 }
 
 /// Loads the provisioning credentials: a bootstrap certificate or a token.
-fn provisioning_credentials(asked: &RegisterArgs) -> Result<ClientCredentials, DeviceCommandError> {
-    if let (Some(certificate), Some(key)) = (&asked.cert, &asked.key) {
-        let unfit = |error: PkiError| DeviceCommandError::Usage(error.to_string());
-        let chain = load_certificates(certificate).map_err(unfit)?;
+fn provisioning_credentials(args: &RegisterArgs) -> Result<ClientCredentials, DeviceCommandError> {
+    if let (Some(certificate), Some(key)) = (&args.cert, &args.key) {
+        let usage_error = |error: PkiError| DeviceCommandError::Usage(error.to_string());
+        let chain = load_certificates(certificate).map_err(usage_error)?;
         return Ok(ClientCredentials::Certificate(
             chain,
-            load_key(key).map_err(unfit)?,
+            load_key(key).map_err(usage_error)?,
         ));
     }
-    let token = asked.token.as_deref().map(str::trim);
+
+    let token = args.token.as_deref().map(str::trim);
     let token = token.filter(|token| !token.is_empty());
     let token = token.ok_or_else(|| {
-        let why = "no provisioning credentials: give the manufacturer's certificate with --cert \
+        let reason = "no provisioning credentials: give the manufacturer's certificate with --cert \
                    and --key, or an API token that may change devices with --token";
-        DeviceCommandError::Usage(why.to_owned())
+        DeviceCommandError::Usage(reason.to_owned())
     })?;
     Ok(ClientCredentials::Token(token.to_owned()))
 }
 
 /// Collects the device's attributes from `--facts` and the other options.
-fn device_facts(asked: &RegisterArgs) -> Result<Map<String, Value>, DeviceCommandError> {
-    let mut facts = match &asked.facts {
+fn device_facts(args: &RegisterArgs) -> Result<Map<String, Value>, DeviceCommandError> {
+    let mut facts = match &args.facts {
         None => Map::new(),
         Some(path) => {
             let text = std::fs::read(path).map_err(|error| {
@@ -169,12 +169,13 @@ fn device_facts(asked: &RegisterArgs) -> Result<Map<String, Value>, DeviceComman
             })?
         },
     };
-    if let Some(kind) = &asked.kind {
+
+    if let Some(kind) = &args.kind {
         facts.insert("device_type".to_owned(), json!(kind));
     }
-    if asked.site.is_some() || asked.zone.is_some() {
-        let place = json!({ "site_id": asked.site, "zone": asked.zone });
-        facts.insert("location".to_owned(), place);
+    if args.site.is_some() || args.zone.is_some() {
+        let location = json!({ "site_id": args.site, "zone": args.zone });
+        facts.insert("location".to_owned(), location);
     }
     Ok(facts)
 }
@@ -206,80 +207,91 @@ async fn request_certificate(
     body.insert("device_id".to_owned(), json!(device.as_str()));
     body.insert("csr".to_owned(), json!(key.create_csr()?));
     let body = Value::Object(body).to_string();
-    let mut left = ATTEMPTS_MAX;
-    let (given, signers) = loop {
-        left -= 1;
+
+    let mut attempts_left = ATTEMPTS_MAX;
+    let (registration, signers) = loop {
+        attempts_left -= 1;
         let mut connection = server.connect().await?;
         print_step(format!("connected: {}", server.url))?;
-        let answer = server
+        let response = server
             .register(&mut connection, body.clone(), validity)
             .await?;
-        if !matches!(answer.status, 429 | 503) || left == 0 {
-            break (parse_response(&answer)?, server.signers(&connection));
+        if !matches!(response.status, 429 | 503) || attempts_left == 0 {
+            break (parse_response(&response)?, server.signers(&connection));
         }
-        let wait = answer.wait.unwrap_or(RETRY_DELAY).min(RETRY_DELAY_MAX);
+
+        let delay = response.wait.unwrap_or(RETRY_DELAY).min(RETRY_DELAY_MAX);
         print_step(format!(
             "the server is busy: retrying in {} s",
-            wait.as_secs()
+            delay.as_secs()
         ))?;
-        sleep(wait).await;
+        sleep(delay).await;
     };
-    let odd = |what: &str| DeviceCommandError::NoResponse {
+
+    let invalid = |detail: &str| DeviceCommandError::NoResponse {
         server: server.url.clone(),
-        why: format!("invalid response: {what}"),
+        why: format!("invalid response: {detail}"),
     };
-    let text = |digits: &str| {
-        let text = BASE64.decode(digits).ok();
-        text.and_then(|text| String::from_utf8(text).ok())
+    let decode = |encoded: &str| {
+        let decode = BASE64.decode(encoded).ok();
+        decode.and_then(|decode| String::from_utf8(decode).ok())
     };
-    let certificate = text(&given.certificate.device_cert);
-    let certificate = certificate.ok_or_else(|| odd("there is no certificate"))?;
+
+    let certificate = decode(&registration.certificate.device_cert);
+    let certificate = certificate.ok_or_else(|| invalid("there is no certificate"))?;
     let leaf = CertificateDer::from_pem_slice(certificate.as_bytes());
-    let leaf = leaf.map_err(|_foreign| odd("the certificate cannot be read"))?;
+    let leaf = leaf.map_err(|_error| invalid("the certificate cannot be read"))?;
     if !key.matches(&leaf) {
-        return Err(odd("the certificate is for another key"));
+        return Err(invalid("the certificate is for another key"));
     }
     let period =
-        ValidityPeriod::from_certificate(&leaf).map_err(|error| odd(&error.to_string()))?;
+        ValidityPeriod::from_certificate(&leaf).map_err(|error| invalid(&error.to_string()))?;
     print_step(format!(
         "certificate: until {}",
         format_unix_time(period.not_after)
     ))?;
-    let trusted = text(&given.certificate.ca_chain);
-    let trusted = trusted.ok_or_else(|| odd("there are no CA certificates"))?;
-    let home = ServerSettings::new(&server.url, server.uses_system_roots());
-    let trusted = append_cas(trusted, &signers);
-    let told = DeviceSettings {
-        config: given.config,
-        endpoints: given.broker_endpoints,
+
+    let ca_chain = decode(&registration.certificate.ca_chain);
+    let ca_chain = ca_chain.ok_or_else(|| invalid("there are no CA certificates"))?;
+    let server_settings = ServerSettings::new(&server.url, server.uses_system_roots());
+    let ca_chain = append_cas(ca_chain, &signers);
+    let device_settings = DeviceSettings {
+        config: registration.config,
+        endpoints: registration.broker_endpoints,
     };
-    folder.store(device, (&home, told), &trusted, &certificate)?;
+    folder.store(
+        device,
+        (&server_settings, device_settings),
+        &ca_chain,
+        &certificate,
+    )?;
     print_step(format!("stored: {}", folder.path().display()))
 }
 
-fn parse_response(answer: &RawResponse) -> Result<RegistrationResponse, DeviceCommandError> {
+fn parse_response(response: &RawResponse) -> Result<RegistrationResponse, DeviceCommandError> {
     let refused = |detail: String| DeviceCommandError::Refused {
-        status: answer.status,
+        status: response.status,
         detail,
     };
-    if !(200..300).contains(&answer.status) {
-        let problem: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+    if !(200..300).contains(&response.status) {
+        let problem: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let detail = problem.get("detail").or_else(|| problem.get("title"));
         let detail = detail.and_then(Value::as_str);
         let detail = detail.unwrap_or("the server rejected the request without a reason");
         return Err(refused(detail.to_owned()));
     }
-    let read = serde_json::from_slice(&answer.body);
-    read.map_err(|error| refused(format!("this is not an Umbel server: {error}")))
+
+    let parsed = serde_json::from_slice(&response.body);
+    parsed.map_err(|error| refused(format!("this is not an Umbel server: {error}")))
 }
 
 /// Appends the server's CAs to a PEM bundle, unless it already has them.
-fn append_cas(mut trusted: String, signers: &[CertificateDer<'static>]) -> String {
-    let known: Vec<_> = CertificateDer::pem_slice_iter(trusted.as_bytes())
+fn append_cas(mut ca_chain: String, signers: &[CertificateDer<'static>]) -> String {
+    let existing: Vec<_> = CertificateDer::pem_slice_iter(ca_chain.as_bytes())
         .filter_map(Result::ok)
         .collect();
-    for signer in signers.iter().filter(|signer| !known.contains(signer)) {
-        trusted += &pem(signer);
+    for signer in signers.iter().filter(|signer| !existing.contains(signer)) {
+        ca_chain += &pem(signer);
     }
-    trusted
+    ca_chain
 }
