@@ -38,10 +38,10 @@ impl Clock for SystemClock {
     )]
     fn wall(&self) -> Timestamp {
         // A clock before 1970 is broken; 0 keeps the node running, and documents show it.
-        let since = SystemTime::now()
+        let since_epoch = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
-        Timestamp::from_millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+        Timestamp::from_millis(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
     }
 
     fn shared(&self) -> Timestamp {

@@ -113,12 +113,13 @@ pub(crate) fn is_empty(path: &Path) -> io::Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
         entries => entries?,
     };
+
     for entry in entries {
         let entry = entry?;
         let name = entry.file_name();
         let is_leftover = [private::LOST_AND_FOUND, "lock", "joining.key"]
             .iter()
-            .any(|known| name == *known)
+            .any(|leftover| name == *leftover)
             || (name == "cluster" && is_empty(&entry.path())?);
         if !is_leftover {
             return Ok(false);
@@ -131,8 +132,8 @@ pub(crate) fn is_empty(path: &Path) -> io::Result<bool> {
 pub(crate) fn discard_restore(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?.path();
-        let stays = |name: &OsStr| name == UNFINISHED || name == private::LOST_AND_FOUND;
-        if entry.file_name().is_some_and(stays) {
+        let is_kept = |name: &OsStr| name == UNFINISHED || name == private::LOST_AND_FOUND;
+        if entry.file_name().is_some_and(is_kept) {
             continue;
         }
         if entry.is_dir() {
@@ -141,6 +142,7 @@ pub(crate) fn discard_restore(path: &Path) -> io::Result<()> {
             fs::remove_file(entry)?;
         }
     }
+
     File::open(path)?.sync_all()?;
     end_restore(path)
 }
@@ -170,20 +172,21 @@ struct RecordedIdentity {
 
 /// Returns the recorded node ID and shard count, if any.
 pub(crate) fn recorded_identity(path: &Path) -> Option<Identity> {
-    let noted = fs::read(path.join(IDENTITY_FILE)).ok()?;
-    let RecordedIdentity { node, shards } = serde_json::from_slice(&noted).ok()?;
+    let bytes = fs::read(path.join(IDENTITY_FILE)).ok()?;
+    let RecordedIdentity { node, shards } = serde_json::from_slice(&bytes).ok()?;
     let node = NodeId(node);
     Some(Identity { node, shards })
 }
 
 /// Records the identity for [`recorded_identity`]. Best effort.
-pub(crate) fn record_identity(path: &Path, data: Identity) {
-    if recorded_identity(path) == Some(data) {
+pub(crate) fn record_identity(path: &Path, identity: Identity) {
+    if recorded_identity(path) == Some(identity) {
         return;
     }
-    let (node, shards) = (data.node.0, data.shards);
-    let noted = serde_json::to_vec(&RecordedIdentity { node, shards }).map_err(io::Error::from);
-    let written = noted.and_then(|noted| fs::write(path.join(IDENTITY_FILE), noted));
+    let node = identity.node.0;
+    let shards = identity.shards;
+    let json = serde_json::to_vec(&RecordedIdentity { node, shards }).map_err(io::Error::from);
+    let written = json.and_then(|json| fs::write(path.join(IDENTITY_FILE), json));
     if let Err(error) = written {
         tracing::debug!(%error, "cannot record the number of shards for `umbel config check`");
     }
@@ -211,6 +214,7 @@ impl DataDir {
         private::set_private_umask();
         create_folder(path).map_err(at(path))?;
         private::tighten(path)?;
+
         let lock_path = path.join("lock");
         let lock = File::create(&lock_path).map_err(at(&lock_path))?;
         match lock.try_lock() {

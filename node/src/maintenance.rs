@@ -31,12 +31,12 @@ pub(crate) async fn wait(config: &Config, file: &Path) -> Result<()> {
     let program = env::current_exe()?;
 
     let metrics = telemetry::start_metrics()?;
-    let why = format!("it is in maintenance mode while {} exists", file.display());
-    tracing::warn!(why, "the node does not start yet");
+    let reason = format!("it is in maintenance mode while {} exists", file.display());
+    tracing::warn!(why = reason, "the node does not start yet");
     let servers = WaitingServers::start(
         config,
         WaitingFor::Maintenance,
-        move || why.clone(),
+        move || reason.clone(),
         &metrics,
     )?;
 

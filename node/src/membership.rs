@@ -47,13 +47,15 @@ pub(crate) async fn init(config: &Config) -> Result<String> {
     let link = link_of(config)?;
     // Detect wrong addresses now, before other nodes fail to connect.
     profile(config, link).await?;
-    let data = &config.node.data_dir;
-    let _locked = DataDir::open(data)?;
-    let stored = identity_of_data(data).await?;
+
+    let data_dir = &config.node.data_dir;
+    let _lock = DataDir::open(data_dir)?;
+    let stored = identity_of_data(data_dir).await?;
     let node = node_of(config, stored)?;
+
     let now = SystemClock::start().wall();
-    withdraw_unused(data, stored)?;
-    let identity = ClusterIdentity::init(data, node, config.cluster.shards, now)?;
+    withdraw_unused(data_dir, stored)?;
+    let identity = ClusterIdentity::init(data_dir, node, config.cluster.shards, now)?;
     Ok(format!(
         "cluster {} with {} shards; this is node {}. Start it, then add other nodes with `umbel ctl cluster join-token`",
         identity.cluster, identity.shards, identity.node
@@ -61,17 +63,17 @@ pub(crate) async fn init(config: &Config) -> Result<String> {
 }
 
 /// Reads the identity from a data directory. Returns `None` if no node has used it.
-async fn identity_of_data(data: &Path) -> Result<Option<Identity>> {
-    let folder = data.join("log");
+async fn identity_of_data(data_dir: &Path) -> Result<Option<Identity>> {
+    let folder = data_dir.join("log");
     if !folder.exists() {
         return Ok(None);
     }
-    let reading = tokio::task::spawn_blocking(move || -> Result<_> {
+    let task = tokio::task::spawn_blocking(move || -> Result<_> {
         // No acknowledged write depends on this log handle, so its failure callback is empty.
-        let log = Log::open(&LogOptions::new(folder, Arc::new(|_why| ())))?;
+        let log = Log::open(&LogOptions::new(folder, Arc::new(|_reason| ())))?;
         Ok(stored_identity(&log)?)
     });
-    reading.await?
+    task.await?
 }
 
 /// Returns the first node's ID. Existing standalone data determines it.
@@ -79,7 +81,9 @@ fn node_of(config: &Config, stored: Option<Identity>) -> Result<NodeId> {
     let Some(stored) = stored else {
         return Ok(NodeId(config.node.id.unwrap_or(DEFAULT_NODE_ID)));
     };
-    let (folder, shards) = (config.node.data_dir.display(), config.cluster.shards);
+
+    let folder = config.node.data_dir.display();
+    let shards = config.cluster.shards;
     ensure!(
         stored.shards == shards,
         "nothing was changed: the data in {folder} has {0} shards, which cannot be changed, and \
@@ -95,14 +99,14 @@ fn node_of(config: &Config, stored: Option<Identity>) -> Result<NodeId> {
 }
 
 /// Removes an identity that has no matching data and so never formed a cluster.
-fn withdraw_unused(data: &Path, stored: Option<Identity>) -> Result<()> {
-    if let Some(made) = ClusterIdentity::load(data)? {
-        let its = Identity {
-            node: made.node,
-            shards: made.shards,
+fn withdraw_unused(data_dir: &Path, stored: Option<Identity>) -> Result<()> {
+    if let Some(existing) = ClusterIdentity::load(data_dir)? {
+        let identity = Identity {
+            node: existing.node,
+            shards: existing.shards,
         };
-        if stored != Some(its) {
-            made.withdraw(data)?;
+        if stored != Some(identity) {
+            existing.withdraw(data_dir)?;
         }
     }
     Ok(())
@@ -116,20 +120,22 @@ pub(crate) async fn join(config: &Config, seeds: &[String], token: &str) -> Resu
     if seeds.is_empty() {
         bail!("no seed node: specify one with --seed HOST:PORT, or set `cluster.seeds`");
     }
+
     let profile = profile(config, link).await?;
-    let data = &config.node.data_dir;
-    let _locked = DataDir::open(data)?;
-    if data.join("log").exists() && ClusterIdentity::load(data)?.is_none() {
+    let data_dir = &config.node.data_dir;
+    let _lock = DataDir::open(data_dir)?;
+    if data_dir.join("log").exists() && ClusterIdentity::load(data_dir)?.is_none() {
         bail!(
             "{} holds data of a standalone node, which a cluster cannot import; join with an empty folder",
-            data.display()
+            data_dir.display()
         );
     }
-    let ask = async |seed: String, authority, body, within| {
-        let answer = link::join::request(&seed, authority, body, within).await;
-        answer.map_err(|error| error.to_string())
+
+    let send_request = async |seed: String, ca, body, timeout| {
+        let response = link::join::request(&seed, ca, body, timeout).await;
+        response.map_err(|error| error.to_string())
     };
-    let identity = join_with(data, &token, seeds, profile, ask).await?;
+    let identity = join_with(data_dir, &token, seeds, profile, send_request).await?;
     Ok(format!(
         "this is node {} of cluster {}. Start it: it gets its shards automatically",
         identity.node, identity.cluster
@@ -146,22 +152,24 @@ fn link_of(config: &Config) -> Result<&Link> {
 pub(crate) fn pending_bootstrap(config: &Config) -> Option<(&Link, &BootstrapConfig)> {
     let link = config.cluster.link.as_ref()?;
     let settings = link.bootstrap.as_ref()?;
-    let data = &config.node.data_dir;
-    let is_empty = !data.join("log").exists() && matches!(ClusterIdentity::load(data), Ok(None));
+    let data_dir = &config.node.data_dir;
+    let is_empty =
+        !data_dir.join("log").exists() && matches!(ClusterIdentity::load(data_dir), Ok(None));
     is_empty.then_some((link, settings))
 }
 
 /// Loads this node's cluster identity, if any, and checks it against the configuration.
 pub(crate) fn identity(config: &Config) -> Result<Option<ClusterIdentity>, String> {
-    let data = &config.node.data_dir;
-    let found = ClusterIdentity::load(data)
+    let data_dir = &config.node.data_dir;
+    let stored = ClusterIdentity::load(data_dir)
         .map_err(|error| format!("{error}: {:?}", std::error::Error::source(&error)))?;
-    match (found, &config.cluster.link) {
+
+    match (stored, &config.cluster.link) {
         (None, None) => Ok(None),
         (None, Some(link)) if link.bootstrap.is_some() => Err(format!(
             "{} holds the data of a standalone node: run `umbel cluster init` to make it the first node of a cluster, or \
              delete the data to join one",
-            data.display()
+            data_dir.display()
         )),
         (None, Some(_)) => Err(
             "cluster.bind is set and this node belongs to no cluster yet: `umbel cluster init` \
@@ -188,19 +196,19 @@ pub(crate) fn identity(config: &Config) -> Result<Option<ClusterIdentity>, Strin
 
 /// Builds the profile that this node advertises.
 pub(crate) async fn profile(config: &Config, link: &Link) -> Result<Profile> {
-    let reached = advertised(link).await?;
-    let has = |role| config.cluster.roles.contains(&role);
+    let address = advertised(link).await?;
+    let has_role = |role| config.cluster.roles.contains(&role);
     Ok(Profile {
         addresses: Addresses {
-            link: reached,
-            gossip: SocketAddr::new(reached.ip(), link.gossip_bind.port()),
+            link: address,
+            gossip: SocketAddr::new(address.ip(), link.gossip_bind.port()),
             client: config.cluster.gateway_address.clone(),
         },
         zone: config.cluster.zone.clone(),
         roles: Roles {
-            voter: has(NodeRole::Voter),
-            shards: has(NodeRole::Shards),
-            gateway: has(NodeRole::Gateway),
+            voter: has_role(NodeRole::Voter),
+            shards: has_role(NodeRole::Shards),
+            gateway: has_role(NodeRole::Gateway),
         },
         version: env!("CARGO_PKG_VERSION").to_owned(),
     })
@@ -209,14 +217,14 @@ pub(crate) async fn profile(config: &Config, link: &Link) -> Result<Profile> {
 /// Returns this node's advertised address. Names are resolved here, because peers receive only
 /// addresses.
 async fn advertised(link: &Link) -> Result<SocketAddr> {
-    let found = match advertised_name(link) {
+    let addresses = match advertised_name(link) {
         Ok(address) if link.advertise.is_none() && address.ip().is_unspecified() => {
             return address_toward_seeds(link).await;
         },
         Ok(address) => return Ok(address),
         Err(name) => resolve(&name).await?,
     };
-    let first = found.first().copied();
+    let first = addresses.first().copied();
     first.context("cluster.advertise: the name has no address")
 }
 
@@ -224,9 +232,12 @@ async fn advertised(link: &Link) -> Result<SocketAddr> {
 /// the same configuration.
 async fn address_toward_seeds(link: &Link) -> Result<SocketAddr> {
     for seed in &link.seeds {
-        let found = resolve(seed).await.unwrap_or_default();
+        let addresses = resolve(seed).await.unwrap_or_default();
         // A machine's own name often resolves to a loopback address, which no peer can reach.
-        for peer in found.into_iter().filter(|peer| !peer.ip().is_loopback()) {
+        for peer in addresses
+            .into_iter()
+            .filter(|peer| !peer.ip().is_loopback())
+        {
             // Connecting a UDP socket selects a route and sends nothing.
             let local = UdpSocket::bind((link.bind.ip(), 0))
                 .and_then(|socket| socket.connect(peer).and_then(|()| socket.local_addr()));
@@ -259,28 +270,28 @@ fn advertised_name(link: &Link) -> Result<SocketAddr, String> {
 
 async fn resolve(name: &str) -> Result<Vec<SocketAddr>> {
     let unknown = || format!("cluster.advertise: `{name}` has no address");
-    let resolving = tokio::net::lookup_host(name);
-    let found = tokio::time::timeout(RESOLVE_TIMEOUT, resolving)
+    let lookup = tokio::net::lookup_host(name);
+    let addresses = tokio::time::timeout(RESOLVE_TIMEOUT, lookup)
         .await
         .with_context(unknown)?
         .with_context(unknown)?;
-    let found: Vec<SocketAddr> = found.collect();
-    if found.is_empty() {
+    let addresses: Vec<SocketAddr> = addresses.collect();
+    if addresses.is_empty() {
         return Err(anyhow!(unknown()));
     }
-    Ok(found)
+    Ok(addresses)
 }
 
 /// Waits until the advertised name resolves. After a power failure, the DNS server may start later
 /// than the nodes.
 pub(crate) async fn wait_until_resolved(link: &Link) {
-    let mut told_at: Option<Instant> = None;
+    let mut logged_at: Option<Instant> = None;
     while let Err(error) = advertised(link).await {
-        if told_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            told_at = Some(Instant::now());
-            let why = format!("{error:#}");
+        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            logged_at = Some(Instant::now());
+            let reason = format!("{error:#}");
             tracing::error!(
-                why,
+                why = reason,
                 "the node does not start yet: it cannot resolve its own host name"
             );
         }
@@ -290,33 +301,37 @@ pub(crate) async fn wait_until_resolved(link: &Link) {
 }
 
 /// Watches the address of `cluster.advertise` for DNS changes, until all receivers are dropped.
-pub(crate) fn watch_address(link: &Link, now: SocketAddr) -> watch::Receiver<SocketAddr> {
-    let (told, address) = watch::channel(now);
+pub(crate) fn watch_address(link: &Link, initial: SocketAddr) -> watch::Receiver<SocketAddr> {
+    let (sender, address) = watch::channel(initial);
     if let Err(name) = advertised_name(link) {
         Task::new("address_resolution")
             .every(RESOLVE_INTERVAL)
             .delayed()
-            .spawn((name, told), |(name, told)| {
-                Box::pin(follow_name(name, told))
+            .spawn((name, sender), |(name, sender)| {
+                Box::pin(follow_name(name, sender))
             })
             .detach();
     }
     address
 }
 
-async fn follow_name(name: &str, told: &watch::Sender<SocketAddr>) -> TaskResult {
-    if told.is_closed() {
+async fn follow_name(name: &str, sender: &watch::Sender<SocketAddr>) -> TaskResult {
+    if sender.is_closed() {
         return Ok(Next::Stop);
     }
-    let found = resolve(name).await.map_err(|error| {
+    let addresses = resolve(name).await.map_err(|error| {
         TaskError::Failed(format!(
             "cannot resolve this node's host name; keeping the last address: {error:#}"
         ))
     })?;
+
     // A name with several addresses is answered in changing order.
-    if let Some(first) = found.first().filter(|_| !found.contains(&told.borrow())) {
+    if let Some(first) = addresses
+        .first()
+        .filter(|_| !addresses.contains(&sender.borrow()))
+    {
         tracing::warn!(name, address = %first, "this node's host name resolves to a new address");
-        told.send_replace(*first);
+        sender.send_replace(*first);
     }
     Ok(Next::Scheduled)
 }

@@ -7,24 +7,31 @@ use serde_json::json;
 
 use crate::compose::Endpoints;
 
-pub(crate) fn ports_json(at: &Endpoints, ca: Option<&Path>) -> serde_json::Value {
+pub(crate) fn ports_json(bound: &Endpoints, ca: Option<&Path>) -> serde_json::Value {
     let mut ports = json!({
-        "http": at.http,
-        "api": at.api,
-        "aws": at.aws,
+        "http": bound.http,
+        "api": bound.api,
+        "aws": bound.aws,
         "ca": ca,
-        "camera": at.camera,
-        "cluster": at.link,
-        "gossip": at.gossip,
+        "camera": bound.camera,
+        "cluster": bound.link,
+        "gossip": bound.gossip,
     });
+
     if let Some(ports) = ports.as_object_mut() {
         ports.extend(
-            at.f2_certificates
-                .map(|at| ("f2_certificates".to_owned(), json!(at))),
+            bound
+                .f2_certificates
+                .map(|bound| ("f2_certificates".to_owned(), json!(bound))),
         );
-        ports.extend(at.monitoring.map(|at| ("monitoring".to_owned(), json!(at))));
         ports.extend(
-            at.listeners
+            bound
+                .monitoring
+                .map(|bound| ("monitoring".to_owned(), json!(bound))),
+        );
+        ports.extend(
+            bound
+                .listeners
                 .iter()
                 .map(|(name, address)| (name.clone(), json!(address))),
         );
@@ -34,9 +41,9 @@ pub(crate) fn ports_json(at: &Endpoints, ca: Option<&Path>) -> serde_json::Value
 
 /// Writes the file atomically. It is world-readable despite the process's private umask.
 pub(crate) fn write_json(path: &Path, value: &serde_json::Value) -> Result<()> {
-    let draft = path.with_extension("draft");
-    let shown = || path.display().to_string();
-    fs::write(&draft, serde_json::to_vec_pretty(value)?).with_context(shown)?;
-    fs::set_permissions(&draft, fs::Permissions::from_mode(0o644)).with_context(shown)?;
-    fs::rename(&draft, path).with_context(shown)
+    let temp_path = path.with_extension("draft");
+    let file_name = || path.display().to_string();
+    fs::write(&temp_path, serde_json::to_vec_pretty(value)?).with_context(file_name)?;
+    fs::set_permissions(&temp_path, fs::Permissions::from_mode(0o644)).with_context(file_name)?;
+    fs::rename(&temp_path, path).with_context(file_name)
 }

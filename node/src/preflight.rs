@@ -77,9 +77,9 @@ pub(crate) fn load_and_check(path: Option<&Path>) -> Result<LoadedConfig, Prefli
     if loaded.config.is_gateway_without_listeners() {
         return Err(PreflightError::NoListener);
     }
-    let data = &loaded.config.node.data_dir;
-    private::check(data)?;
-    datadir::check_complete(data)?;
+    let data_dir = &loaded.config.node.data_dir;
+    private::check(data_dir)?;
+    datadir::check_complete(data_dir)?;
     Ok(loaded)
 }
 
@@ -101,18 +101,19 @@ pub(crate) async fn check_environment(
         let profile = membership::profile(config, link).await;
         profile.map_err(|error| PreflightError::Member(format!("{error:#}")))?;
     }
-    let mut to_do = check_readable_by_owner(loaded, path)?;
+
+    let mut pending_steps = check_readable_by_owner(loaded, path)?;
     match membership::identity(config) {
         Ok(Some(_)) => {},
         Ok(None) => check_data_identity(config)?,
         Err(_) if membership::pending_bootstrap(config).is_some() => {},
-        Err(why) if is_new(config) => {
+        Err(reason) if is_new(config) => {
             check_data_identity(config)?;
-            to_do.push(why);
+            pending_steps.push(reason);
         },
-        Err(why) => return Err(PreflightError::Member(why)),
+        Err(reason) => return Err(PreflightError::Member(reason)),
     }
-    Ok(to_do)
+    Ok(pending_steps)
 }
 
 /// Test-binds each address. A running node may already hold them.
@@ -121,23 +122,24 @@ fn check_bindable(loaded: &LoadedConfig) -> Result<(), PreflightError> {
     let streams = streams.map(|(key, address)| (bind_stream(address), key, address));
     let link = loaded.config.cluster.link.as_ref();
     let gossip = link.map(|link| {
-        let bound = UdpSocket::bind(link.gossip_bind).map(drop);
+        let result = UdpSocket::bind(link.gossip_bind).map(drop);
         (
-            bound,
+            result,
             "cluster.gossip_bind (UDP)".to_owned(),
             link.gossip_bind,
         )
     });
-    for (bound, key, address) in streams.chain(gossip) {
-        let Err(source) = bound else {
+
+    for (result, key, address) in streams.chain(gossip) {
+        let Err(source) = result else {
             continue;
         };
         // Other errors may affect only this user: the service may be allowed to bind low ports.
         let kind = source.kind();
         let is_taken = kind == io::ErrorKind::AddrInUse;
-        let is_lost = kind == io::ErrorKind::AddrNotAvailable
+        let is_unavailable = kind == io::ErrorKind::AddrNotAvailable
             || is_taken && !datadir::is_in_use(&loaded.config.node.data_dir);
-        if is_lost {
+        if is_unavailable {
             return Err(PreflightError::Address {
                 key,
                 address,
@@ -163,13 +165,14 @@ fn check_data_identity(config: &Config) -> Result<(), PreflightError> {
     let Some(stored) = datadir::recorded_identity(&config.node.data_dir) else {
         return Ok(());
     };
+
     // `umbel cluster init` takes the node ID from the data.
-    let number = match config.cluster.link {
+    let default_id = match config.cluster.link {
         Some(_) => stored.node.0,
         None => membership::DEFAULT_NODE_ID,
     };
     let configured = Identity {
-        node: NodeId(config.node.id.unwrap_or(number)),
+        node: NodeId(config.node.id.unwrap_or(default_id)),
         shards: config.cluster.shards,
     };
     if configured == stored {
@@ -184,7 +187,7 @@ fn check_data_identity(config: &Config) -> Result<(), PreflightError> {
 /// Whether the node has yet to create or join a cluster.
 fn is_new(config: &Config) -> bool {
     config.cluster.link.is_some()
-        && ClusterIdentity::load(&config.node.data_dir).is_ok_and(|found| found.is_none())
+        && ClusterIdentity::load(&config.node.data_dir).is_ok_and(|identity| identity.is_none())
 }
 
 /// When run as root, checks that the owner of the data directory, who runs the node, can read the
@@ -193,22 +196,25 @@ fn check_readable_by_owner(
     loaded: &LoadedConfig,
     path: Option<&Path>,
 ) -> Result<Vec<String>, PreflightError> {
-    let Ok(folder) = fs::metadata(&loaded.config.node.data_dir) else {
+    let Ok(dir_metadata) = fs::metadata(&loaded.config.node.data_dir) else {
         return Ok(Vec::new());
     };
-    let user = folder.uid();
+    let user = dir_metadata.uid();
     if !geteuid().is_root() || user == 0 {
         return Ok(Vec::new());
     }
-    let (files, path) = (loaded.files(), path.map(Path::to_owned));
-    let data = loaded.config.node.data_dir.clone();
+
+    let files = loaded.files();
+    let path = path.map(Path::to_owned);
+    let data_dir = loaded.config.node.data_dir.clone();
     let groups = groups_of(user);
-    let opening = thread::spawn(move || {
+    let checker = thread::spawn(move || {
         // These calls affect only the current thread.
         set_thread_groups(&groups)?;
-        set_thread_gid(Gid::from_raw(folder.gid()))?;
+        set_thread_gid(Gid::from_raw(dir_metadata.gid()))?;
         set_thread_uid(Uid::from_raw(user))?;
-        let mut opened = files.into_iter().map(|(key, path)| {
+
+        let mut open_errors = files.into_iter().map(|(key, path)| {
             let source = File::open(&path).err()?;
             Some(PreflightError::Unreadable {
                 key,
@@ -217,28 +223,33 @@ fn check_readable_by_owner(
                 source,
             })
         });
-        let closed = opened.find_map(|closed| closed);
-        let closed = closed.or_else(|| private::check(&data).err().map(PreflightError::Data));
-        let draft = path.filter(|path| File::open(path).is_err());
-        Ok::<_, io::Error>((closed, draft))
+        let error = open_errors.find_map(|error| error);
+        let error = error.or_else(|| private::check(&data_dir).err().map(PreflightError::Data));
+        let unreadable_config = path.filter(|path| File::open(path).is_err());
+        Ok::<_, io::Error>((error, unreadable_config))
     });
+
     // Root in a container may be unable to switch users. Skip the check then.
-    let Ok(Ok((closed, draft))) = opening.join() else {
+    let Ok(Ok((error, unreadable_config))) = checker.join() else {
         return Ok(Vec::new());
     };
-    let word = |path: PathBuf| {
+    let to_warning = |path: PathBuf| {
         let path = path.display();
         format!("user {user}, who owns the data folder and so runs the node, cannot read {path}")
     };
-    closed.map_or_else(|| Ok(draft.into_iter().map(word).collect()), Err)
+    error.map_or_else(
+        || Ok(unreadable_config.into_iter().map(to_warning).collect()),
+        Err,
+    )
 }
 
 /// Returns a user's groups from `id`, which covers every user database.
 fn groups_of(user: u32) -> Vec<Gid> {
-    let said = Command::new("id").args(["-G", &user.to_string()]).output();
-    let said = said.map(|output| output.stdout).unwrap_or_default();
-    let said = String::from_utf8_lossy(&said).into_owned();
-    said.split_whitespace()
+    let id_output = Command::new("id").args(["-G", &user.to_string()]).output();
+    let id_output = id_output.map(|output| output.stdout).unwrap_or_default();
+    let id_output = String::from_utf8_lossy(&id_output).into_owned();
+    id_output
+        .split_whitespace()
         .filter_map(|group| group.parse().ok())
         .map(Gid::from_raw)
         .collect()

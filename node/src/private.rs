@@ -50,19 +50,21 @@ pub(crate) fn set_private_umask() {
 /// because log and state may be on other disks.
 fn walk(
     folder: &Path,
-    each: &mut dyn FnMut(&Path, &Metadata) -> Result<(), DataError>,
+    visit: &mut dyn FnMut(&Path, &Metadata) -> Result<(), DataError>,
 ) -> Result<(), DataError> {
     // The directory's owner controls the link, so root follows it only to that user's files.
-    let owner = fs::metadata(folder).ok().map(|found| found.uid());
-    let is_ours = |path: &Path, found: &Metadata| {
-        !geteuid().is_root() || !path.is_symlink() || Some(found.uid()) == owner
+    let owner = fs::metadata(folder).ok().map(|stat| stat.uid());
+    let is_ours = |path: &Path, stat: &Metadata| {
+        !geteuid().is_root() || !path.is_symlink() || Some(stat.uid()) == owner
     };
-    let first = OWNED_ENTRIES.iter().map(|name| folder.join(name));
-    let first = first.filter_map(|path| Some((fs::metadata(&path).ok()?, path)));
-    let mut waiting: Vec<(Metadata, PathBuf)> =
-        first.filter(|(found, path)| is_ours(path, found)).collect();
-    while let Some((metadata, path)) = waiting.pop() {
-        each(&path, &metadata)?;
+
+    let roots = OWNED_ENTRIES.iter().map(|name| folder.join(name));
+    let roots = roots.filter_map(|path| Some((fs::metadata(&path).ok()?, path)));
+    let mut stack: Vec<(Metadata, PathBuf)> =
+        roots.filter(|(stat, path)| is_ours(path, stat)).collect();
+
+    while let Some((metadata, path)) = stack.pop() {
+        visit(&path, &metadata)?;
         if metadata.is_dir() {
             let entries = match fs::read_dir(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -71,8 +73,8 @@ fn walk(
             for entry in entries {
                 let entry = entry.map_err(at(&path))?;
                 // Skip deleted entries, and links, whose permissions have no effect.
-                if let Some(metadata) = entry.metadata().ok().filter(|found| !found.is_symlink()) {
-                    waiting.push((metadata, entry.path()));
+                if let Some(metadata) = entry.metadata().ok().filter(|stat| !stat.is_symlink()) {
+                    stack.push((metadata, entry.path()));
                 }
             }
         }
@@ -82,18 +84,20 @@ fn walk(
 
 /// Checks that this process has the access that a node needs.
 fn check_access(path: &Path, metadata: &Metadata) -> Result<(), DataError> {
-    let enter = if metadata.is_dir() {
+    let traverse = if metadata.is_dir() {
         Access::EXEC_OK
     } else {
         Access::empty()
     };
-    let wanted = Access::READ_OK | Access::WRITE_OK | enter;
-    let error = match accessat(CWD, path, wanted, AtFlags::EACCESS) {
+    let required = Access::READ_OK | Access::WRITE_OK | traverse;
+    let error = match accessat(CWD, path, required, AtFlags::EACCESS) {
         // A running node may have removed the file.
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
         Err(error) => error,
     };
-    let (owner, user) = (metadata.uid(), geteuid().as_raw());
+
+    let owner = metadata.uid();
+    let user = geteuid().as_raw();
     Err(if owner == user {
         at(path)(error.into())
     } else {
@@ -105,27 +109,28 @@ fn check_access(path: &Path, metadata: &Metadata) -> Result<(), DataError> {
 /// Checks that this user can use or create the directory. Changes nothing.
 pub(crate) fn check(folder: &Path) -> Result<(), DataError> {
     let folder = std::path::absolute(folder).map_err(at(folder))?;
-    let mut above = folder.ancestors();
-    if let Some(path) = above.find(|path| path.exists() || path.is_symlink())
+    let mut ancestors = folder.ancestors();
+    if let Some(path) = ancestors.find(|path| path.exists() || path.is_symlink())
         && !path.exists()
     {
         let (path, target) = (path.to_owned(), fs::read_link(path).map_err(at(path))?);
         return Err(DataError::Unmounted { path, target });
     }
-    let there = folder.ancestors().find(|path| path.exists());
-    let there = there.unwrap_or(&folder);
-    let metadata = fs::metadata(there).map_err(at(there))?;
+
+    let existing = folder.ancestors().find(|path| path.exists());
+    let existing = existing.unwrap_or(&folder);
+    let metadata = fs::metadata(existing).map_err(at(existing))?;
     if !metadata.is_dir() {
-        return Err(at(there)(io::ErrorKind::NotADirectory.into()));
+        return Err(at(existing)(io::ErrorKind::NotADirectory.into()));
     }
-    check_access(there, &metadata)?;
+    check_access(existing, &metadata)?;
     walk(&folder, &mut check_access)
 }
 
 /// Removes the permissions of group and others, and logs a warning if there were any.
 pub(crate) fn tighten(folder: &Path) -> Result<(), DataError> {
     let mut tightened = 0;
-    let mut one = |path: &Path, metadata: &Metadata| {
+    let mut make_private = |path: &Path, metadata: &Metadata| {
         let mode = metadata.permissions().mode();
         let is_mine = geteuid().is_root() || metadata.uid() == geteuid().as_raw();
         if mode & OTHERS != 0 && is_mine {
@@ -135,10 +140,12 @@ pub(crate) fn tighten(folder: &Path) -> Result<(), DataError> {
         }
         Ok(())
     };
+
     if is_ours_alone(folder).map_err(at(folder))? {
-        one(folder, &fs::metadata(folder).map_err(at(folder))?)?;
+        make_private(folder, &fs::metadata(folder).map_err(at(folder))?)?;
     }
-    walk(folder, &mut one)?;
+    walk(folder, &mut make_private)?;
+
     if tightened > 0 {
         tracing::warn!(
             files = tightened,
@@ -153,7 +160,7 @@ pub(crate) fn tighten(folder: &Path) -> Result<(), DataError> {
 fn is_ours_alone(folder: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(folder)? {
         let name = entry?.file_name();
-        if name != LOST_AND_FOUND && !OWNED_ENTRIES.iter().any(|ours| name == *ours) {
+        if name != LOST_AND_FOUND && !OWNED_ENTRIES.iter().any(|owned| name == *owned) {
             return Ok(false);
         }
     }
@@ -179,6 +186,7 @@ pub(crate) fn chown_to_owner(folder: &Path) -> Result<Option<String>, DataError>
             folder.display()
         )));
     }
+
     walk(folder, &mut |path, metadata| {
         if metadata.uid() == owner.uid() {
             return Ok(());

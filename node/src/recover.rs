@@ -20,24 +20,27 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Creates the new cluster and returns the report for the user. `are_lost` confirms that the other
 /// nodes will never run again.
-pub(crate) async fn recover(config: &Config, are_lost: bool) -> Result<String> {
+pub(crate) async fn recover(config: &Config, others_are_lost: bool) -> Result<String> {
     let folder = &config.node.data_dir;
-    let lost = ClusterIdentity::load(folder)?;
-    let lost = lost.context("this node belongs to no cluster: there is nothing to recover")?;
-    if lost.peers.is_empty() {
+    let old_identity = ClusterIdentity::load(folder)?;
+    let old_identity =
+        old_identity.context("this node belongs to no cluster: there is nothing to recover")?;
+    if old_identity.peers.is_empty() {
         // An earlier run may have stopped just before removing its marker.
         datadir::end_recovery(folder).with_context(|| folder.display().to_string())?;
         return Ok(format!(
             "this node is the only one of cluster {}: there is nothing to recover, start it",
-            lost.cluster
+            old_identity.cluster
         ));
     }
-    if !are_lost {
-        let emptied = describe_emptied_shards(config, lost.shards).await;
-        bail!("{}", warning(&lost, &emptied));
+
+    if !others_are_lost {
+        let emptied = describe_emptied_shards(config, old_identity.shards).await;
+        bail!("{}", warning(&old_identity, &emptied));
     }
-    for (node, address) in &lost.peers {
-        if is_reachable(*address).await && !is_foreign(&lost, *address, PROBE_TIMEOUT).await {
+    for (node, address) in &old_identity.peers {
+        if is_reachable(*address).await && !is_foreign(&old_identity, *address, PROBE_TIMEOUT).await
+        {
             bail!(
                 "node {node} answers at {address}: a cluster with a quorum needs no recovery \
                  (`umbel ctl cluster repair` removes lost nodes), and of a minority only one node \
@@ -45,61 +48,65 @@ pub(crate) async fn recover(config: &Config, are_lost: bool) -> Result<String> {
             );
         }
     }
-    let (store, claimed) = OfflineStore::recover(config, &lost).await?;
+
+    let (store, report) = OfflineStore::recover(config, &old_identity).await?;
     let damaged: Vec<_> = {
         let ledger = store.ledger();
-        let shards = (0..lost.shards).map(ShardId);
+        let shards = (0..old_identity.shards).map(ShardId);
         shards.filter(|id| ledger.term(*id).is_none()).collect()
     };
+
     let now = SystemClock::start().wall();
-    let made = remake(&store.ledger(), &lost, now).await;
+    let result = remake(&store.ledger(), &old_identity, now).await;
     store.close().await;
-    let (identity, others, skipped) = made?;
+    let (identity, others, skipped) = result?;
     identity.save(folder)?;
     datadir::end_recovery(folder).with_context(|| folder.display().to_string())?;
-    let mut told = vec![format!(
+
+    let mut lines = vec![format!(
         "this node is the only one of the new cluster {} now, with {} shards. To reuse {} of the old cluster {}, empty the \
          data folder and join again",
         identity.cluster,
         identity.shards,
         list("node", others.iter().map(|node| node.0)),
-        lost.cluster
+        old_identity.cluster
     )];
-    told.push(format!(
+    lines.push(format!(
         "shadow versions and catalog revisions are raised by {skipped}: the other nodes may have used those in between"
     ));
-    for (shards, what) in [
-        (&claimed.missing, "without a replica here: empty now"),
-        (&claimed.behind, "with a replica here that was not complete"),
+
+    for (shards, problem) in [
+        (&report.missing, "without a replica here: empty now"),
+        (&report.behind, "with a replica here that was not complete"),
         (&damaged, "damaged here: not served"),
     ] {
         if !shards.is_empty() {
             let shards = list("shard", shards.iter().map(|shard| u64::from(shard.0)));
-            told.push(format!("LOST DATA: {shards}, {what}"));
+            lines.push(format!("LOST DATA: {shards}, {problem}"));
         }
     }
-    let reasons = claimed.damaged.iter();
-    told.extend(reasons.map(|(shard, why)| format!("shard {shard}: {why}")));
-    told.push("start it, then add other nodes with `umbel ctl cluster join-token`".to_owned());
-    Ok(told.join("\n"))
+    let reasons = report.damaged.iter();
+    lines.extend(reasons.map(|(shard, reason)| format!("shard {shard}: {reason}")));
+    lines.push("start it, then add other nodes with `umbel ctl cluster join-token`".to_owned());
+    Ok(lines.join("\n"))
 }
 
 /// Skips the versions that the lost nodes may have used, then writes the new cluster map. It can be
 /// repeated until that write.
 async fn remake(
     ledger: &Arc<dyn Ledger>,
-    lost: &ClusterIdentity,
+    old_identity: &ClusterIdentity,
     now: Timestamp,
 ) -> Result<(ClusterIdentity, Vec<NodeId>, u64)> {
     let skipped = versions::raise_versions(ledger, versions::last_change(ledger)?, now).await?;
-    let (identity, others) = refound(ledger.as_ref(), lost, now).await?;
+    let (identity, others) = refound(ledger.as_ref(), old_identity, now).await?;
     Ok((identity, others, skipped))
 }
 
-fn list(what: &str, numbers: impl Iterator<Item = u64>) -> String {
+fn list(noun: &str, numbers: impl Iterator<Item = u64>) -> String {
     let numbers: Vec<_> = numbers.map(|number| number.to_string()).collect();
     let plural = if numbers.len() == 1 { "" } else { "s" };
-    format!("{what}{plural} {}", numbers.join(", "))
+    format!("{noun}{plural} {}", numbers.join(", "))
 }
 
 async fn describe_emptied_shards(config: &Config, shards: u16) -> String {
@@ -119,8 +126,8 @@ async fn describe_emptied_shards(config: &Config, shards: u16) -> String {
 }
 
 /// Builds the warning that the operator must confirm.
-fn warning(lost: &ClusterIdentity, emptied: &str) -> String {
-    let peers = lost.peers.iter();
+fn warning(old_identity: &ClusterIdentity, emptied: &str) -> String {
+    let peers = old_identity.peers.iter();
     let others = list("node", peers.map(|(node, _): &(NodeId, SocketAddr)| node.0));
     format!(
         "nothing was changed. This makes a new cluster out of what node {} holds:\n\
@@ -129,7 +136,7 @@ fn warning(lost: &ClusterIdentity, emptied: &str) -> String {
          \x20 * For {others} of cluster {} there is no way back. If one of them still runs, clients see two clusters.\n\
          While a quorum of the nodes runs, or can be started, use `umbel ctl cluster repair` instead: it keeps the replicas of all survivors. With a backup that is newer than this node's data, use `umbel restore`.\n\
          To continue, keep a copy of the data folder and add --other-nodes-are-lost",
-        lost.node, lost.cluster
+        old_identity.node, old_identity.cluster
     )
 }
 

@@ -111,9 +111,9 @@ fn report(result: &Result<()>) {
     match result {
         Ok(()) => tracing::info!("certificates reloaded"),
         Err(error) => {
-            let why = error_chain(error);
+            let reason = error_chain(error);
             tracing::error!(
-                why,
+                why = reason,
                 "certificates not reloaded: the previous ones stay in use"
             );
         },

@@ -26,21 +26,24 @@ const FOLDER: &str = "certificates";
 const CHECK_INTERVAL: Duration = Duration::from_hours(1);
 
 /// Loads the chain from `file`, with the renewed leaf if there is one.
-pub(crate) fn chain(data: &Path, file: &Path) -> Result<Vec<CertificateDer<'static>>, PkiError> {
+pub(crate) fn chain(
+    data_dir: &Path,
+    file: &Path,
+) -> Result<Vec<CertificateDer<'static>>, PkiError> {
     let mut chain = load_certificates(file)?;
     if let Some(leaf) = chain.first_mut()
-        && let Ok(next) = load_certificates(&renewal_path(data, leaf))
-        && let Some(next) = next.into_iter().next()
+        && let Ok(renewed) = load_certificates(&renewal_path(data_dir, leaf))
+        && let Some(renewed) = renewed.into_iter().next()
     {
-        *leaf = next;
+        *leaf = renewed;
     }
     Ok(chain)
 }
 
 /// Returns the path of a certificate's renewal.
-fn renewal_path(data: &Path, certificate: &CertificateDer<'_>) -> PathBuf {
+fn renewal_path(data_dir: &Path, certificate: &CertificateDer<'_>) -> PathBuf {
     let id = certificate_id(certificate);
-    data.join(FOLDER).join(format!("{id}.pem"))
+    data_dir.join(FOLDER).join(format!("{id}.pem"))
 }
 
 /// Starts the task that renews certificates after two thirds of their lifetime. `heard` signals
@@ -48,13 +51,14 @@ fn renewal_path(data: &Path, certificate: &CertificateDer<'_>) -> PathBuf {
 pub(crate) fn start(
     signers: &Arc<Signers>,
     listeners: TlsListeners,
-    heard: watch::Receiver<u64>,
+    catalog_changes: watch::Receiver<u64>,
 ) -> TaskHandle {
     let task = Task::new("server_certificate_renewal")
         .every(CHECK_INTERVAL)
-        .on(heard);
+        .on(catalog_changes);
     task.spawn((Arc::clone(signers), listeners), |(signers, listeners)| {
-        let (signers, listeners) = (Arc::clone(signers), listeners.clone());
+        let signers = Arc::clone(signers);
+        let listeners = listeners.clone();
         Box::pin(async move {
             tokio::task::spawn_blocking(move || renew_due(&signers, &listeners)).await?;
             Ok(Next::Scheduled)
@@ -67,16 +71,21 @@ fn renew_due(signers: &Signers, listeners: &TlsListeners) {
     let config = listeners.config();
     let mut renewed = Vec::new();
     for file in files(&config) {
-        let place = file.display().to_string();
+        let location = file.display().to_string();
         match renew(&config.node.data_dir, file, signers) {
-            Ok(None) => warnings::not_renewed(&place, None),
-            Ok(Some(certificate)) => renewed.push((place, certificate)),
-            Err(why) => {
-                tracing::warn!(place, why, "cannot renew the server certificate yet");
-                warnings::not_renewed(&place, Some(why));
+            Ok(None) => warnings::not_renewed(&location, None),
+            Ok(Some(certificate)) => renewed.push((location, certificate)),
+            Err(reason) => {
+                tracing::warn!(
+                    place = location,
+                    why = reason,
+                    "cannot renew the server certificate yet"
+                );
+                warnings::not_renewed(&location, Some(reason));
             },
         }
     }
+
     if renewed.is_empty() {
         return;
     }
@@ -84,50 +93,55 @@ fn renew_due(signers: &Signers, listeners: &TlsListeners) {
         tracing::warn!(%error, "cannot load the renewed certificates: they take effect at the next reload");
         return;
     }
-    for (place, certificate) in renewed {
-        tracing::info!(place, "server certificate renewed");
+
+    for (location, certificate) in renewed {
+        tracing::info!(place = location, "server certificate renewed");
         warnings::renewed("server", &certificate);
-        warnings::not_renewed(&place, None);
+        warnings::not_renewed(&location, None);
     }
 }
 
 /// Returns the distinct certificate files.
 fn files(config: &Config) -> Vec<&Path> {
-    let of_all = config.tls.as_ref().map(|tls| tls.certificate.as_path());
-    let of_api = config.api.as_ref();
-    let of_api = of_api.map(|api| api.pair.certificate.as_path());
-    let of_api = of_api.filter(|own| Some(*own) != of_all);
-    of_all.into_iter().chain(of_api).collect()
+    let shared_file = config.tls.as_ref().map(|tls| tls.certificate.as_path());
+    let api_file = config.api.as_ref();
+    let api_file = api_file.map(|api| api.pair.certificate.as_path());
+    let api_file = api_file.filter(|path| Some(*path) != shared_file);
+    shared_file.into_iter().chain(api_file).collect()
 }
 
 /// Renews a file's certificate if it is due and its CA is in the catalog.
 fn renew(
-    data: &Path,
+    data_dir: &Path,
     file: &Path,
     signers: &Signers,
 ) -> Result<Option<CertificateDer<'static>>, String> {
-    let told = |error: PkiError| error.to_string();
-    let named = load_certificates(file).map_err(told)?;
-    let used = chain(data, file).map_err(told)?;
-    let (Some(named), Some(used)) = (named.first(), used.first()) else {
+    let to_message = |error: PkiError| error.to_string();
+    let configured = load_certificates(file).map_err(to_message)?;
+    let active = chain(data_dir, file).map_err(to_message)?;
+    let (Some(configured), Some(active)) = (configured.first(), active.first()) else {
         return Ok(None);
     };
-    let period = ValidityPeriod::from_certificate(used).map_err(|error| error.to_string())?;
+
+    let period = ValidityPeriod::from_certificate(active).map_err(|error| error.to_string())?;
     if signers.now() < period.renewal_due() {
         return Ok(None);
     }
+
     // Only the issuing CA can renew it.
-    let Some(signed) = signers.renew_server(used) else {
+    let Some(signed) = signers.renew_server(active) else {
         return Ok(None);
     };
     let signed = signed.map_err(|error| error.to_string())?;
-    let next = ValidityPeriod::from_certificate(&signed.der).map_err(|error| error.to_string())?;
-    if next.not_after <= period.not_after {
-        let end = format_unix_time(next.not_after);
+    let new_period =
+        ValidityPeriod::from_certificate(&signed.der).map_err(|error| error.to_string())?;
+    if new_period.not_after <= period.not_after {
+        let expires_at = format_unix_time(new_period.not_after);
         return Err(format!(
-            "its CA also expires at {end}: use `umbel ca server` to issue one from another CA"
+            "its CA also expires at {expires_at}: use `umbel ca server` to issue one from another CA"
         ));
     }
-    write_certificate(&renewal_path(data, named), &signed.pem).map_err(told)?;
+
+    write_certificate(&renewal_path(data_dir, configured), &signed.pem).map_err(to_message)?;
     Ok(Some(signed.der))
 }

@@ -77,7 +77,8 @@ async fn run(cli: Cli, on_ready: fn(&Config, &mut Node)) -> ExitCode {
     if cfg!(debug_assertions) && matches!(cli.command, Command::Dev(_)) {
         drop(print_line(UNOPTIMIZED));
     }
-    let done = match cli.command {
+
+    let result = match cli.command {
         Command::Ctl(args) => return commands::run(args).await,
         Command::Dev(args) if args.nodes > 1 => Box::pin(dev_cluster(&args)).await,
         Command::Dev(args) => return Box::pin(dev_node(args)).await,
@@ -99,7 +100,7 @@ async fn run(cli: Cli, on_ready: fn(&Config, &mut Node)) -> ExitCode {
             },
         },
     };
-    to_exit_code(done)
+    to_exit_code(result)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,21 +110,21 @@ enum ExitReason {
 }
 
 impl From<ExitReason> for ExitCode {
-    fn from(end: ExitReason) -> Self {
-        match end {
+    fn from(reason: ExitReason) -> Self {
+        match reason {
             ExitReason::Requested => Self::SUCCESS,
             ExitReason::Removed => Self::from(REMOVED),
         }
     }
 }
 
-fn to_exit_code(done: Result<()>) -> ExitCode {
-    to_node_exit_code(done.map(|()| ExitReason::Requested))
+fn to_exit_code(result: Result<()>) -> ExitCode {
+    to_node_exit_code(result.map(|()| ExitReason::Requested))
 }
 
-fn to_node_exit_code(done: Result<ExitReason>) -> ExitCode {
-    match done {
-        Ok(end) => end.into(),
+fn to_node_exit_code(result: Result<ExitReason>) -> ExitCode {
+    match result {
+        Ok(reason) => reason.into(),
         Err(error) => {
             print_error(error_chain(&error));
             ExitCode::FAILURE
@@ -140,12 +141,12 @@ fn load(path: Option<&Path>) -> Result<LoadedConfig, ExitCode> {
 
 /// Runs the preflight checks. Returns the configuration or the exit code.
 fn run_preflight(path: Option<&Path>) -> Result<LoadedConfig, ExitCode> {
-    preflight::load_and_check(path).map_err(|unfit| refused(&unfit))
+    preflight::load_and_check(path).map_err(|error| refused(&error))
 }
 
-fn refused(unfit: &PreflightError) -> ExitCode {
-    print_error(unfit);
-    if unfit.is_configuration() {
+fn refused(error: &PreflightError) -> ExitCode {
+    print_error(error);
+    if error.is_configuration() {
         ExitCode::from(USAGE)
     } else {
         ExitCode::FAILURE
@@ -168,7 +169,7 @@ async fn config_command(command: &ConfigCommand) -> ExitCode {
 async fn check(path: Option<&Path>) -> Result<ExitCode, ExitCode> {
     let loaded = run_preflight(path)?;
     let to_do = preflight::check_environment(&loaded, path).await;
-    for to_do in to_do.map_err(|unfit| refused(&unfit))? {
+    for to_do in to_do.map_err(|error| refused(&error))? {
         print_error(format_args!("to do: {to_do}"));
     }
     for warning in warnings::collect_warnings(&loaded.config, SystemClock::start().wall()) {
@@ -182,7 +183,7 @@ async fn check(path: Option<&Path>) -> Result<ExitCode, ExitCode> {
 fn restore_ownership(config: &Config) {
     match private::chown_to_owner(&config.node.data_dir) {
         Ok(None) => {},
-        Ok(Some(word)) => print_error(word),
+        Ok(Some(warning)) => print_error(warning),
         Err(error) => {
             print_error(format_args!(
                 "the owner of the data folder does not get all files: {error}"
@@ -207,9 +208,9 @@ async fn restore(args: &RestoreArgs) -> ExitCode {
         Err(code) => code,
         Ok(loaded) => {
             start_warning_log();
-            let done = backup::restore(args, &loaded.config).await;
+            let result = backup::restore(args, &loaded.config).await;
             restore_ownership(&loaded.config);
-            to_exit_code(done.and_then(print_line))
+            to_exit_code(result.and_then(print_line))
         },
     }
 }
@@ -218,6 +219,7 @@ async fn cluster_command(command: ClusterCommand) -> ExitCode {
     let (ClusterCommand::Init { config }
     | ClusterCommand::Join { config, .. }
     | ClusterCommand::Recover { config, .. }) = &command;
+
     match load(Some(config)) {
         Err(code) => code,
         Ok(loaded) if loaded.config.node.is_drill => {
@@ -232,7 +234,7 @@ async fn cluster_command(command: ClusterCommand) -> ExitCode {
         },
         Ok(loaded) => {
             start_warning_log();
-            let done = match &command {
+            let result = match &command {
                 ClusterCommand::Init { .. } => membership::init(&loaded.config).await,
                 ClusterCommand::Join { seed, token, .. } => {
                     membership::join(&loaded.config, seed, token).await
@@ -243,18 +245,18 @@ async fn cluster_command(command: ClusterCommand) -> ExitCode {
                 } => recover::recover(&loaded.config, *other_nodes_are_lost).await,
             };
             restore_ownership(&loaded.config);
-            to_exit_code(done.and_then(print_line))
+            to_exit_code(result.and_then(print_line))
         },
     }
 }
 
 async fn node(args: NodeArgs, on_ready: fn(&Config, &mut Node)) -> ExitCode {
     // Print fatal errors in the log's format.
-    let asked = config::load(args.config.as_deref(), std::env::vars_os());
+    let preloaded = config::load(args.config.as_deref(), std::env::vars_os());
     let is_service = std::env::var_os("JOURNAL_STREAM").is_some();
-    if asked
+    if preloaded
         .as_ref()
-        .is_ok_and(|asked| match asked.config.log.format {
+        .is_ok_and(|preloaded| match preloaded.config.log.format {
             LogFormat::Json => true,
             LogFormat::Auto => is_service,
             LogFormat::Human => false,
@@ -262,12 +264,14 @@ async fn node(args: NodeArgs, on_ready: fn(&Config, &mut Node)) -> ExitCode {
     {
         enable_json_errors();
     }
+
     // Precedes the preflight checks, which reject an unfinished restore.
-    if let (Ok(loaded), Some(file)) = (asked, &args.maintenance_file)
+    if let (Ok(loaded), Some(file)) = (preloaded, &args.maintenance_file)
         && file.exists()
     {
         return to_exit_code(Box::pin(maintenance::wait(&loaded.config, file)).await);
     }
+
     match run_preflight(args.config.as_deref()) {
         Err(code) => code,
         Ok(loaded) => {
@@ -288,13 +292,13 @@ async fn dev_cluster(args: &DevArgs) -> Result<()> {
     let files = dev::prepare(args)?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let ended = async {
+    let shutdown = async {
         tokio::select! {
             _ = terminate.recv() => {},
             _ = interrupt.recv() => {},
         }
     };
-    Box::pin(dev::cluster(args, &files, ended, |line| {
+    Box::pin(dev::cluster(args, &files, shutdown, |line| {
         drop(print_line(line));
     }))
     .await
@@ -305,29 +309,31 @@ async fn dev_node(args: DevArgs) -> ExitCode {
         Ok(files) => files,
         Err(error) => return to_exit_code(Err(error)),
     };
+
     match load(Some(&files.config)) {
         Err(code) => code,
         Ok(loaded) => {
             let fleet = dev::SimulatedFleet::from_args(&args);
-            let greet = |node: &mut Node| {
-                let at = node.endpoints();
-                drop(print_line(dev::welcome(&files, at, args.devices)));
-                let ports = ports_json(at, Some(&files.ca));
+            let on_ready = |node: &mut Node| {
+                let endpoints = node.endpoints();
+                drop(print_line(dev::welcome(&files, endpoints, args.devices)));
+                let ports = ports_json(endpoints, Some(&files.ca));
                 files
                     .profiles
                     .welcome(&ports)
                     .for_each(|line| drop(print_line(line)));
-                if let Some(http) = at.http {
+                if let Some(http) = endpoints.http {
                     drop(print_line(dev::console::login_hint(
                         &files,
                         &files.config,
                         http,
                     )));
                 }
-                at.listeners.get("mqtt").map(|broker| {
-                    fleet.start(at.http, vec![*broker], |line| drop(print_line(line)))
+                endpoints.listeners.get("mqtt").map(|broker| {
+                    fleet.start(endpoints.http, vec![*broker], |line| drop(print_line(line)))
                 })
             };
+
             to_node_exit_code(
                 serve(
                     &loaded.config,
@@ -335,7 +341,7 @@ async fn dev_node(args: DevArgs) -> ExitCode {
                     args.ports_file,
                     Some(&files),
                     Parent::default(),
-                    greet,
+                    on_ready,
                 )
                 .await
                 .map_err(dev::with_hint),
@@ -355,52 +361,56 @@ async fn serve<T>(
     ports_file: Option<PathBuf>,
     dev: Option<&dev::Files>,
     parent: Parent,
-    ready: impl FnOnce(&mut Node) -> T,
+    on_ready: impl FnOnce(&mut Node) -> T,
 ) -> Result<ExitReason> {
     telemetry::start_log(&config.log)?;
     supervisor::install();
     let metrics = telemetry::start_metrics()?;
-    let mut end_request = ShutdownSignals::register(parent)?;
+    let mut shutdown = ShutdownSignals::register(parent)?;
     log_config_warnings(config);
-    let is_of_another = warn_of_owner(&config.node.data_dir);
+    let has_other_owner = warn_of_owner(&config.node.data_dir);
+
     // Register early, so that a SIGHUP during start-up does not kill the process.
     let hangup = signal(SignalKind::hangup())?;
     let tls_watcher = TlsWatcher::new(config);
     // Never dropped: an interrupted start ends with the process, as in a crash, because closing
     // could hang on an unresponsive disk.
-    let mut starting = ManuallyDrop::new(Box::pin(Node::start(config, metrics)));
+    let mut startup = ManuallyDrop::new(Box::pin(Node::start(config, metrics)));
     let mut node = tokio::select! {
-        started = &mut *starting => started?,
+        started = &mut *startup => started?,
         never = systemd::extend_start_timeout() => match never {},
-        signal = end_request.recv() => {
+        signal = shutdown.recv() => {
             tracing::info!(signal, "stopped during startup");
             WAS_INTERRUPTED.store(true, Ordering::Release);
             return Ok(ExitReason::Requested);
         },
     };
+
     announce(node.endpoints(), ports_file, dev).await?;
     notify(sd_notify::NotifyState::Status("serves"));
     notify(sd_notify::NotifyState::Ready);
-    let company = ready(&mut node);
+    let ready_guard = on_ready(&mut node);
+
     let watchdog = systemd::watchdog();
-    let reloading = tokio::spawn(critical(
+    let reload_task = tokio::spawn(critical(
         "config_reload",
         reload_on_sighup(hangup, path.map(Path::to_owned), node.tls_listeners()),
     ));
-    let watching = tls_watcher.start(node.tls_listeners());
-    let asked = tokio::select! {
-        signal = end_request.recv() => Ok(signal),
+    let tls_watch_task = tls_watcher.start(node.tls_listeners());
+
+    let stop_cause = tokio::select! {
+        signal = shutdown.recv() => Ok(signal),
         said_by = node.removed() => Err(said_by),
     };
-    let end = match asked {
+    let exit_reason = match stop_cause {
         Ok(signal) => {
             tracing::info!(signal, "draining");
             ExitReason::Requested
         },
-        Err(said_by) => {
+        Err(reported_by) => {
             tracing::error!(
                 node = node.id(),
-                said_by,
+                said_by = reported_by,
                 data_dir = %config.node.data_dir.display(),
                 "this node was removed from the cluster and exits: to reuse the machine, empty the data directory and join \
                  with a new token"
@@ -408,17 +418,18 @@ async fn serve<T>(
             ExitReason::Removed
         },
     };
-    reloading.abort();
-    drop(watching);
+
+    reload_task.abort();
+    drop(tls_watch_task);
     systemd::stopping(config.node.drain);
-    drop(company);
+    drop(ready_guard);
     node.shutdown(config.node.drain).await;
     drop(watchdog);
-    if is_of_another {
+    if has_other_owner {
         restore_ownership(config);
     }
     tracing::info!("ended");
-    Ok(end)
+    Ok(exit_reason)
 }
 
 /// Warns and returns true if root runs the node in another user's directory.
@@ -437,13 +448,13 @@ fn warn_of_owner(data_dir: &Path) -> bool {
 
 /// Writes the ports file after applying the profiles of `umbel dev`, which scripts rely on.
 async fn announce(
-    at: &Endpoints,
+    endpoints: &Endpoints,
     ports_file: Option<PathBuf>,
     dev: Option<&dev::Files>,
 ) -> Result<()> {
     if let Some(files) = dev {
-        Box::pin(files.profiles.apply(at.http.as_slice())).await?;
+        Box::pin(files.profiles.apply(endpoints.http.as_slice())).await?;
     }
-    let ports = ports_json(at, dev.map(|files| files.ca.as_path()));
+    let ports = ports_json(endpoints, dev.map(|files| files.ca.as_path()));
     ports_file.map_or(Ok(()), |path| write_json(&path, &ports))
 }

@@ -16,15 +16,15 @@ impl Parent {
         if !self.is_watched {
             return std::future::pending().await;
         }
-        let (done, ended) = tokio::sync::oneshot::channel();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         // Use a separate thread: a read of standard input cannot be canceled and must not block the
         // shutdown.
         std::thread::spawn(move || {
             // EOF and errors both mean that the parent is gone.
             drop(io::copy(&mut io::stdin(), &mut io::sink()));
-            done.send(()).unwrap_or_default();
+            sender.send(()).unwrap_or_default();
         });
-        drop(ended.await);
+        drop(receiver.await);
     }
 }
 

@@ -45,8 +45,8 @@ pub(crate) fn watchdog() -> Option<TaskHandle> {
     if !sd_notify::watchdog_enabled(false, &mut micros) {
         return None;
     }
-    let every = Duration::from_micros(micros) / 3;
-    Some(Task::new("systemd_watchdog").every(every).spawn_fn(|| {
+    let interval = Duration::from_micros(micros) / 3;
+    Some(Task::new("systemd_watchdog").every(interval).spawn_fn(|| {
         notify(NotifyState::Watchdog);
         Next::Scheduled
     }))

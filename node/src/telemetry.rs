@@ -42,17 +42,18 @@ pub enum TelemetryError {
 /// Initializes logging. Calling it again in the same process, as tests do, is harmless.
 pub fn start_log(log: &config::Log) -> Result<(), TelemetryError> {
     let filter = EnvFilter::try_new(format!("{QUIET},{}", log.level))?;
-    let people = match log.format {
+    let is_human = match log.format {
         LogFormat::Human => true,
         LogFormat::Json => false,
         LogFormat::Auto => std::io::stderr().is_terminal(),
     };
+
     // Both formats need escaping: they contain client-supplied names and end up on terminals.
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
         // Otherwise a failed log write, on a full disk or a closed pipe, causes a panic.
         .log_internal_errors(false);
-    let started = if people {
+    let result = if is_human {
         subscriber
             .with_writer(std::io::stderr)
             .fmt_fields(debug_fn(terminal::write_field).delimited(" "))
@@ -66,7 +67,7 @@ pub fn start_log(log: &config::Log) -> Result<(), TelemetryError> {
             .with_current_span(false)
             .try_init()
     };
-    drop(started);
+    drop(result);
     Ok(())
 }
 

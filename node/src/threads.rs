@@ -69,9 +69,9 @@ fn batching_builder(delay_ms: &'static AtomicU64, max_ms: u64) -> Builder {
 
 /// Returns the default number of worker threads.
 pub(crate) fn count() -> usize {
-    let told = number(WORKERS).and_then(|told| usize::try_from(told).ok());
-    let told = told.filter(|threads| *threads > 0);
-    told.unwrap_or_else(|| thread::available_parallelism().map_or(2, NonZeroUsize::get))
+    let configured = number(WORKERS).and_then(|configured| usize::try_from(configured).ok());
+    let configured = configured.filter(|threads| *threads > 0);
+    configured.unwrap_or_else(|| thread::available_parallelism().map_or(2, NonZeroUsize::get))
 }
 
 #[expect(

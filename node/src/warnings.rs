@@ -69,13 +69,15 @@ pub(crate) fn collect_warnings(config: &Config, now: Timestamp) -> Vec<String> {
 
 /// Returns warnings for certificates that expire soon, have expired or are overdue for renewal.
 pub(crate) fn certificate_warnings(now: Timestamp) -> Vec<String> {
-    let used = USED.lock();
-    let warnings = used.iter().filter_map(|one| one.warning(now));
-    let late = NOT_RENEWED.lock();
-    let late = late
+    let watched = USED.lock();
+    let warnings = watched
         .iter()
-        .map(|(place, why)| format!("{place}: renewal is due, but it is not renewed yet: {why}"));
-    warnings.chain(late).collect()
+        .filter_map(|certificate| certificate.warning(now));
+    let overdue = NOT_RENEWED.lock();
+    let overdue = overdue.iter().map(|(location, reason)| {
+        format!("{location}: renewal is due, but it is not renewed yet: {reason}")
+    });
+    warnings.chain(overdue).collect()
 }
 
 /// Warns about a restore drill or a release hold, which should both be temporary.
@@ -91,71 +93,73 @@ pub(crate) fn mode_warning(map: &ClusterMap) -> Option<String> {
 
 /// Records an automatic renewal with the same key.
 pub(crate) fn renewed(role: &'static str, certificate: &CertificateDer<'_>) {
-    let mut used = USED.lock();
-    watch(&mut used, role, "", std::slice::from_ref(certificate));
-    update_expiry_gauges(&used);
+    let mut watched = USED.lock();
+    watch(&mut watched, role, "", std::slice::from_ref(certificate));
+    update_expiry_gauges(&watched);
 }
 
 /// Records why a due renewal failed. `None` clears the warning.
-pub(crate) fn not_renewed(place: &str, why: Option<String>) {
-    let mut late = NOT_RENEWED.lock();
-    match why {
-        Some(why) => drop(late.insert(place.to_owned(), why)),
-        None => drop(late.remove(place)),
+pub(crate) fn not_renewed(location: &str, reason: Option<String>) {
+    let mut overdue = NOT_RENEWED.lock();
+    match reason {
+        Some(reason) => drop(overdue.insert(location.to_owned(), reason)),
+        None => drop(overdue.remove(location)),
     }
 }
 
 /// Updates the expiry gauges. Gauges of unused certificates are set to NaN, so that they never
 /// trigger an alert.
 fn update_expiry_gauges(certificates: &[WatchedCertificate]) {
-    let set = |role: &'static str, subject: &str, end: f64| {
-        gauge!(EXPIRY, "certificate" => role, "subject" => label(subject)).set(end);
+    let set = |role: &'static str, subject: &str, expiry: f64| {
+        gauge!(EXPIRY, "certificate" => role, "subject" => label(subject)).set(expiry);
     };
-    let used = certificates
+
+    let current = certificates
         .iter()
-        .map(|one| (one.role, one.subject.clone()));
-    let used: BTreeSet<_> = used.collect();
-    let mut shown = SHOWN.lock();
-    for (role, subject) in shown.difference(&used) {
+        .map(|certificate| (certificate.role, certificate.subject.clone()));
+    let current: BTreeSet<_> = current.collect();
+    let mut exported = SHOWN.lock();
+    for (role, subject) in exported.difference(&current) {
         set(role, subject, f64::NAN);
     }
+
     // A CA and its successor may share a subject. Report the earlier expiry.
-    for (role, subject) in &used {
-        let ends = certificates
+    for (role, subject) in &current {
+        let expiries = certificates
             .iter()
-            .filter(|one| one.role == *role && one.subject == *subject)
-            .map(|one| one.period.not_after);
+            .filter(|certificate| certificate.role == *role && certificate.subject == *subject)
+            .map(|certificate| certificate.period.not_after);
         #[expect(clippy::cast_precision_loss, reason = "seconds since 1970 fit")]
-        if let Some(end) = ends.min() {
-            set(role, subject, end as f64);
+        if let Some(expiry) = expiries.min() {
+            set(role, subject, expiry as f64);
         }
     }
-    *shown = used;
+    *exported = current;
 }
 
 /// Warns if `storage.reserve` is at least the disk size. A gateway works like that, but a shard
 /// owner does not.
 fn reserve_warning(config: &Config) -> Option<String> {
-    let data = &config.node.data_dir;
+    let data_dir = &config.node.data_dir;
     // The directory may not exist yet.
-    let status = data.ancestors().find_map(|path| statvfs(path).ok())?;
-    let disk = status.f_blocks.saturating_mul(status.f_frsize);
+    let status = data_dir.ancestors().find_map(|path| statvfs(path).ok())?;
+    let disk_bytes = status.f_blocks.saturating_mul(status.f_frsize);
     let reserve = config.storage.reserve;
-    (reserve >= disk).then(|| {
+    (reserve >= disk_bytes).then(|| {
         format!(
             "storage.reserve keeps {} MiB free, and the whole disk of {} has {} MiB: no write would ever be accepted",
             reserve >> 20,
-            data.display(),
-            disk >> 20
+            data_dir.display(),
+            disk_bytes >> 20
         )
     })
 }
 
 /// Warns about listeners whose exposure may be unexpected.
 fn listener_warnings(config: &Config) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut warnings = Vec::new();
     if let Some(http) = config.http.filter(|http| !http.bind.ip().is_loopback()) {
-        found.push(format!(
+        warnings.push(format!(
             "http.open_to_network: any client that reaches {} can do everything except change the catalog, without authentication; use [api] for authenticated access",
             http.bind
         ));
@@ -164,107 +168,116 @@ fn listener_warnings(config: &Config) -> Vec<String> {
         .f2_certificates
         .filter(|service| !service.bind.ip().is_loopback())
     {
-        found.push(format!(
+        warnings.push(format!(
             "f2_certificates.open_to_network: any client that reaches {} gets the private key of any controller, and it travels in clear",
             service.bind
         ));
     }
+
     for listener in &config.listeners {
         let name = &listener.name;
-        let is_clear = matches!(listener.kind, ListenerKind::Tcp | ListenerKind::Ws);
+        let is_plaintext = matches!(listener.kind, ListenerKind::Tcp | ListenerKind::Ws);
         if matches!(listener.identity, Identity::Password | Identity::Authorizer)
-            && is_clear
+            && is_plaintext
             && !listener.bind.ip().is_loopback()
         {
-            found.push(format!(
+            warnings.push(format!(
                 "listener `{name}`: passwords travel in clear to {}: anyone on the network path \
                  can read them; use kind = \"tls\" or \"wss\"",
                 listener.bind
             ));
         }
-        let is_unproven = matches!(listener.identity, Identity::ClientId | Identity::Anonymous);
-        if is_unproven && listener.proxy_protocol {
-            found.push(format!(
+
+        let is_unauthenticated =
+            matches!(listener.identity, Identity::ClientId | Identity::Anonymous);
+        if is_unauthenticated && listener.proxy_protocol {
+            warnings.push(format!(
                 "listener `{name}`: it has no authentication, so it accepts only clients on this \
                  machine, even behind a load balancer; use identity = \"password\" or \
                  \"certificate\" for others"
             ));
         }
     }
-    found
+    warnings
 }
 
 fn certificates(config: &Config) -> Vec<WatchedCertificate> {
-    let data = &config.node.data_dir;
-    let mut found = Vec::new();
+    let data_dir = &config.node.data_dir;
+    let mut watched = Vec::new();
+
     if let Some(config::Tls {
         ca, certificate, ..
     }) = &config.tls
     {
         // Unreadable files are reported as errors elsewhere.
-        let place = |key: &str, path: &std::path::Path| format!("{key}: {}", path.display());
-        let chain = renewal::chain(data, certificate).unwrap_or_default();
+        let location = |key: &str, path: &std::path::Path| format!("{key}: {}", path.display());
+        let chain = renewal::chain(data_dir, certificate).unwrap_or_default();
         let leaf = chain.first().map(subject).unwrap_or_default();
         let public_key = chain.first().map(public_key).unwrap_or_default();
         let period = chain
             .iter()
-            .filter_map(|one| ValidityPeriod::from_certificate(one).ok());
+            .filter_map(|der| ValidityPeriod::from_certificate(der).ok());
         if let Some(period) = period.reduce(ValidityPeriod::intersect) {
-            found.push(WatchedCertificate {
+            watched.push(WatchedCertificate {
                 role: "server",
-                place: place("tls.certificate", certificate),
+                place: location("tls.certificate", certificate),
                 subject: leaf,
                 public_key,
                 period,
             });
         }
-        let authorities = load_certificates(ca).unwrap_or_default();
-        watch(&mut found, "authority", &place("tls.ca", ca), &authorities);
+        let cas = load_certificates(ca).unwrap_or_default();
+        watch(&mut watched, "authority", &location("tls.ca", ca), &cas);
     }
+
     let api = config.api.as_ref().map(|api| &api.pair.certificate);
     let shared = config.tls.as_ref().map(|tls| &tls.certificate);
-    if let Some(own) = api.filter(|own| Some(*own) != shared) {
-        let chain = renewal::chain(data, own).unwrap_or_default();
-        let place = format!("api.certificate: {}", own.display());
-        watch(&mut found, "server", &place, &chain);
+    if let Some(api_file) = api.filter(|api_file| Some(*api_file) != shared) {
+        let chain = renewal::chain(data_dir, api_file).unwrap_or_default();
+        let location = format!("api.certificate: {}", api_file.display());
+        watch(&mut watched, "server", &location, &chain);
     }
-    let member = ClusterIdentity::load(data).ok().flatten();
-    if let Some(member) = member.filter(|_| config.cluster.link.is_some()) {
-        for (role, place, der) in [
+
+    let identity = ClusterIdentity::load(data_dir).ok().flatten();
+    if let Some(identity) = identity.filter(|_| config.cluster.link.is_some()) {
+        for (role, location, der) in [
             (
                 "link",
                 "this node's certificate in the cluster",
-                member.certificate,
+                identity.certificate,
             ),
-            ("link_authority", "the cluster's CA", member.authority),
+            ("link_authority", "the cluster's CA", identity.authority),
         ] {
-            watch(&mut found, role, place, &[CertificateDer::from(der)]);
+            watch(&mut watched, role, location, &[CertificateDer::from(der)]);
         }
     }
-    found
+    watched
 }
 
 /// Adds certificates, one per key. A renewed certificate counts with its latest expiry.
 fn watch(
-    found: &mut Vec<WatchedCertificate>,
+    watched: &mut Vec<WatchedCertificate>,
     role: &'static str,
-    place: &str,
+    location: &str,
     certificates: &[CertificateDer<'_>],
 ) {
     for certificate in certificates {
         let Ok(period) = ValidityPeriod::from_certificate(certificate) else {
             continue;
         };
-        let (subject, public_key) = (subject(certificate), public_key(certificate));
-        let known = found
+        let subject = subject(certificate);
+        let public_key = public_key(certificate);
+        let existing = watched
             .iter_mut()
-            .find(|known| known.role == role && known.public_key == public_key);
-        match known {
-            Some(known) if known.period.not_after < period.not_after => known.period = period,
+            .find(|existing| existing.role == role && existing.public_key == public_key);
+        match existing {
+            Some(existing) if existing.period.not_after < period.not_after => {
+                existing.period = period
+            },
             Some(_) => {},
-            None => found.push(WatchedCertificate {
+            None => watched.push(WatchedCertificate {
                 role,
-                place: place.to_owned(),
+                place: location.to_owned(),
                 subject,
                 public_key,
                 period,
@@ -275,27 +288,32 @@ fn watch(
 
 impl WatchedCertificate {
     fn warning(&self, now: Timestamp) -> Option<String> {
-        let Self { place, subject, .. } = self;
-        let end = format_unix_time(self.period.not_after);
+        let Self {
+            place: location,
+            subject,
+            ..
+        } = self;
+        let expires_at = format_unix_time(self.period.not_after);
         let seconds = i64::try_from(now.seconds()).unwrap_or(i64::MAX);
         let days = self.period.not_after.saturating_sub(seconds) / DAY;
-        let cure = match self.role {
+        let advice = match self.role {
             "server" => "clients will then refuse this server; renew it and reload",
             "authority" => "every client that it signed will then be refused; renew it and reload",
             _ => "the nodes will then refuse each other",
         };
+
         match self.period.status_at(now) {
             ValidityStatus::NotYetValid => {
                 let start = format_unix_time(self.period.not_before);
                 Some(format!(
-                    "{place}: {subject:?} is not valid before {start}: is the clock right?"
+                    "{location}: {subject:?} is not valid before {start}: is the clock right?"
                 ))
             },
-            ValidityStatus::Expired => {
-                Some(format!("{place}: {subject:?} expired at {end}: {cure}"))
-            },
+            ValidityStatus::Expired => Some(format!(
+                "{location}: {subject:?} expired at {expires_at}: {advice}"
+            )),
             ValidityStatus::Valid if days < EXPIRY_WARNING_DAYS => Some(format!(
-                "{place}: {subject:?} expires at {end}, in {days} d: {cure}"
+                "{location}: {subject:?} expires at {expires_at}, in {days} d: {advice}"
             )),
             ValidityStatus::Valid => None,
         }
@@ -336,10 +354,11 @@ mod tests {
 
     #[test]
     fn exposed_listeners_cause_warnings() {
-        let _alone = PROCESS.lock();
+        let _guard = PROCESS.lock();
         let password = "identity = \"password\"";
         let proxied = "identity = \"client-id\"\nproxy_protocol = true";
-        for (text, told) in [
+
+        for (text, expected) in [
             (
                 listener("tcp", "0.0.0.0:1883", password),
                 Some("passwords travel in clear"),
@@ -359,31 +378,35 @@ mod tests {
                 Some("without authentication"),
             ),
         ] {
-            let found = warnings(&text, NOW);
-            let fits = told.map_or_else(
-                || found.is_empty(),
-                |told| found.len() == 1 && found[0].contains(told),
+            let actual = warnings(&text, NOW);
+            let is_expected = expected.map_or_else(
+                || actual.is_empty(),
+                |expected| actual.len() == 1 && actual[0].contains(expected),
             );
-            assert!(fits, "{text}: {found:?}");
+            assert!(is_expected, "{text}: {actual:?}");
         }
     }
 
     #[test]
     fn a_warning_starts_a_month_before_expiry() {
-        let _alone = PROCESS.lock();
+        let _guard = PROCESS.lock();
         let text = listener("tls", "0.0.0.0:8883", "identity = \"certificate\"");
         let after = |days: u64| NOW + std::time::Duration::from_hours(24 * days);
         assert!(warnings(&text, after(366)).is_empty());
-        for (days, told) in [(368, "expires at"), (398, "expired at")] {
-            let found = warnings(&text, after(days));
-            assert_eq!(found.len(), 1, "{found:?}");
+
+        for (days, expected) in [(368, "expires at"), (398, "expired at")] {
+            let actual = warnings(&text, after(days));
+            assert_eq!(actual.len(), 1, "{actual:?}");
             assert!(
-                found[0].contains(told) && found[0].contains("server.pem"),
-                "{found:?}"
+                actual[0].contains(expected) && actual[0].contains("server.pem"),
+                "{actual:?}"
             );
         }
-        let all = warnings(&text, after(3651));
-        assert!(all.iter().any(|one| one.contains("ca.pem")), "{all:?}");
+        let late_warnings = warnings(&text, after(3651));
+        assert!(
+            late_warnings.iter().any(|one| one.contains("ca.pem")),
+            "{late_warnings:?}"
+        );
     }
 
     /// A node is rarely restarted on the day its certificate expires.
@@ -417,29 +440,29 @@ mod tests {
     #[test]
     fn an_expiring_ca_is_reported_despite_its_successor() {
         let folder = tempfile::tempdir().unwrap();
-        let made = [
+        let creations = [
             ("old", NOW),
             ("new", NOW + std::time::Duration::from_hours(24 * 3640)),
         ];
-        let both = made.map(|(name, at)| {
-            let authority =
-                CertificateAuthority::create(&folder.path().join(name), "ours", at).unwrap();
-            authority.certificate().to_owned()
+        let pems = creations.map(|(name, at)| {
+            let ca = CertificateAuthority::create(&folder.path().join(name), "ours", at).unwrap();
+            ca.certificate().to_owned()
         });
         let path = folder.path().join("both.pem");
-        fs::write(&path, both.concat()).unwrap();
-        let mut found = Vec::new();
+        fs::write(&path, pems.concat()).unwrap();
+
+        let mut watched = Vec::new();
         watch(
-            &mut found,
+            &mut watched,
             "authority",
             "tls.ca",
             &load_certificates(&path).unwrap(),
         );
-        let told: Vec<_> = found
+        let warnings: Vec<_> = watched
             .iter()
-            .filter_map(|one| one.warning(made[1].1))
+            .filter_map(|certificate| certificate.warning(creations[1].1))
             .collect();
-        assert_eq!(told.len(), 1, "{told:?}");
-        assert!(told[0].contains("in 10 d"), "{told:?}");
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(warnings[0].contains("in 10 d"), "{warnings:?}");
     }
 }

@@ -56,6 +56,7 @@ impl<R: Read> Archive<R> {
         let Frame::Manifest(manifest) = frames.next()? else {
             bail!("there is no manifest");
         };
+
         Ok(Self {
             frames,
             is_encrypted,
@@ -92,6 +93,7 @@ impl<R: Read> Archive<R> {
                         "shard {shard} is out of order"
                     );
                     self.owners.insert(header.node);
+
                     let mut snapshot = Snapshot::new(&mut self.frames);
                     let outcome = read(shard, &mut snapshot);
                     if snapshot.finish()? {
@@ -106,8 +108,8 @@ impl<R: Read> Archive<R> {
                     self.shards += 1;
                 },
                 frame @ (Frame::File(_) | Frame::Omitted(_) | Frame::End(_)) => {
-                    let found = self.shards;
-                    ensure!(found == expected, "it has {found} of {expected} shards");
+                    let actual = self.shards;
+                    ensure!(actual == expected, "it has {actual} of {expected} shards");
                     self.next = Some(frame);
                     return Ok(None);
                 },
@@ -138,10 +140,12 @@ impl<R: Read> Archive<R> {
             let Some(Frame::File(header)) = &self.next else {
                 break;
             };
+
             let mut contents = Snapshot::new(&mut self.frames);
             let outcome = read(header, &mut contents);
             let is_complete = contents.finish()?;
             finish(outcome?, is_complete)?;
+
             match header {
                 FileHeader::History { .. } => self.history_files += u64::from(is_complete),
                 FileHeader::Media(_) => self.media_files += u64::from(is_complete),
@@ -152,6 +156,7 @@ impl<R: Read> Archive<R> {
             }
             self.next = Some(self.frames.next()?);
         }
+
         let end = Frame::End(End {
             shards: self.shards,
         });

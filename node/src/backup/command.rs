@@ -22,16 +22,16 @@ pub(super) struct RowBatch {
 impl RowBatch {
     /// Adds a row. Returns the previous batch if the row does not fit into it.
     pub(super) fn push(&mut self, write: Write) -> Option<Vec<Write>> {
-        let value = match &write.operation {
-            Operation::Put(value) => value.len(),
+        let value_bytes = match &write.operation {
+            Operation::Put(value_bytes) => value_bytes.len(),
             Operation::Delete | Operation::DeletePrefix => 0,
         };
-        let bytes = write.key.len() + value;
+        let bytes = write.key.len() + value_bytes;
         let is_full = self.bytes + bytes > BATCH_BYTES_MAX && !self.writes.is_empty();
-        let full = is_full.then(|| std::mem::take(self).writes);
+        let full_batch = is_full.then(|| std::mem::take(self).writes);
         self.bytes += bytes;
         self.writes.push(write);
-        full
+        full_batch
     }
 }
 

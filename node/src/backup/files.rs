@@ -32,7 +32,8 @@ struct HistoryStores {
 impl HistoryStores {
     /// `source` identifies the history that the file comes from.
     fn locate(&mut self, source: &str, path: &str) -> io::Result<FilePath> {
-        let (mut path, next) = (FilePath::parse(path)?, self.numbers.len() as u64);
+        let mut path = FilePath::parse(path)?;
+        let next = self.numbers.len() as u64;
         let number = self.numbers.entry((source.to_owned(), path.restored));
         path.restored = Some(*number.or_insert(next));
         Ok(path)
@@ -90,6 +91,7 @@ pub(super) async fn restore(
         root: config.node.data_dir.join("history"),
         numbers: BTreeMap::new(),
     };
+
     let write = |header: &FileHeader, contents: &mut dyn Read| {
         let (mut file, path) = match header {
             FileHeader::History { origin, path } => {
@@ -120,6 +122,7 @@ pub(super) async fn restore(
             "Media files that were lost or deleted before the backup could copy them: {count}"
         ));
     }
+
     if let Some(bucket) = config
         .history
         .as_ref()

@@ -58,39 +58,41 @@ pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<Strin
     let config = config.as_ref();
     let folder = &config.node.data_dir;
     check_folder(folder)?;
+
     let passphrase = args.passphrase_file.as_deref().map(PassphraseFile::read);
     let passphrase = passphrase.transpose()?;
-    let shown = || args.input.display().to_string();
+    let input_name = || args.input.display().to_string();
     let mut archive = Archive::open(
         &args.input,
         passphrase.as_ref().map(PassphraseFile::passphrase),
     )
-    .with_context(shown)?;
+    .with_context(input_name)?;
     check_manifest(&archive.manifest, config)?;
 
     // A partial restore must never be started, even if this process crashes.
     datadir::begin_restore(folder).with_context(|| folder.display().to_string())?;
-    let restored = async {
+    let summary = async {
         if args.drill {
             datadir::mark_drill(folder)?;
         }
         let store = OfflineStore::bootstrap(config).await?;
-        let restored = fill(&store, &mut archive, config, args, passphrase.as_ref()).await;
+        let summary = fill(&store, &mut archive, config, args, passphrase.as_ref()).await;
         store.close().await;
-        restored
+        summary
     };
-    let restored = match Box::pin(restored).await {
-        Ok(restored) => restored,
+    let summary = match Box::pin(summary).await {
+        Ok(summary) => summary,
         Err(error) => {
             // The directory was empty before the restore.
             datadir::discard_restore(folder)
                 .context("what was restored so far could not be removed")?;
-            return Err(error.context(shown()));
+            return Err(error.context(input_name()));
         },
     };
+
     datadir::end_restore(folder).with_context(|| folder.display().to_string())?;
     Ok(summarize(
-        &restored,
+        &summary,
         &archive.manifest,
         &archive.describe_shards(),
         args,
@@ -99,15 +101,15 @@ pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<Strin
 }
 
 fn check_folder(folder: &Path) -> Result<()> {
-    let shown = folder.display();
+    let folder_name = folder.display();
     datadir::check_complete(folder)?;
     ensure!(
-        datadir::is_empty(folder).with_context(|| shown.to_string())?,
-        "{shown} is not empty; a backup is restored into an empty folder"
+        datadir::is_empty(folder).with_context(|| folder_name.to_string())?,
+        "{folder_name} is not empty; a backup is restored into an empty folder"
     );
     ensure!(
         !datadir::is_in_use(folder),
-        "{shown} is in use: stop the node, or restart it in maintenance mode"
+        "{folder_name} is in use: stop the node, or restart it in maintenance mode"
     );
     Ok(())
 }
@@ -119,22 +121,23 @@ fn check_manifest(manifest: &Manifest, config: &Config) -> Result<()> {
         "the backup has {shards} shards, but the configuration has {}: set `cluster.shards = {shards}`",
         config.cluster.shards,
     );
-    let rows = manifest.row_release.as_ref().unwrap_or(&manifest.release);
+
+    let row_release = manifest.row_release.as_ref().unwrap_or(&manifest.release);
     ensure!(
-        config.cluster.hold_release.is_none() || Release::parse(rows) < Some(Release::THIS),
-        "the backup has the formats of release {rows}, so no rollback is possible: remove `cluster.hold_release`"
+        config.cluster.hold_release.is_none() || Release::parse(row_release) < Some(Release::THIS),
+        "the backup has the formats of release {row_release}, so no rollback is possible: remove `cluster.hold_release`"
     );
     Ok(())
 }
 
 fn summarize(
-    restored: &RestoreSummary,
+    summary: &RestoreSummary,
     manifest: &Manifest,
     shards: &str,
     args: &RestoreArgs,
     folder: &Path,
 ) -> String {
-    let versions = match restored.skipped {
+    let versions = match summary.skipped {
         Some(skipped) => format!(
             "Shadow versions and catalog revisions are raised by {skipped}, so that devices accept new deltas"
         ),
@@ -145,14 +148,16 @@ fn summarize(
             manifest.release
         ),
     };
-    let keys = if restored.has_keys {
+
+    let keys = if summary.has_keys {
         ""
     } else {
         " CA keys, if the catalog has any, have to be imported again (`umbel ca import`): the \
          backup has none, or --passphrase-file is missing. For the same reason, apply the secrets of \
          sinks, channels and authorizers again, and replace the tokens that sign AWS calls."
     };
-    let next = if args.drill {
+
+    let next_steps = if args.drill {
         "This is a drill: the node runs alone and contacts no outside system, so it has no data from S3. \
          Start it, check its data, then delete the folder"
     } else {
@@ -160,13 +165,14 @@ fn summarize(
          empty the folder and restore again with --drill.\n\n\
          Start the node, then add other nodes with `umbel ctl cluster join-token`"
     };
+
     let created_at = Timestamp::from_millis(manifest.created_at);
     format!(
-        "{} rows of {shards} are in {}. {versions}.{keys}{}\n\n{}\n\n{next}",
-        restored.rows,
+        "{} rows of {shards} are in {}. {versions}.{keys}{}\n\n{}\n\n{next_steps}",
+        summary.rows,
         folder.display(),
-        restored.files,
-        warnings(created_at, &restored.unfinished, args.hold),
+        summary.files,
+        warnings(created_at, &summary.unfinished, args.hold),
     )
 }
 
@@ -177,6 +183,7 @@ fn warnings(created_at: Timestamp, unfinished: &[String], is_held: bool) -> Stri
          deleted and users that were disabled in that time work again: withdraw them again.",
         created_at.rfc3339()
     );
+
     let actions = if unfinished.is_empty() {
         "The backup has no unfinished rollout, job or command.".to_owned()
     } else {
@@ -186,6 +193,7 @@ fn warnings(created_at: Timestamp, unfinished: &[String], is_held: bool) -> Stri
             unfinished.join("\n  ")
         )
     };
+
     let advice = if is_held {
         "\nActions from the backup are on hold. Abort or cancel those that must not repeat, then run \
          `umbel ctl resource delete setting hold`."
@@ -205,7 +213,7 @@ async fn fill(
     passphrase: Option<&PassphraseFile>,
 ) -> Result<RestoreSummary> {
     let ledger = store.ledger();
-    let mut restored = RestoreSummary::default();
+    let mut summary = RestoreSummary::default();
     let spool = |shard, snapshot: &mut dyn Read| {
         let mut file = tempfile_in(&config.node.data_dir)?;
         io::copy(snapshot, &mut file)?;
@@ -216,44 +224,49 @@ async fn fill(
     let mut referenced = BTreeSet::new();
     while let Some((shard, file)) = archive.next_shard(spool)? {
         let (rows, media) = load(file, shard, &ledger, args.hold, media_node).await?;
-        restored.rows += rows;
+        summary.rows += rows;
         referenced.extend(media);
     }
+
     ensure!(
         args.partial || archive.omitted_shards.is_empty(),
         "the backup lacks the shards {:?}: restore a complete backup, or add --partial to start them empty",
         archive.omitted_shards
     );
     versions::seed_omitted_shards(&ledger, &archive.omitted_shards).await?;
+
     // An encrypted backup lacks the key only if the cluster had none.
-    restored.has_keys = archive.is_encrypted;
+    summary.has_keys = archive.is_encrypted;
     if let (Some(wrapped), Some(passphrase)) = (&archive.key, passphrase) {
         restore_encryption_key(ledger.as_ref(), &passphrase.unlock(wrapped)?).await?;
-        restored.has_keys = true;
+        summary.has_keys = true;
     }
-    restored.files = files::restore(archive, config, &referenced).await?;
+    summary.files = files::restore(archive, config, &referenced).await?;
+
     let created_at = Timestamp::from_millis(archive.manifest.created_at);
     let now = SystemClock::start().wall();
     // Release 0.1 reused versions after a restore. Its backups keep that behavior unless
     // `--raise-versions` is given.
     let release = Release::parse(&archive.manifest.release);
     if args.raise_versions || release.is_some_and(|release| release >= Release::V0_2) {
-        restored.skipped = Some(versions::raise_versions(&ledger, created_at, now).await?);
+        summary.skipped = Some(versions::raise_versions(&ledger, created_at, now).await?);
     }
+
     // The hold must be newer than the backup's commands, even if this machine's clock is behind.
     let catalog = store.catalog(now.max(created_at))?;
     if let Some(history) = &config.history {
         let has_clickhouse = config.clickhouse.is_some();
         let end = now.max(created_at);
-        restored.files +=
+        summary.files +=
             &history_gaps::record(&ledger, archive, &history.store, has_clickhouse, end).await?;
     }
-    restored.files += &check_firmware(&catalog, &config.node.data_dir).await?;
-    restored.unfinished = unfinished::list(&ledger, &catalog)?;
+
+    summary.files += &check_firmware(&catalog, &config.node.data_dir).await?;
+    summary.unfinished = unfinished::list(&ledger, &catalog)?;
     if args.hold {
         unfinished::hold(&catalog).await?;
     }
-    Ok(restored)
+    Ok(summary)
 }
 
 /// Returns a line that names the artifacts without a file, if there are any.
@@ -272,6 +285,7 @@ async fn check_firmware(store: &CatalogStore, folder: &Path) -> Result<String> {
             missing.push(name.as_str());
         }
     }
+
     if missing.is_empty() {
         return Ok(String::new());
     }
@@ -305,9 +319,9 @@ async fn load(
     media_node: Option<NodeId>,
 ) -> Result<(u64, BTreeSet<FileId>)> {
     let (sender, receiver) = mpsc::channel(BATCH_QUEUE_CAPACITY);
-    let reading = tokio::task::spawn_blocking(move || {
+    let reader_task = tokio::task::spawn_blocking(move || {
         let mut media = BTreeSet::new();
-        let mut read = |each: &mut dyn FnMut(Write)| {
+        let mut read = |on_write: &mut dyn FnMut(Write)| {
             let mut input: BufReader<&mut File> = BufReader::new(&mut spool);
             let input: &mut dyn Read = &mut input;
             let read = snapshot::read_rows(input, shard, |table, key, value| {
@@ -315,7 +329,7 @@ async fn load(
                 if table != Table::Change
                     && !(is_held && unfinished::is_queued_action(table, key, value))
                 {
-                    each(match media_node {
+                    on_write(match media_node {
                         Some(node) => relocate_media((table, key, value), node, &mut media),
                         None => Write::put(table, key, value.to_vec()),
                     });
@@ -324,29 +338,31 @@ async fn load(
             });
             spool.seek(SeekFrom::Start(0)).map(|_| read)
         };
+
         read(&mut |_| ())??;
-        let mut command = RowBatch::default();
+        let mut batch = RowBatch::default();
         let mut rows = 0;
         read(&mut |write| {
             rows += 1;
-            if let Some(full) = command.push(write) {
+            if let Some(full_batch) = batch.push(write) {
                 // If the writer has failed, it reports its own error.
-                drop(sender.blocking_send(full));
+                drop(sender.blocking_send(full_batch));
             }
         })??;
-        drop(sender.blocking_send(command.writes));
+        drop(sender.blocking_send(batch.writes));
         anyhow::Ok((rows, media))
     });
+
     propose(receiver, shard, ledger).await?;
-    reading.await.context("reading a snapshot")?
+    reader_task.await.context("reading a snapshot")?
 }
 
 async fn propose(
-    mut commands: mpsc::Receiver<Vec<Write>>,
+    mut batches: mpsc::Receiver<Vec<Write>>,
     shard: ShardId,
     ledger: &Arc<dyn Ledger>,
 ) -> Result<()> {
-    while let Some(writes) = commands.recv().await {
+    while let Some(writes) = batches.recv().await {
         commit(ledger, shard, writes).await?;
     }
     Ok(())

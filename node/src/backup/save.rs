@@ -23,7 +23,7 @@ use crate::cli::BackupArgs;
 pub(super) async fn to_file(args: &BackupArgs, out: &Path) -> Result<String> {
     ensure!(!out.exists(), "{} exists already", out.display());
     let draft = out.with_added_extension("draft");
-    let shown = || draft.display().to_string();
+    let draft_name = || draft.display().to_string();
     // The file holds all device data, so only its owner may read it.
     let file = File::options()
         .write(true)
@@ -31,7 +31,8 @@ pub(super) async fn to_file(args: &BackupArgs, out: &Path) -> Result<String> {
         .truncate(false)
         .mode(0o600)
         .open(&draft)
-        .with_context(shown)?;
+        .with_context(draft_name)?;
+
     // Other errors are ignored, because some network shares have no locks.
     let is_in_use = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
     ensure!(
@@ -39,19 +40,19 @@ pub(super) async fn to_file(args: &BackupArgs, out: &Path) -> Result<String> {
         "another backup is writing {}: wait for it, or choose another name",
         out.display()
     );
-    file.set_len(0).with_context(shown)?;
+    file.set_len(0).with_context(draft_name)?;
 
-    let saved = download(args, file.try_clone()?, shown())
+    let result = download(args, file.try_clone()?, draft_name())
         .await
         .and_then(|summary| {
-            file.sync_all().with_context(shown)?;
+            file.sync_all().with_context(draft_name)?;
             fs::rename(&draft, out).with_context(|| out.display().to_string())?;
             Ok(format!("{}: {summary}", out.display()))
         });
-    if saved.is_err() {
+    if result.is_err() {
         drop(fs::remove_file(&draft));
     }
-    saved
+    result
 }
 
 /// Returns a summary for the user.

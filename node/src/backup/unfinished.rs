@@ -27,11 +27,16 @@ pub(super) fn list(ledger: &Arc<dyn Ledger>, catalog: &CatalogStore) -> Result<V
             lines.push(format!("{kind} {}: {state}", rollout.name));
         }
     }
+
     let mut commands: BTreeMap<Name, u64> = BTreeMap::new();
     for shard in (0..ledger.shards()).map(ShardId) {
         for_each_row(ledger, shard, Table::Execution, |key, value| {
-            let open = decode_command(key, value)?.filter(|one| one.status.is_open());
-            if let Some(invocation) = open.as_ref().and_then(|one| one.invocation()) {
+            let unfinished =
+                decode_command(key, value)?.filter(|execution| execution.status.is_open());
+            if let Some(invocation) = unfinished
+                .as_ref()
+                .and_then(|execution| execution.invocation())
+            {
                 *commands.entry(invocation.command.name.clone()).or_default() += 1;
             }
             Ok(())
@@ -59,6 +64,7 @@ pub(super) async fn hold(catalog: &CatalogStore) -> Result<()> {
         conditions: Conditions::default(),
         by: "$restore".to_owned(),
     };
+
     // A hold in the backup does not cover the actions that were created after it.
     if catalog.read(|catalog| catalog.get(Kind::Setting, &name).is_some()) {
         catalog.change(change(Verb::Delete)).await?;

@@ -31,9 +31,10 @@ fn summarize(file: &Path, passphrase: Option<&PassphraseFile>) -> Result<String>
         total += rows;
     }
     archive.check_files()?;
-    let key = match (&archive.key, passphrase) {
-        (Some(key), Some(passphrase)) => {
-            passphrase.unlock(key)?;
+
+    let key_status = match (&archive.key, passphrase) {
+        (Some(key_status), Some(passphrase)) => {
+            passphrase.unlock(key_status)?;
             "The passphrase unlocks its CA keys and secrets"
         },
         (Some(_), None) => {
@@ -45,6 +46,7 @@ fn summarize(file: &Path, passphrase: Option<&PassphraseFile>) -> Result<String>
         ),
         (None, None) => "It has no encryption key, so it cannot restore CA keys or secrets",
     };
+
     let manifest = &archive.manifest;
     let encrypted = if archive.is_encrypted {
         "encrypted, "
@@ -52,7 +54,7 @@ fn summarize(file: &Path, passphrase: Option<&PassphraseFile>) -> Result<String>
         ""
     };
     Ok(format!(
-        "valid, {encrypted}{total} rows in {}, made by release {} at {}. {key}.{}",
+        "valid, {encrypted}{total} rows in {}, made by release {} at {}. {key_status}.{}",
         archive.describe_shards(),
         manifest.release,
         Timestamp::from_millis(manifest.created_at).rfc3339(),

@@ -22,10 +22,10 @@ const PAGE_SIZE: usize = 256;
 /// and returns the increment. The ledger is complete up to the time `known`.
 pub(crate) async fn raise_versions(
     ledger: &Arc<dyn Ledger>,
-    known: Timestamp,
+    last_known_at: Timestamp,
     now: Timestamp,
 ) -> Result<u64> {
-    let count = versions_to_skip(now.since(known));
+    let count = versions_to_skip(now.since(last_known_at));
     // A damaged shard has no term. The caller reports such shards.
     for shard in shards(ledger).filter(|id| ledger.term(*id).is_some()) {
         raise_shard_versions(ledger, shard, count).await?;
@@ -42,6 +42,7 @@ pub(super) async fn seed_omitted_shards(ledger: &Arc<dyn Ledger>, omitted: &[u16
     if omitted.is_empty() {
         return Ok(());
     }
+
     let mut highest = 0;
     for shard in shards(ledger) {
         for_each_row(ledger, shard, Table::Shadow, |_, value| {
@@ -59,18 +60,19 @@ async fn raise_shard_versions(ledger: &Arc<dyn Ledger>, shard: ShardId, count: u
     // Devices may also know shadows that were created later or were in a lost shard.
     let key = DEFAULT_SHADOW_TOMBSTONE_KEY;
     let floor = ledger.get(shard, Table::Shadow, key)?;
-    let mut command = RowBatch::default();
-    command.push(raise_floor(floor.as_deref(), count)?);
+    let mut batch = RowBatch::default();
+    batch.push(raise_floor(floor.as_deref(), count)?);
+
     let mut after = key.to_vec();
     loop {
         let page = ledger.scan(shard, Table::Shadow, &[], Some(&after), PAGE_SIZE)?;
         let Some((last, _)) = page.last() else {
-            return commit(ledger, shard, command.writes).await;
+            return commit(ledger, shard, batch.writes).await;
         };
         after.clone_from(last);
         for (key, value) in page {
-            if let Some(full) = command.push(raise_shadow(&key, &value, count)?) {
-                commit(ledger, shard, full).await?;
+            if let Some(full_batch) = batch.push(raise_shadow(&key, &value, count)?) {
+                commit(ledger, shard, full_batch).await?;
             }
         }
     }
@@ -94,13 +96,13 @@ pub(super) fn for_each_row(
     ledger: &Arc<dyn Ledger>,
     shard: ShardId,
     table: Table,
-    mut look: impl FnMut(&[u8], &[u8]) -> Result<()>,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<()>,
 ) -> Result<()> {
     let mut after: Option<Vec<u8>> = None;
     loop {
         let page = ledger.scan(shard, table, &[], after.as_deref(), PAGE_SIZE)?;
         for (key, value) in &page {
-            look(key, value)?;
+            visit(key, value)?;
         }
         match page.into_iter().next_back() {
             Some((key, _)) => after = Some(key),

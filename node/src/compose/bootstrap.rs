@@ -66,14 +66,16 @@ pub(super) async fn ensure_identity(
     let Some((link, settings)) = membership::pending_bootstrap(config) else {
         return Ok(());
     };
-    let _locked = DataDir::open(&config.node.data_dir)?;
+    let _lock = DataDir::open(&config.node.data_dir)?;
+
     let status = Arc::new(Mutex::new(WaitStatus {
         reason: "looking for the seeds".to_owned(),
         logged: None,
     }));
-    let shown = Arc::clone(&status);
-    let reason = move || shown.lock().reason.clone();
+    let shared_status = Arc::clone(&status);
+    let reason = move || shared_status.lock().reason.clone();
     let servers = WaitingServers::start(config, WaitingFor::Cluster, reason, metrics)?;
+
     let on_wait = |reason: String| status.lock().update(reason);
     let result = join_or_found(config, (link, settings), clock, &on_wait).await;
     servers.stop().await;
@@ -86,21 +88,22 @@ async fn join_or_found(
     clock: &dyn Clock,
     on_wait: &(dyn Fn(String) + Sync),
 ) -> Result<()> {
-    let data = &config.node.data_dir;
+    let data_dir = &config.node.data_dir;
     membership::wait_until_resolved(link).await;
     let bootstrap = Bootstrap {
         config: settings,
-        data,
+        data: data_dir,
         bind: link.bind,
         seeds: &link.seeds,
         profile: membership::profile(config, link).await?,
         on_wait,
     };
+
     if let Some(identity) = Box::pin(bootstrap.run(clock.wall())).await? {
         tracing::info!(cluster = %identity.cluster, node = identity.node.0, "joined the cluster");
     } else {
         let node = NodeId(membership::DEFAULT_NODE_ID);
-        let identity = ClusterIdentity::init(data, node, config.cluster.shards, clock.wall())?;
+        let identity = ClusterIdentity::init(data_dir, node, config.cluster.shards, clock.wall())?;
         tracing::info!(cluster = %identity.cluster, "founded a new cluster");
     }
     Ok(())

@@ -60,6 +60,7 @@ impl Cgroup {
             Some(path) => (path, &V1),
             None => (after("0::/")?, &V2),
         };
+
         // A container can see the host's path, although its own group is mounted as the root.
         let mut folders = Path::new(path)
             .ancestors()
@@ -82,6 +83,7 @@ impl Cgroup {
         let limit = self.limit_of(&self.folder)?;
         let total = number(&self.folder, self.version.usage)?;
         let stat = fs::read_to_string(self.folder.join("memory.stat")).ok()?;
+
         let caches = self
             .version
             .reclaimable

@@ -63,21 +63,23 @@ struct ClusterComponents {
 
 impl Cluster {
     pub(super) fn standalone(
-        me: LocalIdentity,
+        identity: LocalIdentity,
         disk: &Disk,
         clock: &Arc<dyn Clock>,
     ) -> Result<Self, StartError> {
         let ledger = Arc::clone(&disk.shards) as Arc<dyn Ledger>;
         let boot = disk.shards.boot();
-        let (now, wall) = (clock.wall(), Arc::clone(clock));
+        let now = clock.wall();
+        let wall = Arc::clone(clock);
         let wall: umbel_cluster::meta::Clock = Arc::new(move || wall.wall());
         let groups = || Arc::new(ShardGroups(Arc::clone(&disk.shards)));
-        let fatal = || Arc::new(|why: String| exit_fatally(&why));
+        let fatal = || Arc::new(|reason: String| exit_fatally(&reason));
         let catalog = CatalogStore::standalone(groups(), Arc::clone(&wall), fatal())?;
         let revocations = RevocationStore::standalone(groups(), wall, fatal())?;
+
         Ok(Self {
-            nodes: Arc::new(OneNode::with_boot(me.node, boot, ledger)),
-            control_plane: Arc::new(Standalone::new(me.node, me.shards, now)),
+            nodes: Arc::new(OneNode::with_boot(identity.node, boot, ledger)),
+            control_plane: Arc::new(Standalone::new(identity.node, identity.shards, now)),
             catalog: Arc::new(catalog),
             revocations: Arc::new(revocations),
             freshness: Freshness::standalone(),
@@ -92,11 +94,11 @@ impl Cluster {
         config: &Config,
         link: Link,
         disk: &Disk,
-        system: &Arc<SystemClock>,
+        system_clock: &Arc<SystemClock>,
     ) -> Result<Self, StartError> {
-        let clock = Arc::clone(system) as Arc<dyn Clock>;
+        let clock = Arc::clone(system_clock) as Arc<dyn Clock>;
         let transport = Arc::clone(&link.transport) as Arc<dyn Transport>;
-        let shared = Arc::clone(&clock);
+        let shared_clock = Arc::clone(&clock);
         let Member {
             nodes,
             meta,
@@ -105,15 +107,16 @@ impl Cluster {
             &disk.shards,
             &transport,
             &link.control,
-            (&clock, system.cluster()),
+            (&clock, system_clock.cluster()),
             MetaConfig {
                 init: link.identity.init_command(&link.profile),
                 profile: link.profile.clone(),
                 moving_max: config.cluster.transfers_max,
-                clock: Arc::new(move || shared.shared()),
-                fatal: Arc::new(|why: String| exit_fatally(&why)),
+                clock: Arc::new(move || shared_clock.shared()),
+                fatal: Arc::new(|reason: String| exit_fatally(&reason)),
             },
         )?;
+
         let bootstrap = config
             .cluster
             .link
@@ -122,8 +125,9 @@ impl Cluster {
         let secret = bootstrap.map(|bootstrap| &bootstrap.secret);
         link.transport
             .serve_join(meta.bootstrap_handler(secret, &link.identity.authority));
+
         let gossip = Arc::new(link.gossip);
-        let follower = MembershipSync {
+        let membership_sync = MembershipSync {
             meta: Arc::clone(&meta),
             transport: Arc::clone(&link.transport),
             gossip: Arc::clone(&gossip),
@@ -134,6 +138,7 @@ impl Cluster {
             data: config.node.data_dir.clone(),
             clock: Arc::clone(&clock),
         };
+
         Ok(Self {
             nodes,
             control_plane: Arc::new(MetaControlPlane {
@@ -150,15 +155,15 @@ impl Cluster {
                 gossip,
                 meta,
                 clocks,
-                follower: follower.start(),
+                follower: membership_sync.start(),
                 drainer: None,
             }),
         })
     }
 
     pub(super) fn transport(&self) -> Option<Arc<dyn Transport>> {
-        let linked = self.linked.as_ref()?;
-        Some(Arc::clone(&linked.transport) as Arc<dyn Transport>)
+        let components = self.linked.as_ref()?;
+        Some(Arc::clone(&components.transport) as Arc<dyn Transport>)
     }
 
     pub(super) fn is_standalone(&self) -> bool {
@@ -177,8 +182,8 @@ impl Cluster {
     }
 
     fn clocks(&self) -> Option<Arc<ClockOffsets>> {
-        let linked = self.linked.as_ref()?;
-        Some(Arc::clone(&linked.clocks))
+        let components = self.linked.as_ref()?;
+        Some(Arc::clone(&components.clocks))
     }
 
     /// Creates the operator service and serves it to peers.
@@ -189,7 +194,7 @@ impl Cluster {
         engine: &Engine,
         (clock, access): (&Arc<dyn Clock>, &Arc<AccessControl>),
     ) -> ClusterService {
-        let operations = ClusterService(Arc::new(LocalNode {
+        let service = ClusterService(Arc::new(LocalNode {
             rules: umbel_services::rules::RuleEngine::new(&engine.broker, &engine.sinks.sinks),
             artifacts: umbel_services::artifacts::ArtifactStore::new(
                 &config.node.data_dir,
@@ -215,38 +220,41 @@ impl Cluster {
             sinks: Arc::clone(&engine.sinks.sinks),
             access: Arc::clone(access),
         }));
+
         if let Some(transport) = self.transport() {
-            cluster::serve(&transport, &operations);
+            cluster::serve(&transport, &service);
         }
-        operations
+        service
     }
 
     /// Starts the task that moves clients to other nodes when an operator drains this one.
     pub(super) fn start_drainer(&mut self, config: &Config, disk: &Disk, broker: &Arc<Broker>) {
-        let Some(linked) = &mut self.linked else {
+        let Some(components) = &mut self.linked else {
             return;
         };
         let drainer = Drainer {
-            meta: Arc::clone(&linked.meta),
+            meta: Arc::clone(&components.meta),
             nodes: Arc::clone(&self.nodes),
             shards: Arc::clone(&disk.shards),
             broker: Arc::clone(broker),
             rate: config.node.drain_rate,
         };
-        linked.drainer = Some(drainer.start());
+        components.drainer = Some(drainer.start());
     }
 
     /// Waits until the cluster map or a rejecting peer reports that this node was removed, and
     /// returns which of them did. Removal is permanent.
     pub(super) async fn removed(&self) -> String {
-        let Some(linked) = &self.linked else {
+        let Some(components) = &self.linked else {
             return std::future::pending().await;
         };
-        let me = self.nodes.me();
-        let (mut map, mut told) = (linked.meta.watch(), linked.transport.watch_removal());
+
+        let node_id = self.nodes.me();
+        let mut map = components.meta.watch();
+        let mut removal = components.transport.watch_removal();
         tokio::select! {
-            Ok(_) = map.wait_for(|map| map.is_removed(me)) => "the map of the cluster".to_owned(),
-            Ok(peer) = told.wait_for(Option::is_some) => {
+            Ok(_) = map.wait_for(|map| map.is_removed(node_id)) => "the map of the cluster".to_owned(),
+            Ok(peer) = removal.wait_for(Option::is_some) => {
                 peer.map_or_else(String::new, |peer| format!("node {peer}"))
             },
             // Both channels close at shutdown.
@@ -255,18 +263,21 @@ impl Cluster {
     }
 
     /// Transfers ownership of this node's shards to peers. Does nothing on a standalone node.
-    pub(super) async fn hand_over(&self, disk: &Disk, within: Duration) {
-        if let Some(linked) = &self.linked {
+    pub(super) async fn hand_over(&self, disk: &Disk, timeout: Duration) {
+        if let Some(components) = &self.linked {
             // Stop this first, so that no shard is moved back here.
-            linked.meta.shutdown().await;
-            drain::hand_over(&disk.shards, &self.nodes, within).await;
+            components.meta.shutdown().await;
+            drain::hand_over(&disk.shards, &self.nodes, timeout).await;
         }
     }
 
     /// Returns the local link and gossip addresses.
     pub(super) fn addresses(&self) -> Option<(std::net::SocketAddr, std::net::SocketAddr)> {
-        let linked = self.linked.as_ref()?;
-        Some((linked.transport.local_addr(), linked.gossip.local_addr()))
+        let components = self.linked.as_ref()?;
+        Some((
+            components.transport.local_addr(),
+            components.gossip.local_addr(),
+        ))
     }
 
     /// Announces the shutdown to peers and disconnects. Call this before stopping the shards, so
@@ -275,17 +286,21 @@ impl Cluster {
         if let Some(handler) = &self.fleet_handler {
             handler.close();
         }
-        let Some(linked) = self.linked else { return };
-        linked.follower.abort();
-        if let Some(drainer) = linked.drainer {
+
+        let Some(components) = self.linked else {
+            return;
+        };
+        components.follower.abort();
+        if let Some(drainer) = components.drainer {
             drainer.abort();
         }
-        linked.meta.shutdown().await;
+        components.meta.shutdown().await;
+
         // Wait for the aborted task to release its gossip handle.
-        drop(linked.follower.await);
-        if let Ok(gossip) = Arc::try_unwrap(linked.gossip) {
+        drop(components.follower.await);
+        if let Ok(gossip) = Arc::try_unwrap(components.gossip) {
             gossip.shutdown().await;
         }
-        linked.transport.shutdown().await;
+        components.transport.shutdown().await;
     }
 }

@@ -68,52 +68,57 @@ impl Stores {
         shards: u16,
         when_full: DiskFullPolicy<'_>,
     ) -> Result<Self, StartError> {
-        let folder = DataDir::open(&config.node.data_dir)?;
+        let data_dir = DataDir::open(&config.node.data_dir)?;
         let space = Arc::new(DiskSpace::for_dir(
             &config.node.data_dir,
             config.storage.reserve,
         ));
-        let mut log_options = LogOptions::new(folder.join("log"), Arc::new(exit_fatally));
+
+        let mut log_options = LogOptions::new(data_dir.join("log"), Arc::new(exit_fatally));
         log_options.space = Some(Arc::clone(&space));
-        let mut state_options = StateOptions::new(folder.join("state"), shards);
+        let mut state_options = StateOptions::new(data_dir.join("state"), shards);
         state_options.cache_bytes = config.storage.cache;
         state_options.space = Some(Arc::clone(&space));
+
         let (log, state) = loop {
             match when_full {
                 DiskFullPolicy::Wait(metrics) => disk_space::wait(&space, config, metrics).await?,
                 DiskFullPolicy::Fail if space.is_exhausted() => {
-                    let told = space.status_message();
+                    let message = space.status_message();
                     // The rest of the message applies only to a running node, which resumes
                     // automatically.
-                    let why = told.split(';').next().unwrap_or_default();
-                    return Err(StartError::DiskFull(why.to_owned()));
+                    let reason = message.split(';').next().unwrap_or_default();
+                    return Err(StartError::DiskFull(reason.to_owned()));
                 },
                 DiskFullPolicy::Fail => {},
             }
-            let (log_options, state_options) = (log_options.clone(), state_options.clone());
-            let opening = tokio::task::spawn_blocking(move || {
+
+            let log_options = log_options.clone();
+            let state_options = state_options.clone();
+            let task = tokio::task::spawn_blocking(move || {
                 let log = Log::open(&log_options)?;
                 let state = StateStore::open(&state_options)?;
                 Ok::<_, StartError>((Arc::new(log), Arc::new(state)))
             });
-            let opened = opening
+            let result = task
                 .await
                 .map_err(|panic| StartError::Open(panic.to_string()))?;
-            match opened {
+            match result {
                 // Another process used up the space in the meantime. The stored data is intact.
                 Err(
                     StartError::Log(OpenError::Full { .. }) | StartError::State(StateError::Full),
                 ) if matches!(when_full, DiskFullPolicy::Wait(_)) => {},
-                opened => break opened?,
+                result => break result?,
             }
         };
+
         let boot = begin_boot(log.as_ref()).await?;
         Ok(Self {
             log,
             state,
             boot,
             work: tokio::runtime::Handle::current(),
-            folder,
+            folder: data_dir,
         })
     }
 }
@@ -133,7 +138,7 @@ impl Disk {
     /// that it can own without peers.
     pub(super) async fn start(
         config: &Config,
-        me: LocalIdentity,
+        local: LocalIdentity,
         stores: Stores,
         transport: Option<Arc<dyn Transport>>,
     ) -> Result<Self, StartError> {
@@ -141,12 +146,13 @@ impl Disk {
             log,
             state,
             boot,
-            work,
-            folder,
+            work: main_runtime,
+            folder: data_dir,
         } = stores;
-        let mut settings = shards_config(config, &me, boot);
-        settings.work = Some(work);
-        let is_alone = transport.is_none();
+
+        let mut settings = shards_config(config, &local, boot);
+        settings.work = Some(main_runtime);
+        let is_standalone = transport.is_none();
         let shards = Shards::start(
             settings,
             Arc::clone(&log) as Arc<dyn GroupLog>,
@@ -155,23 +161,25 @@ impl Disk {
             Arc::new(|reason: String| exit_fatally(&reason)),
         )
         .await
-        .map_err(|error| explain_identity_mismatch(&me, error))?;
-        let data = Identity {
-            node: me.node,
-            shards: me.shards,
+        .map_err(|error| explain_identity_mismatch(&local, error))?;
+
+        let identity = Identity {
+            node: local.node,
+            shards: local.shards,
         };
-        datadir::record_identity(&config.node.data_dir, data);
-        if is_alone || me.is_founder {
+        datadir::record_identity(&config.node.data_dir, identity);
+        if is_standalone || local.is_founder {
             // Even a standalone node has a meta group, which holds the catalog.
             shards.bootstrap().await?;
             shards.settled().await;
         }
+
         Ok(Self {
             shards,
             log,
             tasks: start_tasks(&state),
             state,
-            _folder: folder,
+            _folder: data_dir,
         })
     }
 
@@ -188,6 +196,7 @@ fn start_tasks(state: &Arc<StateStore>) -> [TaskHandle; 2] {
         .spawn(Arc::clone(state), |state| {
             Box::pin(scrub(Arc::clone(state)))
         });
+
     let flush = Task::new("state_flush")
         .every(FLUSH_INTERVAL)
         .spawn(Arc::clone(state), |state| {
@@ -230,22 +239,22 @@ impl LocalIdentity {
 
 /// Adds advice to an identity mismatch. In earlier releases, `umbel cluster init` did not check the
 /// identity of existing data.
-fn explain_identity_mismatch(me: &LocalIdentity, error: ShardsError) -> StartError {
+fn explain_identity_mismatch(identity: &LocalIdentity, error: ShardsError) -> StartError {
     if let ShardsError::Identity { stored, .. } = &error
-        && me.is_founder
+        && identity.is_founder
     {
         return StartError::Member(format!(
             "it was made for {} shards and node {}, and the data is of {stored}: set `cluster.shards = {}`, leave `node.id` \
              out, and run `umbel cluster init` again",
-            me.shards, me.node, stored.shards
+            identity.shards, identity.node, stored.shards
         ));
     }
     error.into()
 }
 
-fn shards_config(config: &Config, me: &LocalIdentity, boot: Boot) -> ClusterConfig {
+fn shards_config(config: &Config, identity: &LocalIdentity, boot: Boot) -> ClusterConfig {
     let cluster = &config.cluster;
-    let mut settings = ClusterConfig::new(me.node, me.shards);
+    let mut settings = ClusterConfig::new(identity.node, identity.shards);
     settings.boot = Some(boot);
     settings.timeout_scale = cluster.timeout_scale;
     settings.heartbeat = cluster.heartbeat;
@@ -263,34 +272,39 @@ impl OfflineStore {
     /// Initializes a new cluster in an empty directory, with this node as its first member.
     pub(crate) async fn bootstrap(config: &Config) -> Result<Self, StartError> {
         if config.cluster.link.is_some() {
-            let made = membership::init(config).await;
-            made.map_err(|error| StartError::Member(format!("{error:#}")))?;
+            let result = membership::init(config).await;
+            result.map_err(|error| StartError::Member(format!("{error:#}")))?;
         }
-        let me = membership::identity(config).map_err(StartError::Member)?;
-        let me = LocalIdentity::new(config, me.as_ref());
-        let stores = Stores::open(config, me.shards, DiskFullPolicy::Fail).await?;
-        Ok(Self(Disk::start(config, me, stores, None).await?, me.node))
+        let identity = membership::identity(config).map_err(StartError::Member)?;
+        let identity = LocalIdentity::new(config, identity.as_ref());
+        let stores = Stores::open(config, identity.shards, DiskFullPolicy::Fail).await?;
+        Ok(Self(
+            Disk::start(config, identity, stores, None).await?,
+            identity.node,
+        ))
     }
 
     /// Opens the data of a node whose cluster is lost. The node becomes the only voter of every
     /// group it has a replica of, and of empty groups that replace the others.
     pub(crate) async fn recover(
         config: &Config,
-        lost: &ClusterIdentity,
+        old_identity: &ClusterIdentity,
     ) -> Result<(Self, RecoveryReport), StartError> {
-        let me = LocalIdentity::new(config, Some(lost));
-        let stores = Stores::open(config, me.shards, DiskFullPolicy::Fail).await?;
+        let identity = LocalIdentity::new(config, Some(old_identity));
+        let stores = Stores::open(config, identity.shards, DiskFullPolicy::Fail).await?;
         let log = Arc::clone(&stores.log) as Arc<dyn GroupLog>;
-        find_map(&log, stores.state.as_ref(), me.node).map_err(|why| {
-            let instead = "nothing was changed: recover another node, or restore a backup";
-            StartError::Member(format!("{why}; {instead}"))
+        find_map(&log, stores.state.as_ref(), identity.node).map_err(|error| {
+            let advice = "nothing was changed: recover another node, or restore a backup";
+            StartError::Member(format!("{error}; {advice}"))
         })?;
+
         // A partial recovery must never be started, even if this process crashes.
         let folder = &config.node.data_dir;
         datadir::begin_recovery(folder).map_err(datadir::at(folder))?;
-        let claimed = force_sole_voter(&log, stores.state.as_ref(), me.node, me.shards).await?;
-        let disk = Disk::start(config, me, stores, None).await?;
-        Ok((Self(disk, me.node), claimed))
+        let report =
+            force_sole_voter(&log, stores.state.as_ref(), identity.node, identity.shards).await?;
+        let disk = Disk::start(config, identity, stores, None).await?;
+        Ok((Self(disk, identity.node), report))
     }
 
     /// Lists the shards that [`Self::recover`] would leave empty. Changes no more than a normal start.
@@ -313,7 +327,7 @@ impl OfflineStore {
     /// Opens the catalog. Its changes get the time `now`.
     pub(crate) fn catalog(&self, now: Timestamp) -> Result<CatalogStore, RowError> {
         let groups = Arc::new(ShardGroups(Arc::clone(&self.0.shards)));
-        let fatal = Arc::new(|why: String| exit_fatally(&why));
+        let fatal = Arc::new(|reason: String| exit_fatally(&reason));
         CatalogStore::standalone(groups, Arc::new(move || now), fatal)
     }
 

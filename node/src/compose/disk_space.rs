@@ -27,22 +27,25 @@ pub(super) async fn wait(
     if space.admits(WritePurpose::Maintenance) {
         return Ok(());
     }
-    let shown = Arc::clone(space);
-    let reason = move || shown.status_message();
+
+    let shared_space = Arc::clone(space);
+    let reason = move || shared_space.status_message();
     let servers = WaitingServers::start(config, WaitingFor::DiskSpace, reason, metrics)?;
+
     let mut logged_at: Option<Instant> = None;
     while !space.admits(WritePurpose::Maintenance) {
         if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             logged_at = Some(Instant::now());
-            let why = space.status_message();
+            let message = space.status_message();
             tracing::error!(
-                why,
+                why = message,
                 "the node does not start yet: it is waiting for free disk space"
             );
         }
         notify(NotifyState::Status("waiting for free disk space"));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     servers.stop().await;
     Ok(())
 }

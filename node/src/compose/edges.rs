@@ -66,25 +66,30 @@ impl NodeListeners {
             backends.services.identity.authorities(),
             TrustedCatalogCas::from_cas(&backends.services.issuer.signers.catalog_cas()),
         )?;
-        let (office, counter) = ProvisioningService::open(&backends.services);
+        let (provisioning, provisioning_handle) = ProvisioningService::open(&backends.services);
         backends
             .services
             .identity
-            .set_jit_provisioner(Arc::new(counter.clone()));
+            .set_jit_provisioner(Arc::new(provisioning_handle.clone()));
+
         let (limits, mqtt) = connection_limits(config, &backends.services);
         backends
             .services
             .identity
             .set_gatekeeper(&backends.gatekeeper);
+
         let api = start_api(config, backends, &limits)?;
         let monitoring = start_monitoring(config, backends, &limits)?;
-        let secure = start_secure_api(config, backends, &mut tls, &limits)?;
-        let (https, shared) = mpsc::channel(SHARED_BACKLOG);
-        let aws = start_aws(config, backends, &mut tls, &limits, shared)?;
+        let secure_api = start_secure_api(config, backends, &mut tls, &limits)?;
+        let (https_sender, https_receiver) = mpsc::channel(SHARED_BACKLOG);
+        let aws = start_aws(config, backends, &mut tls, &limits, https_receiver)?;
         let f2 = start_f2_certificates(config, backends, &limits)?;
-        backends.services.broker.set_provisioning(Arc::new(counter));
+        backends
+            .services
+            .broker
+            .set_provisioning(Arc::new(provisioning_handle));
 
-        let mqtt = start_mqtt(config, &mqtt, &mut tls, &https)?;
+        let mqtt = start_mqtt(config, &mqtt, &mut tls, &https_sender)?;
         let listeners = mqtt.addresses().iter();
         let mut endpoints = Endpoints {
             listeners: listeners
@@ -92,22 +97,24 @@ impl NodeListeners {
                 .collect(),
             http: api.as_ref().map(Server::local_addr),
             monitoring: monitoring.as_ref().map(Server::local_addr),
-            api: secure.as_ref().map(Server::local_addr),
+            api: secure_api.as_ref().map(Server::local_addr),
             aws: aws.own_port.as_ref().map(Server::local_addr),
             f2_certificates: f2.as_ref().map(Server::local_addr),
             ..Endpoints::default()
         };
+
         backends
             .services
             .issuer
             .set_bound_ports(&endpoints.listeners, endpoints.api);
         let camera = start_cameras(config, &backends.services, &endpoints, &mut tls, &limits)?;
         endpoints.camera = camera.as_ref().map(Server::local_addr);
+
         Ok(Self {
             mqtt,
             http: [
                 api,
-                secure,
+                secure_api,
                 aws.own_port,
                 aws.shared_port,
                 camera,
@@ -119,7 +126,7 @@ impl NodeListeners {
             .collect(),
             endpoints,
             tls,
-            _provisioning: office,
+            _provisioning: provisioning,
         })
     }
 
@@ -139,9 +146,9 @@ impl NodeListeners {
 
     /// Disconnects all clients, spread over `window`, and waits for the remaining connections to
     /// close.
-    pub(super) async fn drain(self, window: Duration, patience: Duration) {
+    pub(super) async fn drain(self, window: Duration, timeout: Duration) {
         self.mqtt
-            .drain(window, patience.saturating_sub(window))
+            .drain(window, timeout.saturating_sub(window))
             .await;
         for server in self.http {
             server.shutdown(HTTP_GRACE).await;
@@ -155,7 +162,7 @@ fn connection_limits(
     services: &Services,
 ) -> (umbel_http::Limits, Arc<ServerContext<BrokerAdmission>>) {
     let limits = umbel_http::Limits::default();
-    let wanted = ConnectionLimits {
+    let configured = ConnectionLimits {
         mqtt: config.mqtt.max_connections,
         http: limits.connections_max,
     };
@@ -167,7 +174,7 @@ fn connection_limits(
         + u64::from(config.api.is_some())
         + u64::from(config.cameras.is_some())
         + u64::from(has_shared_port);
-    let connections = open_files::raise_limit(wanted, servers);
+    let connections = open_files::raise_limit(configured, servers);
     services
         .mqtt_connections_max
         .get_or_init(|| connections.mqtt);
@@ -181,6 +188,7 @@ fn connection_limits(
         Arc::clone(&services.clock),
         mqtt_limits(&config.mqtt, connections.mqtt),
     );
+
     let limits = umbel_http::Limits {
         connections_max: connections.http,
         spare_descriptors: mqtt.connection_permits(),
@@ -211,6 +219,7 @@ fn start_api(
     let Some(http) = config.http else {
         return Ok(None);
     };
+
     let limits = api_limits(http, limits);
     let router = router(
         Arc::clone(&backends.services),
@@ -230,6 +239,7 @@ fn start_monitoring(
     let Some(bind) = config.monitoring else {
         return Ok(None);
     };
+
     let limits = umbel_http::Limits {
         connections_max: limits.connections_max.min(MONITORING_CONNECTIONS_MAX),
         ..limits.clone()
@@ -258,14 +268,15 @@ fn start_secure_api(
     let Some(api) = &config.api else {
         return Ok(None);
     };
-    let devices = Arc::clone(&backends.services.identity);
+    let access_control = Arc::clone(&backends.services.identity);
     let gatekeeper = Arc::clone(&backends.gatekeeper);
     let router = router(
         Arc::clone(&backends.services),
-        Guard::secure(gatekeeper, devices, api.requests_per_minute),
+        Guard::secure(gatekeeper, access_control, api.requests_per_minute),
         limits,
         backends.stopping.clone(),
     );
+
     let tls = listeners.api(&backends.services.identity)?;
     let limits = &umbel_http::Limits {
         tls_record_max: api.tls_record_max,
@@ -287,7 +298,7 @@ fn start_aws(
     backends: &Backends,
     listeners: &mut TlsListeners,
     limits: &umbel_http::Limits,
-    shared: mpsc::Receiver<SharedConnection>,
+    connections: mpsc::Receiver<SharedConnection>,
 ) -> Result<AwsServers, StartError> {
     let shared_port = config
         .listeners
@@ -297,6 +308,7 @@ fn start_aws(
     if config.tls.is_none() || config.aws.is_none() && shared_port.is_none() {
         return Ok(servers);
     }
+
     let control = Control {
         gatekeeper: Arc::clone(&backends.gatekeeper),
         requests_per_minute: config.aws_requests_per_minute,
@@ -304,7 +316,8 @@ fn start_aws(
     };
     let router = aws_router(Arc::clone(&backends.services), Some(control), limits);
     servers.shared_port = shared_port
-        .map(|listener| Server::start_shared(shared, listener.bind, router.clone(), limits));
+        .map(|listener| Server::start_shared(connections, listener.bind, router.clone(), limits));
+
     if let Some(aws) = &config.aws {
         let tls = listeners.aws(backends.services.identity.accepts_registered())?;
         servers.own_port = Some(serve(
@@ -331,6 +344,7 @@ fn start_f2_certificates(
         connections_max: limits.connections_max.min(f2_certificates::CONNECTIONS_MAX),
         ..limits.clone()
     };
+
     let issuer = F2Issuer::new(&backends.services, service.valid_for);
     let router = f2_certificates::router(Arc::new(issuer), &limits);
     let server = serve(
@@ -346,22 +360,23 @@ fn start_f2_certificates(
 /// Opens the MQTT listeners. Only gateways have any.
 fn start_mqtt(
     config: &Config,
-    edge: &Arc<ServerContext<BrokerAdmission>>,
+    context: &Arc<ServerContext<BrokerAdmission>>,
     tls: &mut TlsListeners,
     https: &mpsc::Sender<SharedConnection>,
 ) -> Result<Listeners<BrokerAdmission>, StartError> {
-    let judging = Arc::clone(edge);
+    let hook_context = Arc::clone(context);
     let runtime = tokio::runtime::Handle::current();
     tls.set_reauthorize_hook(move || {
-        let edge = Arc::clone(&judging);
-        runtime.spawn(async move { edge.reauthorize_all().await });
+        let context = Arc::clone(&hook_context);
+        runtime.spawn(async move { context.reauthorize_all().await });
     });
+
     let is_gateway = config.cluster.roles.contains(&NodeRole::Gateway);
-    let wanted = config.listeners.iter().filter(|_| is_gateway);
-    let wanted = wanted
+    let listeners = config.listeners.iter().filter(|_| is_gateway);
+    let listeners = listeners
         .map(|listener| listener_config(listener, tls, https))
         .collect::<Result<_, _>>()?;
-    Ok(listener::start(wanted, edge)?)
+    Ok(listener::start(listeners, context)?)
 }
 
 fn mqtt_limits(mqtt: &config::Mqtt, connections_max: usize) -> Limits {
@@ -388,11 +403,11 @@ pub(super) fn serve(
     tls: Option<ReloadableTls>,
     limits: &umbel_http::Limits,
 ) -> Result<Server, StartError> {
-    let at = |source| StartError::Bind {
+    let bind_error = |source| StartError::Bind {
         address: bind,
         source,
     };
-    let listener = listener::listen(bind).map_err(at)?;
+    let listener = listener::listen(bind).map_err(bind_error)?;
     let name = match role {
         ListenerRole::Api => "http",
         ListenerRole::SecureApi => "api",
@@ -401,7 +416,8 @@ pub(super) fn serve(
         ListenerRole::F2Certificates => "f2_certificates",
         ListenerRole::Monitoring => "monitoring",
     };
-    let server = Server::start(listener, router, role, tls, limits).map_err(at)?;
+
+    let server = Server::start(listener, router, role, tls, limits).map_err(bind_error)?;
     tracing::info!(listener = name, address = %server.local_addr(), "listening");
     Ok(server)
 }
@@ -411,19 +427,20 @@ fn listener_config(
     listeners: &mut TlsListeners,
     https: &mpsc::Sender<SharedConnection>,
 ) -> Result<ListenerConfig, StartError> {
-    let mut offer = |inside| listeners.mqtt(listener.identity, inside);
+    let mut tls_for = |protocol| listeners.mqtt(listener.identity, protocol);
     let is_open = matches!(
         listener.identity,
         config::Identity::Anonymous | config::Identity::ClientId
     );
     let origins = || Origins::new(listener.origins.clone()).with_host_check(is_open);
-    let wire = match listener.kind {
+
+    let transport = match listener.kind {
         ListenerKind::Tcp => TransportConfig::Tcp,
         ListenerKind::Ws => TransportConfig::Ws(origins()),
-        ListenerKind::Tls => TransportConfig::Tls(offer(ApplicationProtocol::Mqtt)?),
+        ListenerKind::Tls => TransportConfig::Tls(tls_for(ApplicationProtocol::Mqtt)?),
         ListenerKind::Alpn => {
-            let with_certificate = offer(ApplicationProtocol::SharedWithCertificate)?;
-            let without = listeners.mqtt(
+            let with_certificate = tls_for(ApplicationProtocol::SharedWithCertificate)?;
+            let without_certificate = listeners.mqtt(
                 config::Identity::Authorizer,
                 ApplicationProtocol::SharedWithoutCertificate,
             )?;
@@ -434,19 +451,20 @@ fn listener_config(
                 origins()
             };
             TransportConfig::Shared(
-                without.shared_with(with_certificate),
+                without_certificate.shared_with(with_certificate),
                 origins,
                 https.clone(),
             )
         },
         ListenerKind::Wss => {
-            TransportConfig::Wss(offer(ApplicationProtocol::WebSocket)?, origins())
+            TransportConfig::Wss(tls_for(ApplicationProtocol::WebSocket)?, origins())
         },
     };
+
     Ok(ListenerConfig {
         id: ListenerId::new(&listener.name),
         bind: listener.bind,
-        wire,
+        wire: transport,
         proxy_protocol: listener.proxy_protocol,
         tls_record_bytes_max: listener.tls_record_max,
     })
@@ -457,7 +475,7 @@ fn listener_config(
 fn start_cameras(
     config: &Config,
     services: &Arc<Services>,
-    at: &Endpoints,
+    endpoints: &Endpoints,
     tls: &mut TlsListeners,
     limits: &umbel_http::Limits,
 ) -> Result<Option<Server>, StartError> {
@@ -471,7 +489,8 @@ fn start_cameras(
     else {
         return Ok(None);
     };
-    if let Some(mqtt) = listener.and_then(|name| at.listeners.get(&name)) {
+
+    if let Some(mqtt) = listener.and_then(|name| endpoints.listeners.get(&name)) {
         settings.broker_port = mqtt.port();
     }
     if settings.admits_all && !bind.ip().is_loopback() {
@@ -479,6 +498,7 @@ fn start_cameras(
             "anyone who can reach `cameras.bind` can get the shared camera key and upload files: set `devices.admission = \"listed\"` to require a listed camera ID"
         );
     }
+
     camera_port::metrics::describe();
     let cameras = CameraService::new(Arc::clone(services), settings, ca);
     let router = camera_port::router(cameras, limits.shedder.clone());

@@ -49,12 +49,15 @@ impl Engine {
         let core =
             umbel_engine::Engine::new(settings, ledger, &cluster.nodes, cluster.transport(), clock)
                 .await?;
-        let (broker, router) = (Arc::clone(&core.broker), Arc::clone(&core.router));
+        let broker = Arc::clone(&core.broker);
+        let router = Arc::clone(&core.router);
+
         broker.require_lease(Arc::clone(access) as Arc<dyn broker::CatalogLease>);
-        let judge = Arc::clone(access);
+        let authorizer = Arc::clone(access);
         broker.set_will_authorizer(Box::new(move |client, session| {
-            judge.policy_of(client, session)
+            authorizer.policy_of(client, session)
         }));
+
         let clickhouse = config.clickhouse.as_deref();
         let history = LocalHistory::start(
             config.history.clone(),
@@ -71,19 +74,29 @@ impl Engine {
             &cluster.nodes,
             clock,
         );
-        let (media, media_rounds) = media.map_err(StartError::Media)?;
+        let (media, media_tasks) = media.map_err(StartError::Media)?;
+
         let cache = || cluster.freshness.cache(Source::Catalog);
         let streams = streams::follow(&cluster.catalog, &router, cache());
-        let known = (&cluster.catalog, &cluster.nodes);
+        let catalog_and_nodes = (&cluster.catalog, &cluster.nodes);
         let kv = router.weak_kv();
-        let sinks =
-            SinkRunner::start(&settings::sinks(config), known, &broker, kv, clock, cache()).await;
+        let sinks = SinkRunner::start(
+            &settings::sinks(config),
+            catalog_and_nodes,
+            &broker,
+            kv,
+            clock,
+            cache(),
+        )
+        .await;
         router.attach_sinks(Arc::clone(&sinks.sinks) as Arc<dyn SinkPort>);
+
         umbel_services::configurations::load_contracts(&cluster.catalog, router.local());
         router.local().expect_change_consumers();
         let handler = core.serve().await;
         cluster.fleet_handler = handler.map_err(|panic| StartError::Open(panic.to_string()))?;
         cluster.start_drainer(config, disk, &broker);
+
         Ok(Self {
             _load_shedding: overload::start(config.memory, &broker),
             broker,
@@ -91,19 +104,19 @@ impl Engine {
             sinks,
             history,
             media,
-            media_rounds,
+            media_rounds: media_tasks,
             core,
             _streams: streams,
         })
     }
 
     /// Finishes in-flight work and stops.
-    pub(super) async fn stop(self, patience: Duration) {
+    pub(super) async fn stop(self, timeout: Duration) {
         drop(self.media_rounds);
-        let began = std::time::Instant::now();
-        self.core.stop(patience).await;
+        let started_at = std::time::Instant::now();
+        self.core.stop(timeout).await;
         self.sinks
-            .stop(patience.saturating_sub(began.elapsed()))
+            .stop(timeout.saturating_sub(started_at.elapsed()))
             .await;
         self.history.stop().await;
     }

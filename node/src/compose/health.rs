@@ -60,7 +60,7 @@ impl Health {
         metrics: PrometheusHandle,
         http: Option<Http>,
     ) -> Arc<Self> {
-        let open = http.filter(|http| http.open_to_network && !http.bind.ip().is_loopback());
+        let exposed = http.filter(|http| http.open_to_network && !http.bind.ip().is_loopback());
         Arc::new(Self {
             readiness,
             replicas: ReplicaCheck::default(),
@@ -72,7 +72,7 @@ impl Health {
             metrics,
             stopping: watch::channel(false).0,
             started: Instant::now(),
-            open_to: open.map(|http| http.bind),
+            open_to: exposed.map(|http| http.bind),
         })
     }
 
@@ -80,38 +80,43 @@ impl Health {
     /// is.
     pub(super) fn log_slow_start(self: &Arc<Self>) -> TaskHandle {
         let health = Arc::clone(self);
-        let mut is_told = false;
+        let mut has_warned = false;
         let task = Task::new("startup_check").every(POLL_INTERVAL);
+
         task.spawn_fn(move || {
             let failing = health.checks().into_iter().filter(|check| !check.ok);
-            let why: Vec<_> = failing.map(|check| check.detail).collect();
-            if why.is_empty() {
-                if is_told {
+            let reasons: Vec<_> = failing.map(|check| check.detail).collect();
+            if reasons.is_empty() {
+                if has_warned {
                     tracing::info!("ready to serve");
                 }
                 return Next::Stop;
             }
-            if !is_told && health.started.elapsed() > SLOW_START_THRESHOLD {
-                let why = why.join("; ");
-                tracing::warn!(why, "the node has started but is not ready to serve");
-                is_told = true;
+            if !has_warned && health.started.elapsed() > SLOW_START_THRESHOLD {
+                let reasons = reasons.join("; ");
+                tracing::warn!(
+                    why = reasons,
+                    "the node has started but is not ready to serve"
+                );
+                has_warned = true;
             }
             Next::Scheduled
         })
     }
 
     pub(super) fn probes(self: &Arc<Self>) -> HealthProbes {
-        let (checks, metrics) = (Arc::clone(self), Arc::clone(self));
+        let checks = Arc::clone(self);
+        let metrics = Arc::clone(self);
         let shedder = self.broker.shedder().clone();
         let control_plane = Arc::clone(&self.readiness.control_plane);
         HealthProbes {
             checks: Box::new(move || checks.checks()),
             warnings: Box::new(move || {
-                let mut all = warnings::certificate_warnings(SystemClock::start().wall());
-                all.extend(overload::warning(&shedder));
-                all.extend(warnings::mode_warning(&control_plane.map()));
-                all.extend(super::readiness::cut_link_warning(&control_plane.links()));
-                all
+                let mut messages = warnings::certificate_warnings(SystemClock::start().wall());
+                messages.extend(overload::warning(&shedder));
+                messages.extend(warnings::mode_warning(&control_plane.map()));
+                messages.extend(super::readiness::cut_link_warning(&control_plane.links()));
+                messages
             }),
             metrics: Box::new(move || metrics.render()),
         }
@@ -140,19 +145,20 @@ impl Health {
     /// Runs the named readiness checks.
     fn checks(&self) -> Vec<Check> {
         let damaged = self.state.damaged();
-        let admitted = self.log.admit();
-        let (owned, refusing) = self.shards.refusing();
-        let space = match &admitted {
-            Ok(()) if refusing > 0 => format!(
-                "writes are refused for {refusing} of the {owned} shards owned here: most of \
+        let admission = self.log.admit();
+        let (owned, rejecting) = self.shards.refusing();
+        let storage_detail = match &admission {
+            Ok(()) if rejecting > 0 => format!(
+                "writes are refused for {rejecting} of the {owned} shards owned here: most of \
                  their replicas cannot write; `umbel ctl node list` shows whose disk is full"
             ),
             Ok(()) => "writes are accepted".to_owned(),
             Err(LogError::Full) => {
                 format!("writes are refused: {}", self.log.space().status_message())
             },
-            Err(refusal) => format!("writes are refused: {refusal}"),
+            Err(error) => format!("writes are refused: {error}"),
         };
+
         let mut checks = self.readiness.checks();
         if !self.readiness.is_alone {
             checks.extend([self.replicas.check(), self.check_routes()]);
@@ -164,12 +170,13 @@ impl Health {
                 detail: "not every listener is open yet".to_owned(),
             });
         }
+
         checks.push(Check {
             name: "storage",
             // If most of this node's shards reject writes, clients are better served by any other
             // node.
-            ok: admitted.is_ok() && refusing * 2 <= owned,
-            detail: space,
+            ok: admission.is_ok() && rejecting * 2 <= owned,
+            detail: storage_detail,
         });
         checks.push(Check {
             name: "state",
@@ -195,11 +202,11 @@ impl Health {
     /// message to all nodes. Passes after a timeout, since any routes still missing belong to nodes
     /// or shards that are down.
     fn check_routes(&self) -> Check {
-        let knows = self.broker.knows_routes();
+        let knows_routes = self.broker.knows_routes();
         Check {
             name: "routes",
-            ok: knows || self.started.elapsed() > ROUTES_TIMEOUT,
-            detail: if knows {
+            ok: knows_routes || self.started.elapsed() > ROUTES_TIMEOUT,
+            detail: if knows_routes {
                 "the subscriptions on other nodes are known".to_owned()
             } else {
                 "not every node and shard has reported its subscriptions".to_owned()

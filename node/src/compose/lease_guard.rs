@@ -49,10 +49,10 @@ fn read(path: &Path) -> io::Result<Duration> {
 
 fn write(data_dir: &Path, timeout: Duration) -> io::Result<()> {
     let path = data_dir.join(FILE);
-    let draft = path.with_extension("tmp");
-    let mut file = File::create(&draft)?;
+    let temp_path = path.with_extension("tmp");
+    let mut file = File::create(&temp_path)?;
     writeln!(file, "{}", timeout.as_millis())?;
     file.sync_all()?;
-    fs::rename(draft, path)?;
+    fs::rename(temp_path, path)?;
     File::open(data_dir)?.sync_all()
 }

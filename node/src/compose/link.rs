@@ -62,12 +62,13 @@ impl Link {
         config: &Config,
         identity: ClusterIdentity,
         boot: Boot,
-        work: Handle,
+        main_runtime: Handle,
     ) -> Result<Self, StartError> {
         let link = config.cluster.link.as_ref();
         let mut link = link
             .cloned()
             .ok_or_else(|| StartError::Member("cluster.bind is not set".to_owned()))?;
+
         let cluster_id = identity.cluster.to_string();
         let mut settings = TcpConfig::new(
             identity.node,
@@ -76,10 +77,11 @@ impl Link {
             cluster_id.clone(),
             credentials(&identity)?,
         );
-        settings.work = Some(work);
+        settings.work = Some(main_runtime);
         settings.timeout_scale = config.cluster.timeout_scale;
         settings.election_timeout = config.cluster.election_max;
         settings.seeds.clone_from(&link.seeds);
+
         // Wait until the advertised name resolves before binding, so that no peer connects to a
         // node whose startup is stalled.
         membership::wait_until_resolved(&link).await;
@@ -91,6 +93,7 @@ impl Link {
         if let Some(release) = config.cluster.hold_release {
             profile.version = release.held_version(&profile.version);
         }
+
         let gossip = Gossip::start(GossipConfig {
             me: gossip_identity(&identity, &profile, boot),
             bind: link.gossip_bind,
@@ -104,6 +107,7 @@ impl Link {
             .addresses
             .gossip
             .set_port(gossip.local_addr().port());
+
         Ok(Self {
             address: membership::watch_address(&link, profile.addresses.link),
             identity,
@@ -122,12 +126,12 @@ fn gossip_keys(identity: &ClusterIdentity) -> Result<Keys, StartError> {
         Some(Key { id: *id, secret })
     });
     let mut ring: Vec<Key> = keys.collect();
-    let spoken = ring.iter().position(|key| key.id == identity.spoken_key);
+    let active_index = ring.iter().position(|key| key.id == identity.spoken_key);
     if ring.is_empty() {
-        let why = "the identity of this node has no gossip key".to_owned();
-        return Err(StartError::Member(why));
+        let reason = "the identity of this node has no gossip key".to_owned();
+        return Err(StartError::Member(reason));
     }
-    let current = ring.swap_remove(spoken.unwrap_or(0));
+    let current = ring.swap_remove(active_index.unwrap_or(0));
     Ok(Keys::new(current, ring))
 }
 
@@ -135,12 +139,12 @@ fn credentials(identity: &ClusterIdentity) -> Result<Credentials, StartError> {
     let key = identity.key.expose().to_vec();
     let key = rustls::pki_types::PrivateKeyDer::try_from(key)
         .map_err(|error| StartError::Member(format!("the key of this node: {error}")))?;
-    let authority: CertificateDer<'static> = identity.authority.clone().into();
-    let mine = identity.certificate.clone().into();
+    let ca: CertificateDer<'static> = identity.authority.clone().into();
+    let certificate = identity.certificate.clone().into();
     Ok(Credentials {
         // Include the CA in the chain, because joining nodes know only its fingerprint.
-        chain: vec![mine, authority.clone()],
-        ca: vec![authority],
+        chain: vec![certificate, ca.clone()],
+        ca: vec![ca],
         key,
     })
 }
@@ -200,20 +204,23 @@ impl MembershipSync {
     }
 
     async fn run(mut self) {
-        let (mut map, mut members) = (self.meta.watch(), self.gossip.members());
+        let mut map = self.meta.watch();
+        let mut members = self.gossip.members();
         // Aborted together with this task.
-        let mut introducing = JoinSet::new();
-        let (meta, profile) = (Arc::clone(&self.meta), self.profile.clone());
-        introducing.spawn(critical(
+        let mut tasks = JoinSet::new();
+        let meta = Arc::clone(&self.meta);
+        let profile = self.profile.clone();
+        tasks.spawn(critical(
             "node_profile",
             sync_roles_and_zone(meta, self.identity.node, profile),
         ));
         if let Some(name) = self.name.take() {
-            introducing.spawn(critical(
+            tasks.spawn(critical(
                 "node_name",
                 sync_name(Arc::clone(&self.meta), self.identity.node, name),
             ));
         }
+
         let mut unreachable = self.meta.unreachable_peers();
         let mut suspects = self.gossip.suspect_links();
         loop {
@@ -222,10 +229,10 @@ impl MembershipSync {
             self.meta
                 .suspect_links(suspects.borrow_and_update().clone());
 
-            let known = Arc::clone(&map.borrow_and_update());
-            let heard = members.borrow_and_update().clone();
-            self.apply_map(&known, &heard).await;
-            let next_key = known.next_key_in(self.clock.shared());
+            let current_map = Arc::clone(&map.borrow_and_update());
+            let gossip_members = members.borrow_and_update().clone();
+            self.apply_map(&current_map, &gossip_members).await;
+            let next_key = current_map.next_key_in(self.clock.shared());
             tokio::select! {
                 changed = map.changed() => if changed.is_err() { return },
                 changed = members.changed() => if changed.is_err() { return },
@@ -245,33 +252,40 @@ impl MembershipSync {
         addresses.link = address;
         addresses.gossip.set_ip(address.ip());
         self.meta.set_addresses(addresses.clone());
-        let (link, gossip) = (addresses.link, addresses.gossip);
+        let link = addresses.link;
+        let gossip = addresses.gossip;
         self.gossip.set_addresses(link, gossip).await;
     }
 
-    async fn apply_map(&mut self, map: &ClusterMap, heard: &[Member]) {
+    async fn apply_map(&mut self, map: &ClusterMap, gossip_members: &[Member]) {
         let oldest = map.oldest_release();
         self.transport.set_oldest_release(oldest);
         let address = self.profile.addresses.link;
         self.transport
             .set_address((oldest >= Release::V0_2).then_some(address));
-        let book = build_address_book(&self.identity, map, heard);
-        self.transport.set_address_book(&book);
+
+        let address_book = build_address_book(&self.identity, map, gossip_members);
+        self.transport.set_address_book(&address_book);
         for node in map.nodes.keys().filter(|node| map.is_removed(**node)) {
             self.transport.ban(*node);
         }
+
         let members = map.members().filter(|(id, _)| *id != self.identity.node);
-        let places: Vec<SocketAddr> = members
+        let contacts: Vec<SocketAddr> = members
             .map(|(_, node)| node.profile.addresses.gossip)
             .collect();
-        self.gossip.set_contacts(places).await;
+        self.gossip.set_contacts(contacts).await;
+
         if includes_join(map, &self.identity) && self.identity.renew(map, self.clock.shared()) {
             self.on_identity_changed().await;
         }
         if let Err(error) = self.renew_certificate(map).await {
-            let why = format!("{error:#}");
-            tracing::warn!(why, "cannot renew this node's cluster certificate yet");
-            warnings::not_renewed("this node's certificate in the cluster", Some(why));
+            let reason = format!("{error:#}");
+            tracing::warn!(
+                why = reason,
+                "cannot renew this node's cluster certificate yet"
+            );
+            warnings::not_renewed("this node's certificate in the cluster", Some(reason));
         }
     }
 
@@ -282,8 +296,8 @@ impl MembershipSync {
             Err(error) => tracing::warn!(%error, "cannot update gossip keys; keeping the old ones"),
         }
         if let Err(error) = self.save(&self.identity).await {
-            let why = format!("{error:#}");
-            tracing::warn!(why, "cannot save this node's identity");
+            let reason = format!("{error:#}");
+            tracing::warn!(why = reason, "cannot save this node's identity");
         }
     }
 
@@ -293,10 +307,12 @@ impl MembershipSync {
         if !next.renew_certificate(map, self.clock.shared())? {
             return Ok(());
         }
+
         let credentials = credentials(&next)?;
         self.save(&next).await?;
         self.transport.set_credentials(&credentials)?;
         self.identity = next;
+
         let certificate = CertificateDer::from(self.identity.certificate.as_slice());
         warnings::renewed("link", &certificate);
         warnings::not_renewed("this node's certificate in the cluster", None);
@@ -305,8 +321,9 @@ impl MembershipSync {
     }
 
     async fn save(&self, identity: &ClusterIdentity) -> anyhow::Result<()> {
-        let (identity, data) = (identity.clone(), self.data.clone());
-        Ok(tokio::task::spawn_blocking(move || identity.save(&data)).await??)
+        let identity = identity.clone();
+        let data_dir = self.data.clone();
+        Ok(tokio::task::spawn_blocking(move || identity.save(&data_dir)).await??)
     }
 }
 
@@ -314,14 +331,15 @@ impl MembershipSync {
 /// are committed or rejected.
 async fn sync_roles_and_zone(meta: Arc<Meta>, node: NodeId, profile: Profile) {
     meta.ready().await;
-    let Some(known) = meta.map().nodes.get(&node).map(|node| node.profile.clone()) else {
+    let Some(stored) = meta.map().nodes.get(&node).map(|node| node.profile.clone()) else {
         return;
     };
+
     let roles = profile.roles;
     let zone = profile.zone.clone();
     let changes = [
-        (known.roles != roles).then_some(Command::SetRoles { node, roles }),
-        (known.zone != zone).then_some(Command::SetZone { node, zone }),
+        (stored.roles != roles).then_some(Command::SetRoles { node, roles }),
+        (stored.zone != zone).then_some(Command::SetZone { node, zone }),
     ];
     for change in changes.into_iter().flatten() {
         propose(&meta, change, "roles or zone").await;
@@ -341,9 +359,9 @@ async fn sync_name(meta: Arc<Meta>, node: NodeId, name: String) {
 }
 
 /// Retries a change to this node's record until it is committed or rejected.
-async fn propose(meta: &Meta, change: Command, subject: &str) {
+async fn propose(meta: &Meta, command: Command, subject: &str) {
     loop {
-        match meta.command(change.clone()).await {
+        match meta.command(command.clone()).await {
             Ok(_) => return,
             // A quorum of nodes may start later than this one.
             Err(error @ (MetaError::NoQuorum | MetaError::Unknown)) => {
@@ -369,36 +387,38 @@ fn includes_join(map: &ClusterMap, identity: &ClusterIdentity) -> bool {
 fn build_address_book(
     identity: &ClusterIdentity,
     map: &ClusterMap,
-    heard: &[Member],
+    gossip_members: &[Member],
 ) -> BTreeMap<NodeId, Vec<String>> {
-    let mut places: BTreeMap<NodeId, Vec<SocketAddr>> = BTreeMap::new();
-    let is_known = includes_join(map, identity);
-    for member in heard.iter().filter(|member| member.alive) {
+    let mut addresses: BTreeMap<NodeId, Vec<SocketAddr>> = BTreeMap::new();
+    let has_joined = includes_join(map, identity);
+    for member in gossip_members.iter().filter(|member| member.alive) {
         // Gossip is only a hint, so ignore nodes that the map should have. A node that joined
         // later may lead the meta group, and this node cannot catch up without a link to it.
         let has_joined_later = map.nodes.keys().next_back() < Some(&member.node);
-        if !is_known || has_joined_later || map.nodes.contains_key(&member.node) {
-            places.entry(member.node).or_default().push(member.link);
+        if !has_joined || has_joined_later || map.nodes.contains_key(&member.node) {
+            addresses.entry(member.node).or_default().push(member.link);
         }
     }
+
     for (id, node) in map.members() {
-        places
+        addresses
             .entry(id)
             .or_default()
             .push(node.profile.addresses.link);
     }
-    for (id, address) in identity.peers.iter().filter(|_| !is_known) {
-        places.entry(*id).or_default().push(*address);
+    for (id, address) in identity.peers.iter().filter(|_| !has_joined) {
+        addresses.entry(*id).or_default().push(*address);
     }
-    places.retain(|id, _| *id != identity.node && !map.is_removed(*id));
-    let text = |places: Vec<SocketAddr>| {
+    addresses.retain(|id, _| *id != identity.node && !map.is_removed(*id));
+
+    let to_strings = |addresses: Vec<SocketAddr>| {
         let mut seen = BTreeSet::new();
-        let fresh = places.into_iter().filter(|place| seen.insert(*place));
-        fresh.map(|place| place.to_string()).collect()
+        let unique = addresses.into_iter().filter(|socket| seen.insert(*socket));
+        unique.map(|socket| socket.to_string()).collect()
     };
-    places
+    addresses
         .into_iter()
-        .map(|(id, all)| (id, text(all)))
+        .map(|(id, sockets)| (id, to_strings(sockets)))
         .collect()
 }
 

@@ -81,8 +81,8 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for sinks and rules to confirm their changes at shutdown. The next owner repeats the rest.
 const CHANGE_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-fn log_ready(node: NodeId, shards: u16, began: Instant) {
-    let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+fn log_ready(node: NodeId, shards: u16, started_at: Instant) {
+    let took_ms = u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
     let version = env!("CARGO_PKG_VERSION");
     tracing::info!(node = node.0, shards, version, took_ms, "ready");
 }
@@ -116,30 +116,34 @@ impl Node {
         describe_metrics();
         block_outbound_in_drill(config);
         crate::threads::set_batching_delay(config.node.batching_delay);
-        let (began, system) = (Instant::now(), Arc::new(SystemClock::start()));
-        let clock = Arc::clone(&system) as Arc<dyn Clock>;
-        let (access, checks) = trust::build_access_control(config, &clock);
+
+        let started_at = Instant::now();
+        let system_clock = Arc::new(SystemClock::start());
+        let clock = Arc::clone(&system_clock) as Arc<dyn Clock>;
+        let (access, passwords) = trust::build_access_control(config, &clock);
         let (disk, mut cluster, raft_runtime) =
-            open_disk_and_join(config, &system, &metrics).await?;
+            open_disk_and_join(config, &system_clock, &metrics).await?;
         trust::load_users_and_policies(&cluster, &access).await;
         access.set_revocation_list(Arc::clone(&cluster.revocations) as Arc<dyn RevocationList>);
+
         let engine = Engine::start(config, &disk, &mut cluster, (&clock, &access)).await?;
         access.set_registry(Arc::new(Arc::downgrade(&engine.router)));
         let readiness = cluster.readiness(disk.shards.shards());
         let health = Health::new(&disk, readiness, &engine.broker, metrics, config.http);
 
-        let operations = cluster.operations(config, &disk, &engine, (&clock, &access));
-        start_statistics(config, &health, &operations);
+        let cluster_service = cluster.operations(config, &disk, &engine, (&clock, &access));
+        start_statistics(config, &health, &cluster_service);
         let dependencies = Dependencies {
-            cluster: operations,
+            cluster: cluster_service,
             fleet: engine.router.as_ref().clone(),
             catalog: Arc::clone(&cluster.catalog),
             revocations: Arc::clone(&cluster.revocations),
-            passwords: checks,
+            passwords,
             health: health.probes(),
         };
         let services = Services::new(settings::services(config, cluster.nodes.me()), dependencies);
         services.feed.load_recent(&config.node.data_dir).await;
+
         let user_settings = settings::users(config);
         let users = UserService::new(&user_settings, &services.catalog, &cluster.freshness);
         let users = Arc::new(users);
@@ -148,9 +152,10 @@ impl Node {
             gatekeeper: Arc::clone(&users) as Arc<dyn Gatekeeper>,
             stopping: health.stopping(),
         };
-        let early = start_message_tasks(&services, &cluster);
-        let mut edges = match NodeListeners::start(config, &backends) {
-            Ok(edges) => edges,
+
+        let message_tasks = start_message_tasks(&services, &cluster);
+        let mut listeners = match NodeListeners::start(config, &backends) {
+            Ok(listeners) => listeners,
             Err(error) => {
                 let abort = abort_startup(&health, engine, cluster, disk, config.node.drain);
                 Box::pin(abort).await;
@@ -158,24 +163,32 @@ impl Node {
             },
         };
         health.mark_listening();
-        edges.add_cluster_endpoints(cluster.addresses());
+        listeners.add_cluster_endpoints(cluster.addresses());
 
-        let mut tasks = start_tasks(&services, &access, &cluster, &engine, &edges, system);
+        let mut tasks = start_tasks(
+            &services,
+            &access,
+            &cluster,
+            &engine,
+            &listeners,
+            system_clock,
+        );
         let signers = &services.issuer.signers;
-        tasks.extend(early);
+        tasks.extend(message_tasks);
         tasks.extend(start_storage_tasks(config, &services));
         let bootstrap =
             users::bootstrap(&user_settings, &users, signers, cluster.is_standalone()).await;
-        tasks.push(Arc::clone(&services.sites).start(edges.endpoints().api));
+        tasks.push(Arc::clone(&services.sites).start(listeners.endpoints().api));
         tasks.push(health.log_slow_start());
         let data_dir = &config.node.data_dir;
         tasks.push(health.replicas.start(&services.cluster, data_dir));
-        log_ready(cluster.nodes.me(), disk.shards.shards(), began);
+
+        log_ready(cluster.nodes.me(), disk.shards.shards(), started_at);
         Ok(Self {
             disk,
             cluster,
             engine,
-            edges,
+            edges: listeners,
             health,
             services,
             _tasks: tasks,
@@ -209,45 +222,54 @@ impl Node {
 
     /// Shuts down gracefully: fails readiness, stops accepting, disconnects clients, finishes
     /// in-flight work and closes storage.
-    pub async fn shutdown(self, patience: Duration) {
-        let began = Instant::now();
+    pub async fn shutdown(self, timeout: Duration) {
+        let started_at = Instant::now();
         self.health.stop();
         self.edges
-            .drain(patience.mul_f64(DISCONNECT_FRACTION), patience)
+            .drain(timeout.mul_f64(DISCONNECT_FRACTION), timeout)
             .await;
+
         // Save while this node still owns its shards: if all nodes stop, there is no next owner.
         let router = Arc::clone(&self.engine.router);
         let save = || {
-            router
-                .save_latest_values(SAVE_TIMEOUT.min(patience.saturating_sub(began.elapsed()) / 3))
+            router.save_latest_values(
+                SAVE_TIMEOUT.min(timeout.saturating_sub(started_at.elapsed()) / 3),
+            )
         };
         save().await;
-        let limit = SAVE_TIMEOUT.min(patience.saturating_sub(began.elapsed()) / 3);
+
+        let save_timeout = SAVE_TIMEOUT.min(timeout.saturating_sub(started_at.elapsed()) / 3);
         let save_events = Box::pin(self.services.feed.save_recent());
-        if tokio::time::timeout(limit, save_events).await.is_err() {
+        if tokio::time::timeout(save_timeout, save_events)
+            .await
+            .is_err()
+        {
             tracing::warn!("timed out saving recent events: event streams will report a gap");
         }
         drop(self.services);
-        let left = patience.saturating_sub(began.elapsed());
+
+        let remaining = timeout.saturating_sub(started_at.elapsed());
         router
             .local()
-            .drain_changes(CHANGE_DRAIN_TIMEOUT.min(left / 3))
+            .drain_changes(CHANGE_DRAIN_TIMEOUT.min(remaining / 3))
             .await;
+
         // Transfer ownership before stopping the actors, so that no request waits for an election.
-        let left = patience.saturating_sub(began.elapsed());
+        let remaining = timeout.saturating_sub(started_at.elapsed());
         self.cluster
-            .hand_over(&self.disk, HANDOVER_TIMEOUT.min(left))
+            .hand_over(&self.disk, HANDOVER_TIMEOUT.min(remaining))
             .await;
         // Reports from other nodes kept arriving until the shards moved.
         save().await;
         drop(router);
+
         self.engine
-            .stop(patience.saturating_sub(began.elapsed()))
+            .stop(timeout.saturating_sub(started_at.elapsed()))
             .await;
         // A stalled disk must not block shutdown. A message may then be delivered twice, which QoS
         // 1 allows.
-        let left = patience.saturating_sub(began.elapsed());
-        if tokio::time::timeout(left, self.health.finish())
+        let remaining = timeout.saturating_sub(started_at.elapsed());
+        if tokio::time::timeout(remaining, self.health.finish())
             .await
             .is_err()
         {
@@ -266,22 +288,25 @@ fn start_tasks(
     access: &Arc<AccessControl>,
     cluster: &Cluster,
     engine: &Engine,
-    edges: &NodeListeners,
+    listeners: &NodeListeners,
     clock: Arc<dyn Clock>,
 ) -> Vec<TaskHandle> {
-    let (listeners, sources) = (edges.tls_listeners().clone(), (cluster, &engine.broker));
-    let (signers, endpoints) = (&services.issuer.signers, edges.endpoints());
+    let tls_listeners = listeners.tls_listeners().clone();
+    let sources = (cluster, &engine.broker);
+    let signers = &services.issuer.signers;
+    let endpoints = listeners.endpoints();
     let mut tasks = vec![
-        trust::follow(access, sources, signers, listeners.clone()),
-        renewal::start(signers, listeners.clone(), cluster.catalog.watch()),
+        trust::follow(access, sources, signers, tls_listeners.clone()),
+        renewal::start(signers, tls_listeners.clone(), cluster.catalog.watch()),
         revocations::follow(
             access,
             &cluster.revocations,
             &cluster.freshness,
             &engine.broker,
-            Box::new(move || listeners.reauthorize()),
+            Box::new(move || tls_listeners.reauthorize()),
         ),
     ];
+
     tasks.extend(revocations::start_maintenance(
         access,
         &services.certificates,
@@ -297,6 +322,7 @@ fn start_tasks(
         &services.cluster,
         clock,
     ));
+
     tasks.extend(services.cluster.start_handover_tasks());
     tasks.extend(services.cluster.start_history_archive());
     tasks.push(services.history.load_restore_gaps());
@@ -326,9 +352,9 @@ fn start_message_tasks(services: &Arc<Services>, cluster: &Cluster) -> [TaskHand
 }
 
 /// Starts the tasks that read this node's metrics periodically.
-fn start_statistics(config: &Config, health: &Arc<Health>, operations: &ClusterService) {
-    sys_topics::start(health, &operations.0.broker, config.mqtt.sys_interval);
-    sampler::start(operations, health.metrics(), config);
+fn start_statistics(config: &Config, health: &Arc<Health>, cluster: &ClusterService) {
+    sys_topics::start(health, &cluster.0.broker, config.mqtt.sys_interval);
+    sampler::start(cluster, health.metrics(), config);
 }
 
 fn start_storage_tasks(config: &Config, services: &Services) -> Vec<TaskHandle> {
@@ -344,10 +370,10 @@ async fn abort_startup(
     engine: Engine,
     cluster: Cluster,
     disk: Disk,
-    patience: Duration,
+    timeout: Duration,
 ) {
     health.stop();
-    engine.stop(patience).await;
+    engine.stop(timeout).await;
     cluster.leave().await;
     disk.close().await;
 }
@@ -361,23 +387,35 @@ async fn open_disk_and_join(
 ) -> Result<(Disk, Cluster, Option<RaftRuntime>), StartError> {
     datadir::check_complete(&config.node.data_dir)?;
     Box::pin(bootstrap::ensure_identity(config, clock.as_ref(), metrics)).await?;
+
     let identity = membership::identity(config).map_err(StartError::Member)?;
-    let me = LocalIdentity::new(config, identity.as_ref());
-    let stores = Stores::open(config, me.shards, DiskFullPolicy::Wait(metrics)).await?;
+    let local = LocalIdentity::new(config, identity.as_ref());
+    let stores = Stores::open(config, local.shards, DiskFullPolicy::Wait(metrics)).await?;
     let Some(identity) = identity else {
-        let disk = Disk::start(config, me, stores, None).await?;
-        let cluster = Cluster::standalone(me, &disk, &(Arc::clone(clock) as Arc<dyn Clock>))?;
+        let disk = Disk::start(config, local, stores, None).await?;
+        let cluster = Cluster::standalone(local, &disk, &(Arc::clone(clock) as Arc<dyn Clock>))?;
         return Ok((disk, cluster, None));
     };
+
     lease_guard::wait(&config.node.data_dir, config.cluster.election_max).await?;
     let raft_runtime = RaftRuntime::start().map_err(StartError::Runtime)?;
-    let work = Handle::current();
+    let main_runtime = Handle::current();
     let link = raft_runtime
-        .run(Box::pin(Link::start(config, identity, stores.boot, work)))
+        .run(Box::pin(Link::start(
+            config,
+            identity,
+            stores.boot,
+            main_runtime,
+        )))
         .await?;
     let transport = Arc::clone(&link.transport) as Arc<dyn Transport>;
     let disk = raft_runtime
-        .run(Box::pin(Disk::start(config, me, stores, Some(transport))))
+        .run(Box::pin(Disk::start(
+            config,
+            local,
+            stores,
+            Some(transport),
+        )))
         .await?;
     let cluster = raft_runtime.call(|| Cluster::join(config, link, &disk, clock))?;
     Ok((disk, cluster, Some(raft_runtime)))

@@ -23,7 +23,7 @@ pub(super) struct ConnectionLimits {
 
 /// Raises `RLIMIT_NOFILE` to the hard limit. Returns `wanted`, reduced to fit that limit with
 /// `servers` HTTP servers.
-pub(super) fn raise_limit(wanted: ConnectionLimits, servers: u64) -> ConnectionLimits {
+pub(super) fn raise_limit(configured: ConnectionLimits, servers: u64) -> ConnectionLimits {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,
@@ -36,12 +36,13 @@ pub(super) fn raise_limit(wanted: ConnectionLimits, servers: u64) -> ConnectionL
             limit.current
         },
     };
-    let allowed = allocate_descriptors(files.unwrap_or(u64::MAX), wanted, servers);
-    if allowed.mqtt < wanted.mqtt {
+
+    let allowed = allocate_descriptors(files.unwrap_or(u64::MAX), configured, servers);
+    if allowed.mqtt < configured.mqtt {
         tracing::warn!(
             files,
             connections = allowed.mqtt,
-            wanted = wanted.mqtt,
+            wanted = configured.mqtt,
             "the open file limit allows fewer connections than mqtt.max_connections: raise the limit"
         );
     }
@@ -51,21 +52,22 @@ pub(super) fn raise_limit(wanted: ConnectionLimits, servers: u64) -> ConnectionL
 /// Returns the descriptors that the hard limit leaves for MQTT, if every HTTP server runs.
 pub(crate) fn mqtt_descriptors() -> usize {
     let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
-    let wanted = ConnectionLimits {
+    let requested = ConnectionLimits {
         mqtt: usize::MAX,
         http: umbel_http::Limits::default().connections_max,
     };
-    allocate_descriptors(files, wanted, HTTP_SERVERS_MAX).mqtt
+    allocate_descriptors(files, requested, HTTP_SERVERS_MAX).mqtt
 }
 
-fn allocate_descriptors(files: u64, wanted: ConnectionLimits, servers: u64) -> ConnectionLimits {
-    let within = |most: u64, wanted: usize| usize::try_from(most).unwrap_or(usize::MAX).min(wanted);
+fn allocate_descriptors(files: u64, requested: ConnectionLimits, servers: u64) -> ConnectionLimits {
+    let capped =
+        |limit: u64, requested: usize| usize::try_from(limit).unwrap_or(usize::MAX).min(requested);
     // Reserve at most half of a very low limit.
-    let others = files.saturating_sub(RESERVED_FILES.min(files / 2));
-    let http = within((others / HTTP_SHARE).max(1), wanted.http);
-    let left = others.saturating_sub(servers * http as u64);
+    let available = files.saturating_sub(RESERVED_FILES.min(files / 2));
+    let http = capped((available / HTTP_SHARE).max(1), requested.http);
+    let remaining = available.saturating_sub(servers * http as u64);
     ConnectionLimits {
-        mqtt: within(left.max(1), wanted.mqtt),
+        mqtt: capped(remaining.max(1), requested.mqtt),
         http,
     }
 }

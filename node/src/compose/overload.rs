@@ -48,12 +48,15 @@ pub(super) fn start(config: MemoryConfig, broker: &Arc<Broker>) -> [TaskHandle; 
         limit: None,
         refresh_at: Instant::now(),
     };
+
     // The first client must already find the right stage.
     monitor.sample();
     let sampling = Task::new("memory_sampling")
         .every(INTERVAL_MAX)
         .spawn_fn(move || Next::After(monitor.sample()));
-    let (broker, mut backlogs) = (Arc::clone(broker), BacklogWatch::default());
+
+    let broker = Arc::clone(broker);
+    let mut backlogs = BacklogWatch::default();
     let shedding = Task::new("subscriber_shedding")
         .every(BACKLOG_INTERVAL)
         .spawn_fn(move || {
@@ -91,7 +94,8 @@ impl MemoryMonitor {
         let Some(usage) = self.measure() else {
             return INTERVAL_MAX;
         };
-        let (MemoryUsage { used, limit }, stage) = (usage, self.stage.next(usage));
+        let MemoryUsage { used, limit } = usage;
+        let stage = self.stage.next(usage);
         if self.config.shed_load && stage != self.stage {
             self.stage = stage;
             self.shedder.set_stage(stage);
@@ -101,6 +105,7 @@ impl MemoryMonitor {
                 tracing::info!(used, limit, "this node no longer sheds load");
             }
         }
+
         gauge!(USED).set(used as f64);
         gauge!(LIMIT).set(limit as f64);
         gauge!(STAGE).set(f64::from(self.stage as u8));
@@ -117,15 +122,16 @@ impl MemoryMonitor {
             self.limit = process::memory_limit_bytes(self.config.limit);
             self.cgroup = Cgroup::of_process().filter(|group| group.usage().is_some());
         }
-        let own = MemoryUsage {
+
+        let process_usage = MemoryUsage {
             used: process::anonymous_bytes()?,
             limit: self.limit?,
         };
         let group = self.cgroup.as_ref().and_then(Cgroup::usage);
         Some(
             group
-                .filter(|group| group.percent() > own.percent())
-                .unwrap_or(own),
+                .filter(|group| group.percent() > process_usage.percent())
+                .unwrap_or(process_usage),
         )
     }
 }

@@ -35,8 +35,8 @@ pub(super) fn record() {
     if let Some(files) = open_files() {
         gauge!(OPEN_FILES).set(f64::from(u32::try_from(files).unwrap_or(u32::MAX)));
     }
-    if let Some(most) = field::<f64>("/proc/self/limits", "Max open files") {
-        gauge!(OPEN_FILES_MAX).set(most);
+    if let Some(limit) = field::<f64>("/proc/self/limits", "Max open files") {
+        gauge!(OPEN_FILES_MAX).set(limit);
     }
 }
 

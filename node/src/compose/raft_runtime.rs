@@ -45,7 +45,7 @@ impl RaftRuntime {
 
     /// Calls a closure in this runtime's context.
     pub(super) fn call<T>(&self, work: impl FnOnce() -> T) -> T {
-        let _here = self.handle().map(Handle::enter);
+        let _guard = self.handle().map(Handle::enter);
         work()
     }
 }
@@ -69,17 +69,18 @@ mod tests {
     #[tokio::test]
     async fn f22_raft_tasks_run_while_the_main_runtime_is_blocked() {
         let raft_runtime = RaftRuntime::start().expect("threads");
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         raft_runtime
             .run(async {
                 drop(tokio::spawn(async move {
                     tokio::time::sleep(Duration::from_millis(1)).await;
-                    tell.send(thread::current().name().map(str::to_owned))
+                    sender.send(thread::current().name().map(str::to_owned))
                 }));
             })
             .await;
+
         // Block the test runtime's only thread to simulate overload.
-        let name = told
+        let name = receiver
             .recv_timeout(Duration::from_secs(30))
             .expect("the task should run");
         assert_eq!(name.as_deref(), Some("umbel-cluster"));

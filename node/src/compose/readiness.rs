@@ -45,9 +45,9 @@ pub(super) fn describe() {
 
 /// Describes a cut link that leaves this node ready.
 pub(super) fn cut_link_warning(links: &LinkStatus) -> Option<String> {
-    let [one, other] = links.cuts.first()?.ends();
+    let [first, second] = links.cuts.first()?.ends();
     links.partition.is_none().then(|| {
-        format!("the link between nodes {one} and {other} is cut: see `umbel ctl node list`")
+        format!("the link between nodes {first} and {second} is cut: see `umbel ctl node list`")
     })
 }
 
@@ -140,11 +140,11 @@ impl Readiness {
     /// Checks that the meta group has a reachable leader. A minority partition has none.
     fn check_quorum(&self) -> Check {
         let leader = self.nodes.owner(ShardId::META).map(|owner| owner.node);
-        let reached = leader.filter(|leader| self.reaches(*leader));
+        let reachable_leader = leader.filter(|leader| self.reaches(*leader));
         Check {
             name: "quorum",
-            ok: reached.is_some(),
-            detail: match reached {
+            ok: reachable_leader.is_some(),
+            detail: match reachable_leader {
                 Some(leader) => format!("node {leader} leads the cluster"),
                 None => "this node does not belong to a quorum of the cluster: start or reconnect the other nodes. If most are lost, restore a backup or run `umbel cluster recover`".to_owned(),
             },
@@ -216,15 +216,16 @@ impl Readiness {
     }
 
     fn count_owners(&self) -> OwnerCounts {
-        let me = self.nodes.me();
+        let node_id = self.nodes.me();
         let peers = self.nodes.peers();
         let mut owners = OwnerCounts::default();
+
         for shard in (0..self.shards).map(ShardId) {
             let owner = self.nodes.owner(shard).map(|owner| owner.node);
             let is_connected = |peer: &&umbel_storage::nodes::Peer| {
                 Some(peer.node) == owner && peer.reach == Reachability::Connected
             };
-            if owner == Some(me) {
+            if owner == Some(node_id) {
                 owners.here += 1;
             } else if peers.iter().find(is_connected).is_some() {
                 owners.reachable += 1;
@@ -251,14 +252,18 @@ impl Readiness {
             #[expect(clippy::cast_precision_loss, reason = "clock offsets are small")]
             gauge!(CLOCK_OFFSET).set(ahead_ms.unwrap_or_default() as f64 / 1000.0);
         }
+
         let peers = self.nodes.peers();
-        for (reach, word) in [
+        for (reachability, label) in [
             (Reachability::Connected, "connected"),
             (Reachability::Unreachable, "unreachable"),
             (Reachability::Gone, "gone"),
         ] {
-            let count = peers.iter().filter(|peer| peer.reach == reach).count();
-            gauge!(PEERS, "reach" => word).set(number(count));
+            let count = peers
+                .iter()
+                .filter(|peer| peer.reach == reachability)
+                .count();
+            gauge!(PEERS, "reach" => label).set(number(count));
         }
     }
 }

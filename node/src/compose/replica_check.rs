@@ -26,6 +26,7 @@ impl ReplicaCheck {
                 if cluster.0.transport.is_none() {
                     return Ok(Next::Stop);
                 }
+
                 let is_new = !marker.exists();
                 let missing = cluster.missing_replicas(is_new).await;
                 *check.0.lock() = missing;

@@ -25,7 +25,7 @@ use super::{process, sys_topics::sums};
 use crate::config::{Config, Storage, VOLUME_LIMITS_FILE};
 
 /// Samples until the node ends. All nodes sample at the same times, so that their rates can be added.
-pub(super) fn start(operations: &ClusterService, metrics: PrometheusHandle, config: &Config) {
+pub(super) fn start(cluster: &ClusterService, metrics: PrometheusHandle, config: &Config) {
     let marker = config.node.data_dir.join(VOLUME_LIMITS_FILE);
     if config.storage.follows_volume
         && !marker.exists()
@@ -37,6 +37,7 @@ pub(super) fn start(operations: &ClusterService, metrics: PrometheusHandle, conf
     {
         tracing::warn!(%error, path = %marker.display(), "cannot create the file: the next start may use the fixed size limits");
     }
+
     let threshold = config.storage.warn_below;
     #[expect(clippy::cast_precision_loss, reason = "2^53 bytes are exact")]
     metrics::gauge!(umbel_storage::metrics::space::WARNING).set(threshold as f64);
@@ -49,7 +50,7 @@ pub(super) fn start(operations: &ClusterService, metrics: PrometheusHandle, conf
         memory_limit: config.memory.limit,
         previous: (Instant::now(), [None; 4]),
     };
-    let state = (Arc::downgrade(&operations.0), sampler);
+    let state = (Arc::downgrade(&cluster.0), sampler);
     Task::new("usage_sampling")
         .every(Duration::from_millis(UsageLog::INTERVAL_MILLIS))
         .spawn(state, |(node, sampler)| Box::pin(record(node, sampler)))
@@ -61,6 +62,7 @@ async fn record(node: &Weak<LocalNode>, sampler: &mut Sampler) -> TaskResult {
     let mut next = sampler.clone();
     let (mut usage, next) = spawn_blocking(move || (next.sample(), next)).await?;
     *sampler = next;
+
     let Some(node) = node.upgrade() else {
         return Ok(Next::Stop);
     };
@@ -101,17 +103,19 @@ impl Sampler {
         let now = Instant::now();
         let sums = sums(&self.metrics.render());
         let counters = Self::counters(&sums);
-        let (then, before) = std::mem::replace(&mut self.previous, (now, counters));
-        let seconds = now.duration_since(then).as_secs_f64();
-        let [cpu, received, sent, dropped] = std::array::from_fn(|at| {
-            let rate = ((*counters.get(at)?)? - (*before.get(at)?)?) / seconds;
+        let (previous_at, previous) = std::mem::replace(&mut self.previous, (now, counters));
+        let seconds = now.duration_since(previous_at).as_secs_f64();
+        let [cpu, received, sent, dropped] = std::array::from_fn(|index| {
+            let rate = ((*counters.get(index)?)? - (*previous.get(index)?)?) / seconds;
             Some((rate * 1000.0).round() / 1000.0)
         });
+
         let disk = statvfs(&self.data_dir).ok();
         let free = disk
             .as_ref()
             .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         self.disk_warning = disk_warning(&self.storage, free, &sums);
+
         Usage {
             cpu_cores_used: cpu,
             cpu_cores: available_parallelism().ok().map(|cores| cores.get() as u64),
@@ -142,6 +146,7 @@ fn disk_warning(
             free >> 20
         ));
     }
+
     let stores = [
         (
             "history",

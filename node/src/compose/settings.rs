@@ -17,12 +17,13 @@ use umbel_services::{
 use crate::config::{Admission, Config, Identity, ListenerKind};
 
 pub(super) fn services(config: &Config, node: NodeId) -> ServiceSettings {
-    let configured = config.own.iter().map(|own| ConfiguredResource {
-        kind: own.kind,
-        name: own.name.clone(),
+    let configured = config.own.iter().map(|resource| ConfiguredResource {
+        kind: resource.kind,
+        name: resource.name.clone(),
         node: node.0,
-        file: own.file.display().to_string(),
+        file: resource.file.display().to_string(),
     });
+
     ServiceSettings {
         catalog: CatalogSettings {
             configured: configured.collect(),
@@ -46,18 +47,20 @@ pub(super) fn services(config: &Config, node: NodeId) -> ServiceSettings {
 
 fn issuer(config: &Config) -> IssuerSettings {
     let listeners = || config.listeners.iter();
-    let for_devices = listeners().find(|listener| {
+    let device_listener = listeners().find(|listener| {
         listener.kind == ListenerKind::Tls
             && matches!(
                 listener.identity,
                 Identity::Certificate | Identity::RegisteredCertificate
             )
     });
+
     IssuerSettings {
         admission: admission(config),
         hooks: config.provisioning.clone(),
         validity: config.certificate_validity,
-        mqtt_listener: for_devices.map(|listener| (listener.name.clone(), listener.bind.port())),
+        mqtt_listener: device_listener
+            .map(|listener| (listener.name.clone(), listener.bind.port())),
         server_certificate: config.tls.as_ref().map(|tls| tls.certificate.clone()),
         shared_names: listeners()
             .flat_map(|listener| listener.certificates.clone())
@@ -86,6 +89,7 @@ pub(super) fn identity(config: &Config) -> IdentitySettings {
             },
         )
     });
+
     IdentitySettings {
         listeners: listeners.collect(),
         admission: admission(config),
@@ -155,13 +159,13 @@ pub(super) fn fleet(config: &Config) -> umbel_actors::Config {
     rules.shadow.document_bytes = config.shadows.max_document_size;
     rules.shadow.depth = config.shadows.max_depth;
     rules.configuration = delivery_settings(config);
-    let (timeout_scale, defaults) = (
-        config.cluster.timeout_scale,
-        umbel_actors::Config::default(),
-    );
+
+    let timeout_scale = config.cluster.timeout_scale;
+    let defaults = umbel_actors::Config::default();
     let memory = super::memory_limit_bytes(config.memory.limit).unwrap_or(0);
     // A remembered request ID takes about 100 bytes.
     let request_ids = usize::try_from(memory / 4096).unwrap_or(usize::MAX);
+
     umbel_actors::Config {
         timeout_scale,
         request_ids_max: request_ids.max(defaults.request_ids_max),

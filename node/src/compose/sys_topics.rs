@@ -62,30 +62,34 @@ pub(super) fn start(health: &Arc<Health>, broker: &Arc<Broker>, interval: Durati
     if interval.is_zero() {
         return;
     }
-    let (health, broker) = (Arc::downgrade(health), Arc::downgrade(broker));
+    let health = Arc::downgrade(health);
+    let broker = Arc::downgrade(broker);
 
     let mut status = Status::new(Instant::now());
-    let mut told = Instant::now();
+    let mut published_at = Instant::now();
     let publish = move || {
         let (Some(health), Some(broker)) = (health.upgrade(), broker.upgrade()) else {
             return Next::Stop;
         };
-        let is_asked = broker.take_status_requested();
-        if !is_asked && told.elapsed() < interval {
+
+        let is_requested = broker.take_status_requested();
+        if !is_requested && published_at.elapsed() < interval {
             return Next::Scheduled;
         }
-        told = Instant::now();
+        published_at = Instant::now();
+
         let is_wanted = |topic: &String| broker.is_status_wanted(topic);
         if !status.topics().iter().any(is_wanted) {
             return Next::Scheduled;
         }
-        for (topic, value) in status.values(&health.render(), told) {
+        for (topic, value) in status.values(&health.render(), published_at) {
             if is_wanted(&topic) {
                 broker.publish_status(topic, value);
             }
         }
         Next::Scheduled
     };
+
     let task = Task::new("sys_topics")
         .every(POLL_INTERVAL.min(interval))
         .delayed();
@@ -103,15 +107,15 @@ struct Status {
 }
 
 impl Status {
-    fn new(started: Instant) -> Self {
+    fn new(started_at: Instant) -> Self {
         let mut status = Self {
-            started,
+            started: started_at,
             last: None,
             averages: vec![0.0; LOADS.len() * WINDOWS.len()],
             topics: Vec::new(),
         };
-        let all = status.values("", started);
-        status.topics = all.into_iter().map(|(topic, _)| topic).collect();
+        let values = status.values("", started_at);
+        status.topics = values.into_iter().map(|(topic, _)| topic).collect();
         status.last = None;
         status
     }
@@ -121,13 +125,16 @@ impl Status {
     }
 
     /// Derives every topic and its value from the rendered metrics.
-    fn values(&mut self, page: &str, now: Instant) -> Vec<(String, String)> {
-        let sums = sums(page);
+    fn values(&mut self, metrics_text: &str, now: Instant) -> Vec<(String, String)> {
+        let sums = sums(metrics_text);
         self.advance(&sums, now);
+
         let sum = |name: &str| sums.get(name).copied().unwrap_or_default();
         let sessions = |state: &str| sum(&format!("{}{{state=\"{state}\"}}", broker::SESSIONS));
-        let (connected, offline) = (sessions("connected"), sessions("offline"));
+        let connected = sessions("connected");
+        let offline = sessions("offline");
         let uptime = now.duration_since(self.started).as_secs();
+
         let mut values = vec![
             (
                 "version".to_owned(),
@@ -147,12 +154,14 @@ impl Status {
         for (name, metric) in COUNTERS.into_iter().chain(GAUGES) {
             values.push((name.to_owned(), format!("{:.0}", sum(metric))));
         }
+
         let mut averages = self.averages.iter();
         for (name, _) in LOADS {
             for ((window, _), average) in WINDOWS.into_iter().zip(averages.by_ref()) {
                 values.push((format!("load/{name}/{window}"), format!("{average:.2}")));
             }
         }
+
         for (topic, _) in &mut values {
             topic.insert_str(0, ROOT);
         }
@@ -166,11 +175,12 @@ impl Status {
         if minutes <= 0.0 {
             return;
         }
+
         let mut averages = self.averages.iter_mut();
         for (_, metric) in LOADS {
-            let before = self.last.as_ref().and_then(|(_, sums)| sums.get(metric));
+            let previous = self.last.as_ref().and_then(|(_, sums)| sums.get(metric));
             let count = sums.get(metric).copied().unwrap_or_default();
-            let rate = (count - before.copied().unwrap_or_default()) / minutes;
+            let rate = (count - previous.copied().unwrap_or_default()) / minutes;
             for ((_, window), average) in WINDOWS.into_iter().zip(averages.by_ref()) {
                 let weight = match self.last {
                     None => 0.0,
@@ -179,14 +189,15 @@ impl Status {
                 *average = *average * weight + rate * (1.0 - weight);
             }
         }
+
         self.last = Some((now, sums.clone()));
     }
 }
 
 /// Parses Prometheus text into the value of each series and the sum of each metric.
-pub(super) fn sums(page: &str) -> HashMap<String, f64> {
+pub(super) fn sums(metrics_text: &str) -> HashMap<String, f64> {
     let mut sums = HashMap::new();
-    for line in page.lines().filter(|line| !line.starts_with('#')) {
+    for line in metrics_text.lines().filter(|line| !line.starts_with('#')) {
         let Some((series, value)) = line.rsplit_once(' ') else {
             continue;
         };

@@ -71,20 +71,20 @@ pub(crate) struct TrustedCatalogCas {
 }
 
 impl TrustedCatalogCas {
-    pub(super) fn from_cas(authorities: &[CatalogCa]) -> Self {
-        let mut named = Self::default();
-        for known in authorities {
-            if known.authority.signs_only {
+    pub(super) fn from_cas(cas: &[CatalogCa]) -> Self {
+        let mut trusted = Self::default();
+        for ca in cas {
+            if ca.authority.signs_only {
                 continue;
             }
-            let list = if known.authority.is_bootstrap {
-                &mut named.bootstrap
+            let list = if ca.authority.is_bootstrap {
+                &mut trusted.bootstrap
             } else {
-                &mut named.devices
+                &mut trusted.devices
             };
-            list.push(known.certificate.clone());
+            list.push(ca.certificate.clone());
         }
-        named
+        trusted
     }
 }
 
@@ -114,32 +114,32 @@ impl TlsListeners {
     /// catalog.
     pub(super) fn new(
         config: &Config,
-        authorities: ClientCaStore,
-        named: TrustedCatalogCas,
+        ca_store: ClientCaStore,
+        catalog_cas: TrustedCatalogCas,
     ) -> Result<Self, StartError> {
-        let offer = TlsInputs {
+        let inputs = TlsInputs {
             config: config.clone(),
             ca: load_ca_file(config)?,
-            named,
+            named: catalog_cas,
         };
-        offer.update_trust_store(&authorities)?;
+        inputs.update_trust_store(&ca_store)?;
         Ok(Self {
             listeners: Vec::new(),
-            authorities,
-            offer: Arc::new(Mutex::new(offer)),
+            authorities: ca_store,
+            offer: Arc::new(Mutex::new(inputs)),
             judge_again: None,
         })
     }
 
     /// Sets the callback of [`Self::reauthorize`].
-    pub(super) fn set_reauthorize_hook(&mut self, judge: impl Fn() + Send + Sync + 'static) {
-        self.judge_again = Some(Arc::new(judge));
+    pub(super) fn set_reauthorize_hook(&mut self, hook: impl Fn() + Send + Sync + 'static) {
+        self.judge_again = Some(Arc::new(hook));
     }
 
     /// Reauthorizes open connections under the current rules.
     pub(super) fn reauthorize(&self) {
-        if let Some(judge_again) = &self.judge_again {
-            judge_again();
+        if let Some(hook) = &self.judge_again {
+            hook();
         }
     }
 
@@ -147,50 +147,50 @@ impl TlsListeners {
     pub(super) fn mqtt(
         &mut self,
         identity: Identity,
-        inside: ApplicationProtocol,
+        protocol: ApplicationProtocol,
     ) -> Result<TlsHandle, StartError> {
-        let handle = TlsHandle::new(self.offer.lock().mqtt(identity, inside)?);
+        let handle = TlsHandle::new(self.offer.lock().mqtt(identity, protocol)?);
         self.listeners.push(TlsListener::Mqtt {
             handle: handle.clone(),
             identity,
-            inside,
+            inside: protocol,
         });
         Ok(handle)
     }
 
     /// Builds the AWS data plane's TLS configuration and registers it for reloads.
     pub(super) fn aws(&mut self, accepts_registered: bool) -> Result<ReloadableTls, StartError> {
-        let switch = ReloadableTls::new(self.offer.lock().aws(accepts_registered)?);
+        let tls = ReloadableTls::new(self.offer.lock().aws(accepts_registered)?);
         self.listeners.push(TlsListener::Aws {
-            switch: switch.clone(),
+            switch: tls.clone(),
             accepts_registered,
         });
-        Ok(switch)
+        Ok(tls)
     }
 
     /// Builds the HTTPS API's TLS configuration and registers it for reloads.
     pub(super) fn api(&mut self, access: &Arc<AccessControl>) -> Result<ReloadableTls, StartError> {
         let accepts_registered = access.accepts_registered();
-        let switch = ReloadableTls::new(self.offer.lock().api(accepts_registered)?);
+        let tls = ReloadableTls::new(self.offer.lock().api(accepts_registered)?);
         self.listeners.push(TlsListener::Api {
-            switch: switch.clone(),
+            switch: tls.clone(),
             accepts_registered,
         });
         Ok(if accepts_registered {
-            switch.verified_by(Arc::clone(access))
+            tls.verified_by(Arc::clone(access))
         } else {
-            switch
+            tls
         })
     }
 
     /// Builds the camera listener's TLS configuration and registers it for reloads.
     pub(super) fn camera(&mut self, is_tls12_only: bool) -> Result<ReloadableTls, StartError> {
-        let switch = ReloadableTls::new(self.offer.lock().camera(is_tls12_only)?);
+        let tls = ReloadableTls::new(self.offer.lock().camera(is_tls12_only)?);
         self.listeners.push(TlsListener::Camera {
-            switch: switch.clone(),
+            switch: tls.clone(),
             is_tls12_only,
         });
-        Ok(switch)
+        Ok(tls)
     }
 
     /// The configuration that was read last.
@@ -200,30 +200,32 @@ impl TlsListeners {
 
     /// Reloads the certificate files for new handshakes. On error, nothing changes. Blocks.
     pub(crate) fn reload(&self, config: &Config) -> Result<(), StartError> {
-        let mut offer = self.offer.lock();
-        let fresh = TlsInputs {
+        let mut inputs = self.offer.lock();
+        let reloaded = TlsInputs {
             config: config.clone(),
             ca: load_ca_file(config)?,
-            named: offer.named.clone(),
+            named: inputs.named.clone(),
         };
-        self.replace(&fresh)?;
-        *offer = fresh;
+        self.replace(&reloaded)?;
+        *inputs = reloaded;
         Ok(())
     }
 
     /// Replaces the trusted catalog CAs. Blocks.
-    pub(crate) fn set_catalog_cas(&self, named: TrustedCatalogCas) {
-        let mut offer = self.offer.lock();
-        if offer.named == named {
+    pub(crate) fn set_catalog_cas(&self, catalog_cas: TrustedCatalogCas) {
+        let mut inputs = self.offer.lock();
+        if inputs.named == catalog_cas {
             return;
         }
-        offer.named = named;
+
+        inputs.named = catalog_cas;
         // Removed CAs lose trust even if the listeners cannot be updated. New CAs also need that
         // update to pass the handshake.
-        let judged = offer.update_trust_store(&self.authorities);
-        let offered = judged.and_then(|()| self.replace(&offer));
-        drop(offer);
-        match offered {
+        let trust_result = inputs.update_trust_store(&self.authorities);
+        let result = trust_result.and_then(|()| self.replace(&inputs));
+        drop(inputs);
+
+        match result {
             Ok(()) => tracing::info!("updated the trusted CAs from the catalog"),
             Err(error) => {
                 count_reload(false);
@@ -232,45 +234,52 @@ impl TlsListeners {
         }
     }
 
-    fn replace(&self, offer: &TlsInputs) -> Result<(), StartError> {
-        let read = |listener: &TlsListener| match listener {
+    fn replace(&self, inputs: &TlsInputs) -> Result<(), StartError> {
+        let build_config = |listener: &TlsListener| match listener {
             TlsListener::Mqtt {
-                identity, inside, ..
-            } => offer.mqtt(*identity, *inside),
+                identity,
+                inside: protocol,
+                ..
+            } => inputs.mqtt(*identity, *protocol),
             TlsListener::Aws {
                 accepts_registered, ..
-            } => offer.aws(*accepts_registered),
+            } => inputs.aws(*accepts_registered),
             TlsListener::Api {
                 accepts_registered, ..
-            } => offer.api(*accepts_registered),
-            TlsListener::Camera { is_tls12_only, .. } => offer.camera(*is_tls12_only),
+            } => inputs.api(*accepts_registered),
+            TlsListener::Camera { is_tls12_only, .. } => inputs.camera(*is_tls12_only),
         };
-        let fresh: Vec<_> = self.listeners.iter().map(read).collect::<Result<_, _>>()?;
-        offer.update_trust_store(&self.authorities)?;
-        for (listener, config) in self.listeners.iter().zip(fresh) {
+        let configs: Vec<_> = self
+            .listeners
+            .iter()
+            .map(build_config)
+            .collect::<Result<_, _>>()?;
+
+        inputs.update_trust_store(&self.authorities)?;
+        for (listener, config) in self.listeners.iter().zip(configs) {
             match listener {
                 TlsListener::Mqtt { handle, .. } => handle.replace(config),
-                TlsListener::Aws { switch, .. }
-                | TlsListener::Api { switch, .. }
-                | TlsListener::Camera { switch, .. } => switch.replace(config),
+                TlsListener::Aws { switch: tls, .. }
+                | TlsListener::Api { switch: tls, .. }
+                | TlsListener::Camera { switch: tls, .. } => tls.replace(config),
             }
         }
         Ok(())
     }
 }
 
-pub(crate) fn count_reload(done: bool) {
-    let outcome = if done { "done" } else { "failed" };
+pub(crate) fn count_reload(is_success: bool) {
+    let outcome = if is_success { "done" } else { "failed" };
     counter!(RELOADS, "outcome" => outcome).increment(1);
-    gauge!(RELOAD_FAILED).set(f64::from(u8::from(!done)));
+    gauge!(RELOAD_FAILED).set(f64::from(u8::from(!is_success)));
 }
 
 impl TlsInputs {
     /// Replaces the CAs in `authorities` with these.
-    fn update_trust_store(&self, authorities: &ClientCaStore) -> Result<(), StartError> {
-        let devices = [self.ca.as_slice(), &self.named.devices].concat();
-        let replaced = authorities.replace(&devices, &self.named.bootstrap);
-        replaced.map_err(|error| StartError::Tls(error.to_string()))
+    fn update_trust_store(&self, ca_store: &ClientCaStore) -> Result<(), StartError> {
+        let device_cas = [self.ca.as_slice(), &self.named.devices].concat();
+        let result = ca_store.replace(&device_cas, &self.named.bootstrap);
+        result.map_err(|error| StartError::Tls(error.to_string()))
     }
 
     fn aws(&self, accepts_registered: bool) -> Result<Arc<ServerTls>, StartError> {
@@ -280,14 +289,14 @@ impl TlsInputs {
         } else {
             server::tls
         };
-        let offered = build(chain, key, self.device_roots()?);
-        offered.map_err(|error| StartError::Tls(error.to_string()))
+        let config = build(chain, key, self.device_roots()?);
+        config.map_err(|error| StartError::Tls(error.to_string()))
     }
 
     fn camera(&self, is_tls12_only: bool) -> Result<Arc<ServerTls>, StartError> {
         let (chain, key) = self.load_chain_and_key()?;
-        let offered = server::camera_tls(chain, key, is_tls12_only);
-        offered.map_err(|error| StartError::Tls(error.to_string()))
+        let config = server::camera_tls(chain, key, is_tls12_only);
+        config.map_err(|error| StartError::Tls(error.to_string()))
     }
 
     /// Uses the API's own certificate or the shared one. Clients may present a device or bootstrap
@@ -295,24 +304,25 @@ impl TlsInputs {
     fn api(&self, accepts_registered: bool) -> Result<Arc<ServerTls>, StartError> {
         let api = self.config.api.as_ref();
         let api = api.ok_or_else(|| StartError::Tls("no [api] section".to_owned()))?;
-        let mut clients = self.device_roots()?;
-        add_catalog_cas(&mut clients, &self.named.bootstrap);
+        let mut client_roots = self.device_roots()?;
+        add_catalog_cas(&mut client_roots, &self.named.bootstrap);
+
         let chain = renewal::chain(&self.config.node.data_dir, &api.pair.certificate)?;
         let key = umbel_pki::load_key(&api.pair.key)?;
-        let offered = server::api_tls(
+        let config = server::api_tls(
             chain,
             key,
-            Some(clients).filter(|all| !all.is_empty()),
+            Some(client_roots).filter(|roots| !roots.is_empty()),
             accepts_registered,
         );
-        offered.map_err(|error| StartError::Tls(error.to_string()))
+        config.map_err(|error| StartError::Tls(error.to_string()))
     }
 
     /// Requires a client certificate if the listener identifies clients by certificate.
     fn mqtt(
         &self,
         identity: Identity,
-        inside: ApplicationProtocol,
+        protocol: ApplicationProtocol,
     ) -> Result<Arc<ServerTls>, StartError> {
         let (chain, key) = self.load_chain_and_key()?;
         let clients = match identity {
@@ -333,7 +343,8 @@ impl TlsInputs {
             | Identity::Password
             | Identity::Anonymous => ClientCertificates::None,
         };
-        server_config(chain, key, clients, inside).map_err(|error| {
+
+        server_config(chain, key, clients, protocol).map_err(|error| {
             let cause = std::error::Error::source(&error);
             StartError::Tls(match cause {
                 Some(cause) => format!("{error}: {cause}"),
@@ -352,13 +363,13 @@ impl TlsInputs {
 
     /// Returns the roots for device certificates.
     fn device_roots(&self) -> Result<RootCertStore, StartError> {
-        let mut authorities = RootCertStore::empty();
+        let mut roots = RootCertStore::empty();
         for certificate in &self.ca {
-            let added = authorities.add(certificate.clone());
+            let added = roots.add(certificate.clone());
             added.map_err(|error| StartError::Tls(error.to_string()))?;
         }
-        add_catalog_cas(&mut authorities, &self.named.devices);
-        Ok(authorities)
+        add_catalog_cas(&mut roots, &self.named.devices);
+        Ok(roots)
     }
 }
 
@@ -370,16 +381,16 @@ type ChainAndKey = (
 /// Loads `tls.ca`. Empty if TLS is not configured.
 fn load_ca_file(config: &Config) -> Result<Vec<CertificateDer<'static>>, StartError> {
     let tls = config.tls.as_ref();
-    let read = tls.map(|tls| umbel_pki::load_certificates(&tls.ca));
-    Ok(read.transpose()?.unwrap_or_default())
+    let certificates = tls.map(|tls| umbel_pki::load_certificates(&tls.ca));
+    Ok(certificates.transpose()?.unwrap_or_default())
 }
 
 /// Skips unusable CAs, so that they do not lock out the devices of other CAs.
-fn add_catalog_cas(authorities: &mut RootCertStore, named: &[CertificateDer<'static>]) {
-    let (_, unfit) = authorities.add_parsable_certificates(named.iter().cloned());
-    if unfit > 0 {
+fn add_catalog_cas(roots: &mut RootCertStore, cas: &[CertificateDer<'static>]) {
+    let (_, invalid) = roots.add_parsable_certificates(cas.iter().cloned());
+    if invalid > 0 {
         tracing::warn!(
-            unfit,
+            unfit = invalid,
             "some CAs in the catalog cannot be used for TLS and are ignored"
         );
     }

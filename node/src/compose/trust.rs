@@ -22,20 +22,20 @@ pub(super) fn build_access_control(
     config: &Config,
     clock: &Arc<dyn Clock>,
 ) -> (Arc<AccessControl>, Arc<PasswordChecker>) {
-    let checks = Arc::new(PasswordChecker::default());
+    let passwords = Arc::new(PasswordChecker::default());
     let access = AccessControl::new(
         super::settings::identity(config),
         Arc::clone(clock),
-        Arc::clone(&checks),
+        Arc::clone(&passwords),
     );
-    (Arc::new(access), checks)
+    (Arc::new(access), passwords)
 }
 
 /// Loads users and policies into `access`. A node that has just joined first catches up, because it
 /// would otherwise reject everyone. A restarted node is already nearly up to date.
 pub(super) async fn load_users_and_policies(cluster: &Cluster, access: &AccessControl) {
-    let is_known = *cluster.catalog.watch().borrow() > 0;
-    if !is_known && let Err(error) = cluster.catalog.catch_up().await {
+    let is_loaded = *cluster.catalog.watch().borrow() > 0;
+    if !is_loaded && let Err(error) = cluster.catalog.catch_up().await {
         tracing::warn!(%error, "this node has not loaded users and policies yet");
     }
     cluster
@@ -78,13 +78,14 @@ impl Reloader {
         let revision = *self.catalog.watch().borrow();
         self.catalog
             .read(|catalog| self.access.apply_catalog(catalog));
-        let named = TrustedCatalogCas::from_cas(&self.signers.catalog_cas());
+        let catalog_cas = TrustedCatalogCas::from_cas(&self.signers.catalog_cas());
         let listeners = self.listeners.clone();
         // This reads files if the CAs have changed.
-        let trusted = tokio::task::spawn_blocking(move || listeners.set_catalog_cas(named)).await;
+        let result =
+            tokio::task::spawn_blocking(move || listeners.set_catalog_cas(catalog_cas)).await;
         self.access.apply_changes(&self.broker).await;
         self.adopted.send_replace(revision);
-        trusted?;
+        result?;
         Ok(Next::Scheduled)
     }
 }

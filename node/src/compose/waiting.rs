@@ -40,6 +40,7 @@ impl WaitingServers {
             },
             &limits,
         );
+
         let http = config.http.map(|http| (http.bind, ListenerRole::Api));
         let monitoring = config
             .monitoring

@@ -9,18 +9,19 @@ use super::{
 };
 
 /// Returns whether two bind addresses of the same transport conflict.
-fn addresses_conflict(one: SocketAddr, other: SocketAddr) -> bool {
-    let (a, b) = (one.ip().to_canonical(), other.ip().to_canonical());
+fn addresses_conflict(first: SocketAddr, second: SocketAddr) -> bool {
+    let a = first.ip().to_canonical();
+    let b = second.ip().to_canonical();
     // `[::]` takes IPv4, too.
-    let covers = |wide: IpAddr, ip: IpAddr| {
-        wide.is_unspecified() && (wide.is_ipv6() || ip.is_ipv4() || ip.is_unspecified())
+    let covers = |wildcard: IpAddr, ip: IpAddr| {
+        wildcard.is_unspecified() && (wildcard.is_ipv6() || ip.is_ipv4() || ip.is_unspecified())
     };
-    one.port() != 0 && one.port() == other.port() && (a == b || covers(a, b) || covers(b, a))
+    first.port() != 0 && first.port() == second.port() && (a == b || covers(a, b) || covers(b, a))
 }
 
 /// Returns every TCP bind address with its configuration key.
 pub(super) fn tcp_bind_addresses(raw: &Raw) -> Vec<(String, SocketAddr)> {
-    let single = [
+    let servers = [
         ("http.bind", raw.http.bind.0),
         ("f2_certificates.bind", raw.f2_certificates.bind.0),
         ("monitoring.bind", raw.monitoring.bind.0),
@@ -29,26 +30,28 @@ pub(super) fn tcp_bind_addresses(raw: &Raw) -> Vec<(String, SocketAddr)> {
         ("aws.bind", raw.aws.bind.0),
         ("cluster.bind", raw.cluster.bind),
     ];
-    let single = single
+    let servers = servers
         .into_iter()
         .filter_map(|(key, bind)| Some((key.to_owned(), bind?)));
+
     let is_gateway = raw.cluster.roles.contains(&NodeRole::Gateway);
     let listeners = raw.listener.iter().filter(|_| is_gateway);
-    let listeners = listeners.map(|one| (format!("listener `{}`", one.name), one.bind));
-    single.chain(listeners).collect()
+    let listeners =
+        listeners.map(|listener| (format!("listener `{}`", listener.name), listener.bind));
+    servers.chain(listeners).collect()
 }
 
 /// Checks that no two listeners conflict.
 pub(super) fn check(raw: &Raw) -> Result<(), ConfigError> {
     let mut seen: Vec<(String, SocketAddr)> = Vec::new();
     for (key, address) in tcp_bind_addresses(raw) {
-        if let Some((first, there)) = seen
+        if let Some((first, taken_address)) = seen
             .iter()
-            .find(|(_, there)| addresses_conflict(*there, address))
+            .find(|(_, taken_address)| addresses_conflict(*taken_address, address))
         {
             return Err(invalid_value(
                 key,
-                format!("{address} is not available: {first} listens at {there}"),
+                format!("{address} is not available: {first} listens at {taken_address}"),
             ));
         }
         seen.push((key, address));
@@ -87,7 +90,7 @@ mod tests {
 
     #[test]
     fn a_port_conflict_names_both_keys() {
-        let door = |name: &str, port: u16| {
+        let listener = |name: &str, port: u16| {
             format!(
                 "[[listener]]\nname = \"{name}\"\nkind = \"tcp\"\nbind = \"127.0.0.1:{port}\"\nidentity = \"client-id\"\n"
             )
@@ -96,29 +99,31 @@ mod tests {
             let raw: Raw = toml::from_str(&text).unwrap();
             check(&raw).map_err(|error| error.to_string())
         };
-        assert_eq!(check(door("a", 1883) + &door("b", 1884)), Ok(()));
+
+        assert_eq!(check(listener("a", 1883) + &listener("b", 1884)), Ok(()));
         for (text, first, second) in [
             (
-                door("a", 1883) + &door("b", 1883),
+                listener("a", 1883) + &listener("b", 1883),
                 "listener `a`",
                 "listener `b`",
             ),
-            (door("a", 8080), "http.bind", "listener `a`"),
+            (listener("a", 8080), "http.bind", "listener `a`"),
             (
                 "[cluster]\nbind = \"0.0.0.0:8443\"\n[aws]\nbind = \"0.0.0.0:8443\"\n".to_owned(),
                 "aws.bind",
                 "cluster.bind",
             ),
         ] {
-            let refused = check(text).unwrap_err();
+            let error = check(text).unwrap_err();
             assert!(
-                refused.starts_with(second) && refused.contains(first),
-                "{refused}"
+                error.starts_with(second) && error.contains(first),
+                "{error}"
             );
         }
-        let nobody_listens = "[cluster]\nroles = [\"shards\"]\n".to_owned();
+
+        let shards_only = "[cluster]\nroles = [\"shards\"]\n".to_owned();
         assert_eq!(
-            check(nobody_listens + &door("a", 1) + &door("b", 1)),
+            check(shards_only + &listener("a", 1) + &listener("b", 1)),
             Ok(())
         );
     }

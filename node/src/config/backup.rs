@@ -81,22 +81,22 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<BackupSettings>, ConfigError> 
         if toml::to_string(backup) == toml::to_string(&Backup::default()) {
             return Ok(None);
         }
-        let why = "is missing: scheduled backups need `folder` or `s3_bucket`";
-        return Err(invalid_value("backup.folder", why));
+        let reason = "is missing: scheduled backups need `folder` or `s3_bucket`";
+        return Err(invalid_value("backup.folder", reason));
     };
 
-    let every = backup.every.0;
+    let interval = backup.every.0;
     let max_age = backup
         .max_age
-        .map_or_else(|| every.saturating_mul(2), |age| age.0);
-    for (key, is_valid, why) in [
-        ("every", every.as_secs() > 0, "must be at least 1s"),
+        .map_or_else(|| interval.saturating_mul(2), |age| age.0);
+    for (key, is_valid, reason) in [
+        ("every", interval.as_secs() > 0, "must be at least 1s"),
         (
             "offset",
-            backup.offset.0 < every,
+            backup.offset.0 < interval,
             "must be less than `every`",
         ),
-        ("max_age", max_age > every, "must be more than `every`"),
+        ("max_age", max_age > interval, "must be more than `every`"),
         (
             "keep",
             (1..=KEEP_MAX).contains(&backup.keep),
@@ -109,7 +109,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<BackupSettings>, ConfigError> 
         ),
     ] {
         if !is_valid {
-            return Err(invalid_value(format!("backup.{key}"), why));
+            return Err(invalid_value(format!("backup.{key}"), reason));
         }
     }
 
@@ -118,9 +118,10 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<BackupSettings>, ConfigError> 
             .and_then(|text| check_passphrase(&text))
             .map_err(|error| invalid_value("backup.passphrase_file", format!("{error:#}")))?;
     }
+
     Ok(Some(BackupSettings {
         destination,
-        every,
+        every: interval,
         offset: backup.offset.0,
         keep: backup.keep,
         max_age,
@@ -144,15 +145,16 @@ fn destination(raw: &Raw) -> Result<Option<Destination>, ConfigError> {
     let Some(folder) = &raw.backup.folder else {
         return Ok(bucket.map(|bucket| Destination::Bucket(Box::new(bucket))));
     };
+
     let paths = absolute(folder).ok().zip(absolute(&raw.node.data_dir).ok());
-    let why = if bucket.is_some() {
+    let reason = if bucket.is_some() {
         "conflicts with `backup.s3_bucket`: choose one destination"
     } else if paths.is_none_or(|(folder, data_dir)| folder.starts_with(data_dir)) {
         "must be outside `node.data_dir`, which you empty before a restore"
     } else {
         return Ok(Some(Destination::Folder(folder.clone())));
     };
-    Err(invalid_value("backup.folder", why))
+    Err(invalid_value("backup.folder", reason))
 }
 
 /// The S3 keys have the same rules as in `[media]`.
@@ -163,8 +165,8 @@ fn bucket(mut backup: Backup) -> Result<Option<Bucket>, ConfigError> {
             .s3_prefix
             .contains(|c: char| !c.is_ascii_alphanumeric() && !"/-_.=".contains(c))
     {
-        let why = "must be a relative path of letters, digits and `/-_.=`";
-        return Err(invalid_value("backup.s3_prefix", why));
+        let reason = "must be a relative path of letters, digits and `/-_.=`";
+        return Err(invalid_value("backup.s3_prefix", reason));
     }
     if !backup.s3_prefix.is_empty() && !backup.s3_prefix.ends_with('/') {
         backup.s3_prefix.push('/');
@@ -174,11 +176,11 @@ fn bucket(mut backup: Backup) -> Result<Option<Bucket>, ConfigError> {
     if let Some(path) = &backup.s3_secret_key_file
         && events::read(secret_key, path)?.trim().contains('\n')
     {
-        let why = format!(
+        let reason = format!(
             "{} has several lines: keep only the secret access key",
             path.display()
         );
-        return Err(invalid_value(secret_key, why));
+        return Err(invalid_value(secret_key, reason));
     }
 
     let keys = events::Media {

@@ -65,19 +65,21 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<CameraPort>, ConfigError> {
     };
     umbel_pki::load_certificates(ca)
         .map_err(|error| invalid_value("cameras.ca", error.to_string()))?;
-    let reached = |key, said: &Option<String>| {
-        said.as_deref()
-            .map(|said| parse_advertised_address(raw, key, said))
+
+    let parse_address = |key, text: &Option<String>| {
+        text.as_deref()
+            .map(|text| parse_advertised_address(raw, key, text))
             .transpose()
     };
-    let address = reached("cameras.address", &cameras.address)?;
-    let broker = reached("cameras.broker", &cameras.broker)?;
+    let address = parse_address("cameras.address", &cameras.address)?;
+    let broker = parse_address("cameras.broker", &cameras.broker)?;
     if address.is_none() && !bind.ip().is_unspecified() {
         parse_advertised_address(raw, "cameras.bind", &bind.to_string())?;
     }
-    let listener = raw.listener.iter().find(|one| {
-        one.kind == ListenerKind::Tls
-            && [Identity::Certificate, Identity::SharedCertificate].contains(&one.identity)
+
+    let listener = raw.listener.iter().find(|listener| {
+        listener.kind == ListenerKind::Tls
+            && [Identity::Certificate, Identity::SharedCertificate].contains(&listener.identity)
             && raw.cluster.roles.contains(&NodeRole::Gateway)
     });
     if broker.is_none() && listener.is_none() {
@@ -85,13 +87,14 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<CameraPort>, ConfigError> {
                       with kind = \"tls\" and identity = \"certificate\"";
         return Err(invalid_value("cameras.broker", detail));
     }
+
     Ok(Some(CameraPort {
         bind,
         ca: ca.clone(),
         is_tls12_only: cameras.tls12_only,
         listener: listener
             .filter(|_| broker.is_none())
-            .map(|one| one.name.clone()),
+            .map(|listener| listener.name.clone()),
         settings: CameraSettings {
             address: cameras.address.clone(),
             broker_port: broker.as_ref().map_or(0, |(_, port)| *port),
@@ -111,21 +114,20 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<CameraPort>, ConfigError> {
 fn parse_advertised_address(
     raw: &Raw,
     key: &str,
-    said: &str,
+    text: &str,
 ) -> Result<(String, u16), ConfigError> {
-    let unfit = || invalid_value(key, format!("`{said}` is not like 192.0.2.10:80"));
-    let authority = said
+    let invalid = || invalid_value(key, format!("`{text}` is not like 192.0.2.10:80"));
+    let authority = text
         .parse::<Authority>()
         .ok()
-        .filter(|_| !said.contains('@'));
-    let authority = authority.ok_or_else(unfit)?;
-    let (host, port) = (
-        authority.host().trim_matches(['[', ']']),
-        authority.port_u16(),
-    );
+        .filter(|_| !text.contains('@'));
+    let authority = authority.ok_or_else(invalid)?;
+    let host = authority.host().trim_matches(['[', ']']);
+    let port = authority.port_u16();
     let (Ok(name), Some(port)) = (ServerName::try_from(host), port) else {
-        return Err(unfit());
+        return Err(invalid());
     };
+
     let chain = raw
         .tls
         .certificate

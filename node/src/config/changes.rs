@@ -45,6 +45,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<ChangeLogConfig, ConfigError> {
     if changes.history_entries > HISTORY_ENTRIES_MAX {
         return Err(invalid_value("changes.history_entries", "at most 100"));
     }
+
     let bytes_max = match changes.max_size {
         Some(Size(..BYTES_MIN)) => return Err(invalid_value("changes.max_size", "at least 1MiB")),
         Some(Size(bytes)) => bytes,

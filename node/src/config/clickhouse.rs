@@ -112,6 +112,7 @@ fn connection(section: &ClickHouse) -> Result<ClickHouseConnection, ConfigError>
         .transpose()?;
     let tls = umbel_web::client_config(ca.as_deref(), None);
     let urls = section.urls.iter().map(|url| parse_url(url, ca.is_some()));
+
     Ok(ClickHouseConnection {
         urls: urls.collect::<Result<_, _>>()?,
         is_replicated: section.replicated,

@@ -91,7 +91,10 @@ pub(super) fn resolve(raw: &raw::Cluster) -> Result<Cluster, ConfigError> {
             format!("must be printable and at most {ZONE_BYTES_MAX} bytes long"),
         ));
     }
-    let (heartbeat, min, max) = (raw.heartbeat.0, raw.election_min.0, raw.election_max.0);
+
+    let heartbeat = raw.heartbeat.0;
+    let min = raw.election_min.0;
+    let max = raw.election_max.0;
     // Require three heartbeats, so that a single late one does not cost an owner its shards.
     if heartbeat.is_zero() || min < heartbeat * 3 || max <= min {
         return Err(invalid_value(
@@ -102,16 +105,18 @@ pub(super) fn resolve(raw: &raw::Cluster) -> Result<Cluster, ConfigError> {
     if let Some(address) = &raw.gateway_address {
         check_host_and_port("cluster.gateway_address", address)?;
     }
+
     let timeout_scale = timeout_scale(raw)?;
     let defaults = raw::Cluster::default();
     // On a fast network, election timeouts may be shorter than their defaults.
-    let at_least = |set: Duration, default| {
+    let at_least = |configured: Duration, default| {
         if timeout_scale == TimeoutScale::default() {
-            set
+            configured
         } else {
-            set.max(timeout_scale.apply(default))
+            configured.max(timeout_scale.apply(default))
         }
     };
+
     Ok(Cluster {
         shards: positive("cluster.shards", raw.shards)?,
         link,
@@ -135,7 +140,7 @@ fn hold_release(raw: &raw::Cluster) -> Result<Option<Release>, ConfigError> {
         return Ok(None);
     };
     let Release(major, minor, _) = Release::PREVIOUS;
-    let why = if raw.bind.is_none() {
+    let reason = if raw.bind.is_none() {
         "needs `cluster.bind`: to roll back a standalone node, restore a backup".to_owned()
     } else if *text == format!("{major}.{minor}") {
         return Ok(Some(Release::PREVIOUS));
@@ -144,33 +149,34 @@ fn hold_release(raw: &raw::Cluster) -> Result<Option<Release>, ConfigError> {
             "`{text}` is not the previous release: write \"{major}.{minor}\", or remove the key"
         )
     };
-    Err(invalid_value("cluster.hold_release", why))
+    Err(invalid_value("cluster.hold_release", reason))
 }
 
 fn timeout_scale(raw: &raw::Cluster) -> Result<TimeoutScale, ConfigError> {
     TimeoutScale::for_round_trip(raw.round_trip_max.0).ok_or_else(|| {
-        let why = format!(
+        let reason = format!(
             "`{}` exceeds {}ms: connect such a location as an edge site",
             raw.round_trip_max,
             TimeoutScale::MAX_MS
         );
-        invalid_value("cluster.round_trip_max", why)
+        invalid_value("cluster.round_trip_max", reason)
     })
 }
 
 fn link(raw: &raw::Cluster) -> Result<Option<Link>, ConfigError> {
     let bootstrap = bootstrap(raw)?;
     let Some(bind) = raw.bind else {
-        let lonely = [
+        let dependent_keys = [
             ("cluster.advertise", raw.advertise.is_some()),
             ("cluster.gossip_bind", raw.gossip_bind.is_some()),
             ("cluster.seeds", !raw.seeds.is_empty()),
         ];
-        return match lonely.into_iter().find(|(_, is_set)| *is_set) {
+        return match dependent_keys.into_iter().find(|(_, is_set)| *is_set) {
             Some((key, _)) => Err(invalid_value(key, "has no effect without `cluster.bind`")),
             None => Ok(None),
         };
     };
+
     if raw.advertise.is_none() && bootstrap.is_none() && bind.ip().is_unspecified() {
         return Err(invalid_value(
             "cluster.advertise",
@@ -182,6 +188,7 @@ fn link(raw: &raw::Cluster) -> Result<Option<Link>, ConfigError> {
     {
         return Err(invalid_value("cluster.advertise", "is empty"));
     }
+
     if raw.seeds.len() > SEEDS_MAX {
         return Err(invalid_value(
             "cluster.seeds",
@@ -191,6 +198,7 @@ fn link(raw: &raw::Cluster) -> Result<Option<Link>, ConfigError> {
     for seed in &raw.seeds {
         check_host_and_port("cluster.seeds", seed)?;
     }
+
     Ok(Some(Link {
         bind,
         advertise: raw.advertise.clone(),
@@ -215,21 +223,24 @@ fn bootstrap(raw: &raw::Cluster) -> Result<Option<BootstrapConfig>, ConfigError>
             (None, None) => Ok(None),
         };
     };
+
     if raw.seeds.is_empty() {
         return Err(invalid_value(
             key,
             "requires `cluster.bind` and `cluster.seeds`",
         ));
     }
+
     let text = events::read(key, path)?;
     let secret = text.trim();
     if secret.chars().count() < SECRET_CHARS_MIN {
-        let why = format!(
+        let reason = format!(
             "{}: the secret has fewer than {SECRET_CHARS_MIN} characters: create one with `openssl rand -hex 32`",
             path.display()
         );
-        return Err(invalid_value(key, why));
+        return Err(invalid_value(key, reason));
     }
+
     if let Some(expected) = raw.expected_nodes {
         check_expected_nodes(expected, &raw.roles)?;
     }
@@ -241,7 +252,7 @@ fn bootstrap(raw: &raw::Cluster) -> Result<Option<BootstrapConfig>, ConfigError>
 }
 
 fn check_expected_nodes(expected: usize, roles: &[NodeRole]) -> Result<(), ConfigError> {
-    let why = if expected < 2 {
+    let reason = if expected < 2 {
         format!(
             "is {expected}, but must be at least 2: a single node cannot know whether a cluster exists"
         )
@@ -250,7 +261,7 @@ fn check_expected_nodes(expected: usize, roles: &[NodeRole]) -> Result<(), Confi
     } else {
         return Ok(());
     };
-    Err(invalid_value("cluster.expected_nodes", why))
+    Err(invalid_value("cluster.expected_nodes", reason))
 }
 
 fn node_name(raw: &raw::Cluster) -> Result<String, ConfigError> {
@@ -261,6 +272,7 @@ fn node_name(raw: &raw::Cluster) -> Result<String, ConfigError> {
             .trim()
             .to_owned(),
     };
+
     // Many machines have the name `localhost`, and would replace each other.
     let is_shared = name.split('.').next() == Some("localhost");
     if name.is_empty()
@@ -268,23 +280,23 @@ fn node_name(raw: &raw::Cluster) -> Result<String, ConfigError> {
         || name.len() > NAME_BYTES_MAX
         || name.chars().any(char::is_control)
     {
-        let why = format!(
+        let reason = format!(
             "{name:?} cannot identify this node: set a unique, printable name of 1 to {NAME_BYTES_MAX} bytes"
         );
-        return Err(invalid_value(key, why));
+        return Err(invalid_value(key, reason));
     }
     Ok(name)
 }
 
 /// Checks the `host:port` syntax. The name is resolved only on use.
 fn check_host_and_port(key: &str, text: &str) -> Result<(), ConfigError> {
-    let is_good = text.parse::<SocketAddr>().is_ok()
+    let is_valid = text.parse::<SocketAddr>().is_ok()
         || text.rsplit_once(':').is_some_and(|(host, port)| {
             !host.is_empty()
                 && !host.contains([':', '/', ' '])
                 && port.parse::<u16>().is_ok_and(|port| port > 0)
         });
-    if is_good {
+    if is_valid {
         Ok(())
     } else {
         Err(invalid_value(key, format!("`{text}` is not host:port")))

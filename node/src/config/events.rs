@@ -94,17 +94,19 @@ pub(super) fn resolve(raw: &Raw) -> Result<DeviceEvents, ConfigError> {
             return Err(invalid_value(key, "at least 1s; 0 does not mean forever"));
         }
     }
+
     let bytes_max = super::volume::media_bytes_max(raw);
-    for (key, most) in [
+    for (key, limit) in [
         ("events.max_per_device", events.max_per_device),
         ("events.max_per_shard", events.max_per_shard),
         ("media.max_size", bytes_max),
         ("media.max_file_size", media.max_file_size.0),
     ] {
-        if most == 0 {
+        if limit == 0 {
             return Err(invalid_value(key, "must be more than 0"));
         }
     }
+
     let reserve = raw.storage.reserve.0;
     Ok(DeviceEvents {
         keep: events.keep.0,
@@ -121,8 +123,8 @@ pub(super) fn resolve(raw: &Raw) -> Result<DeviceEvents, ConfigError> {
     })
 }
 
-fn path_prefix(said: &str) -> Result<String, ConfigError> {
-    let path = said.trim().trim_matches('/');
+fn path_prefix(text: &str) -> Result<String, ConfigError> {
+    let path = text.trim().trim_matches('/');
     if path.contains(|c: char| !c.is_ascii_graphic() || "?#:".contains(c)) {
         return Err(invalid_value(
             "faces.path_prefix",
@@ -139,6 +141,7 @@ pub(super) fn bucket(media: &Media) -> Result<Option<Bucket>, ConfigError> {
     if media.s3_bucket.is_none() && media.s3_endpoint.is_none() {
         return Ok(None);
     }
+
     let missing = |key| move || invalid_value(key, "is missing, and an S3 store needs it");
     let name = media
         .s3_bucket
@@ -158,32 +161,34 @@ pub(super) fn bucket(media: &Media) -> Result<Option<Bucket>, ConfigError> {
         .as_deref()
         .ok_or_else(missing(secret_key))?;
     let secret = read(secret_key, secret)?;
+
     let ca = media
         .s3_ca
         .as_deref()
         .map(|path| read("media.s3_ca", path))
         .transpose()?;
     let tls = umbel_web::client_config(ca.as_deref(), None);
-    let tls = tls.map_err(|why| invalid_value("media.s3_ca", why.to_string()))?;
-    let place = (name, media.s3_region.as_str());
+    let tls = tls.map_err(|error| invalid_value("media.s3_ca", error.to_string()))?;
+
+    let name_and_region = (name, media.s3_region.as_str());
     let bucket = Bucket::new(
         endpoint,
-        place,
+        name_and_region,
         media.s3_virtual_host,
         (key, secret.trim()),
         tls,
     );
-    let like = |why| format!("must be like https://s3.example.com: {why}");
-    let bucket = bucket.map_err(|why| invalid_value("media.s3_endpoint", like(why)))?;
+    let with_example = |error| format!("must be like https://s3.example.com: {error}");
+    let bucket = bucket.map_err(|error| invalid_value("media.s3_endpoint", with_example(error)))?;
     Ok(Some(bucket.with_prefix(&media.s3_prefix)))
 }
 
 pub(super) fn read(key: &str, path: &Path) -> Result<String, ConfigError> {
-    let unread =
-        |why: &dyn std::fmt::Display| invalid_value(key, format!("{}: {why}", path.display()));
-    let text = text_file::read(path).map_err(|why| unread(&why))?;
+    let read_error =
+        |error: &dyn std::fmt::Display| invalid_value(key, format!("{}: {error}", path.display()));
+    let text = text_file::read(path).map_err(|error| read_error(&error))?;
     if text.trim().is_empty() {
-        return Err(unread(&"the file is empty"));
+        return Err(read_error(&"the file is empty"));
     }
     Ok(text)
 }

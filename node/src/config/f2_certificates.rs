@@ -49,6 +49,7 @@ pub(super) fn resolve(raw: &F2Certificates) -> Result<Option<F2CertificatesConfi
             "from 1s to 10950d",
         ));
     }
+
     Ok(raw.bind.0.map(|bind| F2CertificatesConfig {
         bind,
         open_to_network: raw.open_to_network,

@@ -104,6 +104,7 @@ pub(super) fn store(raw: &Raw) -> Result<umbel_history::Config, ConfigError> {
             return Err(invalid_value(key, detail));
         }
     }
+
     let bytes_max = super::volume::history_bytes_max(raw);
     for (key, size) in [
         ("history.max_size", Size(bytes_max)),
@@ -113,6 +114,7 @@ pub(super) fn store(raw: &Raw) -> Result<umbel_history::Config, ConfigError> {
             return Err(invalid_value(key, "at least 1MiB"));
         }
     }
+
     let reserve = raw.storage.reserve.0;
     Ok(umbel_history::Config {
         folder: raw.node.data_dir.join("history"),

@@ -48,7 +48,8 @@ impl LoadedConfig {
 
     /// Returns the files read at startup, each with its configuration key.
     pub fn files(&self) -> Vec<(String, PathBuf)> {
-        let (tls, policy) = (&self.raw.tls, &self.raw.policy);
+        let tls = &self.raw.tls;
+        let policy = &self.raw.policy;
         let tls = [
             ("tls.ca", &tls.ca),
             ("tls.certificate", &tls.certificate),
@@ -58,6 +59,7 @@ impl LoadedConfig {
         let api = &self.raw.api;
         let api = [("api.certificate", &api.certificate), ("api.key", &api.key)];
         let api = api.into_iter().filter(|_| self.config.api.is_some());
+
         let oidc = &self.raw.oidc;
         let oidc = [
             ("oidc.client_secret_file", &oidc.client_secret_file),
@@ -67,6 +69,7 @@ impl LoadedConfig {
         let provisioning = [("provisioning.ca", &self.raw.provisioning.ca)];
         let cameras = self.config.cameras.as_ref();
         let cameras = cameras.map(|_| ("cameras.ca", &self.raw.cameras.ca));
+
         let media = &self.raw.media;
         let media = [
             ("media.s3_secret_key_file", &media.s3_secret_key_file),
@@ -78,6 +81,7 @@ impl LoadedConfig {
             ("backup.s3_secret_key_file", &backup.s3_secret_key_file),
             ("backup.s3_ca", &backup.s3_ca),
         ];
+
         let clickhouse = &self.raw.history.clickhouse;
         let clickhouse = [
             (super::clickhouse::PASSWORD_FILE, &clickhouse.password_file),
@@ -91,7 +95,8 @@ impl LoadedConfig {
             ("policy.device", &policy.device),
             ("policy.app", &policy.app),
         ];
-        let named = tls
+
+        let files = tls
             .chain(api)
             .chain(oidc)
             .chain(provisioning)
@@ -104,7 +109,7 @@ impl LoadedConfig {
             .map(|(key, path)| (key.to_owned(), path));
         let users = self.raw.user.iter();
         let users = users.map(|user| (format!("user `{}`", user.name), &user.policy));
-        named
+        files
             .chain(users)
             .filter_map(|(key, path)| Some((key, path.clone()?)))
             .collect()
@@ -132,6 +137,7 @@ pub fn load(
     if path.is_some() {
         raw = typed(&table, || display_path(path))?;
     }
+
     for (name, value) in environment {
         let name = name.to_string_lossy();
         if name.starts_with(PREFIX) {
@@ -142,6 +148,7 @@ pub fn load(
             raw = overlay(&mut table, &name, &text, &mut origins)?;
         }
     }
+
     if path.is_none() && raw.listener.is_empty() {
         raw.listener.push(raw::Listener::loopback_default());
     }
@@ -151,6 +158,7 @@ pub fn load(
         memory.unwrap_or(0),
         crate::compose::mqtt_descriptors(),
     );
+
     let mut config = resolve::resolve(&raw).map_err(|error| with_origin(error, path, &origins))?;
     config.own = configured_resources(&raw, path);
     if crate::datadir::is_drill(&config.node.data_dir) {
@@ -171,25 +179,25 @@ fn configured_resources(raw: &Raw, path: Option<&Path>) -> Vec<ConfiguredResourc
         .filter_map(|(name, file)| Some((Kind::Policy, name, file.as_deref()?)));
     let users = raw.user.iter();
     let users = users.filter_map(|user| Some((Kind::User, user.name.as_str(), path?)));
-    let own = policies
+    let resources = policies
         .chain(users)
         .map(|(kind, name, file)| ConfiguredResource {
             kind,
             name: name.to_owned(),
             file: std::path::absolute(file).unwrap_or_else(|_| file.to_owned()),
         });
-    own.collect()
+    resources.collect()
 }
 
 fn display_path(path: Option<&Path>) -> String {
     path.map_or_else(String::new, |path| path.display().to_string())
 }
 
-fn typed(table: &Table, place: impl Fn() -> String) -> Result<Raw, ConfigError> {
+fn typed(table: &Table, location: impl Fn() -> String) -> Result<Raw, ConfigError> {
     // Through text, because a second deserializer would compile the whole configuration twice.
     let typed = toml::from_str(&table.to_string());
     typed.map_err(|e: toml::de::Error| ConfigError::Syntax {
-        place: place(),
+        place: location(),
         detail: with_suggestion(e.message()),
     })
 }
@@ -203,13 +211,17 @@ fn with_origin(
 ) -> ConfigError {
     match error {
         ConfigError::Value { key, detail, .. } => {
-            let place = match origins.get(&key) {
+            let location = match origins.get(&key) {
                 Some(Origin::Environment(name)) => format!("environment variable {name}: "),
                 Some(Origin::File(_)) | None => {
                     path.map_or_else(String::new, |path| format!("{}: ", path.display()))
                 },
             };
-            ConfigError::Value { place, key, detail }
+            ConfigError::Value {
+                place: location,
+                key,
+                detail,
+            }
         },
         other @ (ConfigError::File { .. } | ConfigError::Syntax { .. }) => other,
     }
@@ -225,7 +237,8 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
         place: path.display().to_string(),
         detail: cause.to_string(),
     })?;
-    let syntax = |e: toml::de::Error| {
+
+    let syntax_error = |e: toml::de::Error| {
         let line = e.span().map_or(0, |span| {
             1 + text
                 .bytes()
@@ -234,8 +247,8 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
                 .count()
         });
         let mut detail = with_suggestion(e.message());
-        let written = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
-        if let Some(c) = written.chars().find(|c| LOOKALIKES.contains(c)) {
+        let line_text = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
+        if let Some(c) = line_text.chars().find(|c| LOOKALIKES.contains(c)) {
             write!(
                 detail,
                 "; {c:?} in this line only looks like a quote or a space"
@@ -247,8 +260,9 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
             detail,
         }
     };
-    toml::from_str::<Raw>(&text).map_err(syntax)?;
-    toml::from_str::<Table>(&text).map_err(syntax)
+
+    toml::from_str::<Raw>(&text).map_err(syntax_error)?;
+    toml::from_str::<Table>(&text).map_err(syntax_error)
 }
 
 fn record_origins(
@@ -282,40 +296,50 @@ fn overlay(
     text: &str,
     origins: &mut BTreeMap<String, Origin>,
 ) -> Result<Raw, ConfigError> {
-    let place = || format!("environment variable {name}");
-    let syntax = |detail: &str| ConfigError::Syntax {
-        place: place(),
+    let location = || format!("environment variable {name}");
+    let syntax_error = |detail: &str| ConfigError::Syntax {
+        place: location(),
         detail: detail.to_owned(),
     };
+
     let path = name.get(PREFIX.len()..).unwrap_or_default().to_lowercase();
     let path = path.replace("__", ".");
     let nested = path
         .rsplit_once('.')
         .filter(|(section, _)| raw::is_section(section));
     let Some((section, key)) = nested.or_else(|| path.split_once('.')) else {
-        return Err(syntax("expected UMBEL__SECTION__KEY"));
+        return Err(syntax_error("expected UMBEL__SECTION__KEY"));
     };
     if section_mut(table, section).is_none() {
-        return Err(syntax("names a list; lists are written in the file"));
+        return Err(syntax_error("names a list; lists are written in the file"));
     }
-    let mut with = |value: Value| {
+
+    let mut try_value = |value: Value| {
         if let Some(inner) = section_mut(table, section) {
             inner.insert(key.to_owned(), value);
         }
-        typed(table, place)
+        typed(table, location)
     };
     let value = toml::from_str::<Table>(&format!("value = {text}")).ok();
     let value = value.filter(|parsed| parsed.len() == 1);
     let value = value.and_then(|mut parsed| parsed.remove("value"));
     let as_text = Value::String(text.to_owned());
     let raw = match value {
-        Some(value) => with(value).or_else(|as_value| {
+        Some(value) => try_value(value).or_else(|value_error| {
             // Report the error that best describes the expected value.
-            let is_type = |error: &ConfigError| error.to_string().contains(": invalid type: ");
-            with(as_text).map_err(|error| if is_type(&error) { as_value } else { error })
+            let is_type_error =
+                |error: &ConfigError| error.to_string().contains(": invalid type: ");
+            try_value(as_text).map_err(|error| {
+                if is_type_error(&error) {
+                    value_error
+                } else {
+                    error
+                }
+            })
         })?,
-        None => with(as_text)?,
+        None => try_value(as_text)?,
     };
+
     let origin = Origin::Environment(name.to_owned());
     origins.insert(format!("{section}.{key}"), origin);
     Ok(raw)

@@ -72,6 +72,7 @@ pub(super) fn resolve(raw: &raw::Mqtt) -> Result<Mqtt, ConfigError> {
             "must not be above 65535",
         ));
     }
+
     Ok(Mqtt {
         max_packet_size,
         max_connect_size,

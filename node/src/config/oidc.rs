@@ -29,6 +29,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<OidcSettings>, ConfigError> {
         let detail = "the provider redirects users to [api], which is off";
         return Err(invalid_value("oidc.issuer", detail));
     }
+
     let client_id = oidc.client_id.clone().filter(|id| !id.is_empty());
     let client_id = client_id.ok_or_else(|| {
         invalid_value(
@@ -41,6 +42,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<OidcSettings>, ConfigError> {
         .chain(oidc.scopes.iter().map(String::as_str));
     let mut scopes: Vec<_> = scopes.collect();
     scopes.dedup();
+
     Ok(Some(OidcSettings {
         issuer: parse_secure_url("oidc.issuer", issuer)?,
         client_id,
@@ -66,8 +68,8 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<OidcSettings>, ConfigError> {
 fn parse_secure_url(key: &str, url: &str) -> Result<String, ConfigError> {
     let detail = "must be like https://sso.example.com/realms/fleet; http:// is for a provider on this machine";
     let parsed = url.parse::<Uri>().ok();
-    let is_fit = parsed.is_some_and(|uri| is_private(&uri) && uri.query().is_none());
-    if is_fit && !url.contains('#') {
+    let is_valid = parsed.is_some_and(|uri| is_private(&uri) && uri.query().is_none());
+    if is_valid && !url.contains('#') {
         Ok(url.trim_end_matches('/').to_owned())
     } else {
         Err(invalid_value(key, detail))
@@ -85,14 +87,14 @@ fn secret(raw: &raw::Oidc) -> Result<Option<Secret>, ConfigError> {
         },
         (Some(secret), None) => secret.clone(),
         (None, Some(path)) => {
-            let unread = |error: &dyn std::fmt::Display| {
+            let read_error = |error: &dyn std::fmt::Display| {
                 invalid_value(key, format!("{}: {error}", path.display()))
             };
-            let bytes = std::fs::read(path).map_err(|error| unread(&error))?;
-            let text = text::decode(&bytes).map_err(|error| unread(&error))?;
+            let bytes = std::fs::read(path).map_err(|error| read_error(&error))?;
+            let text = text::decode(&bytes).map_err(|error| read_error(&error))?;
             let secret = text.trim().to_owned();
             if secret.is_empty() {
-                return Err(unread(&"the file is empty"));
+                return Err(read_error(&"the file is empty"));
             }
             secret
         },
@@ -106,23 +108,24 @@ fn groups(raw: &raw::Oidc) -> Result<BTreeMap<String, Vec<Name>>, ConfigError> {
         let detail = "must map the provider's groups to roles, or no user can log in: { fleet-admins = \"admin\" }";
         return Err(invalid_value("oidc.groups", detail));
     }
-    let named = raw.groups.iter().map(|(group, roles)| {
+
+    let entries = raw.groups.iter().map(|(group, roles)| {
         let roles = roles.all().iter().map(|role| Name::parse(role));
         let roles: Result<Vec<_>, _> = roles.collect();
         let roles =
             roles.map_err(|error| invalid_value("oidc.groups", format!("`{group}`: {error}")))?;
         Ok((group.clone(), roles))
     });
-    named.collect()
+    entries.collect()
 }
 
 /// Loads a root store from a certificate file.
 pub(super) fn roots(key: &str, path: &Path) -> Result<RootCertStore, ConfigError> {
     let mut roots = RootCertStore::empty();
-    for one in
+    for certificate in
         umbel_pki::load_certificates(path).map_err(|error| invalid_value(key, error.to_string()))?
     {
-        let added = roots.add(one);
+        let added = roots.add(certificate);
         added.map_err(|error| invalid_value(key, format!("{}: {error}", path.display())))?;
     }
     Ok(roots)
@@ -160,7 +163,8 @@ mod tests {
         std::fs::write(&file, "\n").expect("written");
         let groups = "groups = { a = \"admin\" }\n";
         let file = format!("client_secret_file = {:?}\n", file.display().to_string());
-        for (said, key) in [
+
+        for (text, key) in [
             ("client_id = \"umbel\"".to_owned(), "oidc.issuer: "),
             (VALID.replace("https", "http") + groups, "oidc.issuer: "),
             (
@@ -178,11 +182,16 @@ mod tests {
             ),
             (format!("{VALID}{groups}url = \"fleet\""), "oidc.url: "),
         ] {
-            let refused = resolve_toml(&said).expect_err(&said);
-            assert!(refused.starts_with(key), "{said}: {refused}");
+            let error = resolve_toml(&text).expect_err(&text);
+            assert!(error.starts_with(key), "{text}: {error}");
         }
-        let odd = resolve_toml(&format!("{VALID}groups = {{ a = 5 }}")).expect_err("no text");
-        assert!(odd.contains("a string or a list of strings"), "{odd}");
+
+        let type_error =
+            resolve_toml(&format!("{VALID}groups = {{ a = 5 }}")).expect_err("no text");
+        assert!(
+            type_error.contains("a string or a list of strings"),
+            "{type_error}"
+        );
     }
 
     #[test]

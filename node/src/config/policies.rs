@@ -16,13 +16,13 @@ use super::{ConfigError, raw, resolve::invalid_value, resolved::Policies};
 
 /// The policies of `[policy]`.
 pub(super) fn resolve(raw: &raw::Policy) -> Result<Policies, ConfigError> {
-    let own = |key: &str, path: &Option<PathBuf>, subject| {
+    let read_optional = |key: &str, path: &Option<PathBuf>, subject| {
         let path = path.as_ref();
         path.map(|path| read(key, path, subject)).transpose()
     };
     Ok(Policies {
-        device: own("policy.device", &raw.device, Subject::Device)?,
-        app: own("policy.app", &raw.app, Subject::App)?,
+        device: read_optional("policy.device", &raw.device, Subject::Device)?,
+        app: read_optional("policy.app", &raw.app, Subject::App)?,
         inline: raw.inline.clone(),
     })
 }
@@ -31,9 +31,9 @@ pub(super) fn resolve(raw: &raw::Policy) -> Result<Policies, ConfigError> {
 /// is treated as a file.
 pub(super) fn resolve_user_policy(
     key: &str,
-    said: Option<&Path>,
+    configured: Option<&Path>,
 ) -> Result<UserPolicy, ConfigError> {
-    let Some(path) = said else {
+    let Some(path) = configured else {
         return Ok(UserPolicy::AppDefault);
     };
     let name = path.to_str().filter(|text| !text.contains('.'));
@@ -46,10 +46,11 @@ pub(super) fn resolve_user_policy(
 
 /// Reads and parses a policy file.
 pub(super) fn read(key: &str, path: &Path, subject: Subject) -> Result<Policy, ConfigError> {
-    let shown = |error: &dyn Display| invalid_value(key, format!("{}: {error}", path.display()));
-    let bytes = std::fs::read(path).map_err(|error| shown(&error))?;
-    let text = text::decode(&bytes).map_err(|error| shown(&error))?;
-    Policy::parse_for(&text, subject).map_err(|error| shown(&error))
+    let file_error =
+        |error: &dyn Display| invalid_value(key, format!("{}: {error}", path.display()));
+    let bytes = std::fs::read(path).map_err(|error| file_error(&error))?;
+    let text = text::decode(&bytes).map_err(|error| file_error(&error))?;
+    Policy::parse_for(&text, subject).map_err(|error| file_error(&error))
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ pub(super) fn resolve(raw: &raw::Provisioning) -> Result<HookSettings, ConfigErr
         }
         hooks.insert(name, url.clone());
     }
+
     let ca = raw.ca.as_deref();
     let roots = ca.map(|path| roots("provisioning.ca", path)).transpose()?;
     Ok(HookSettings { hooks, roots })

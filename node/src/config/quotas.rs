@@ -86,6 +86,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<ResolvedQuotas, ConfigError> {
     let bytes = bytes.unwrap_or_else(|| default_share(mqtt.retained_bytes_max.0));
     let audit_bytes = quotas.audit_bytes_per_caller_per_hour.0;
     let event_bytes = quotas.event_bytes_per_device_per_minute.0;
+
     Ok(ResolvedQuotas {
         http: limits::Quotas {
             requests: checked(Quota::Requests, quotas.requests_per_caller as u64)?,

@@ -54,8 +54,10 @@ fn write_section(page: &mut String, section: &Described, defaults: Option<&Table
     } else {
         line("| key | type | default | variable | meaning |\n| --- | --- | --- | --- | --- |");
     }
+
     for key in own_keys(section) {
-        let (kind, meaning) = ((key.kind)(), prose(key.doc).replace('|', "\\|"));
+        let kind = (key.kind)();
+        let meaning = prose(key.doc).replace('|', "\\|");
         let default = default_of(key, section, defaults);
         let variable = if section.is_list {
             String::new()
@@ -67,6 +69,7 @@ fn write_section(page: &mut String, section: &Described, defaults: Option<&Table
             key.name
         ));
     }
+
     for key in section.keys.iter().filter(|key| !key.choices.is_empty()) {
         line(&format!("\n`{}`:\n", key.name));
         for choice in key.choices {
@@ -87,7 +90,7 @@ fn default_of(key: &Key, section: &Described, defaults: Option<&Table>) -> Strin
         (Some(value), _) => format!("`{value}`"),
         (None, None) if section.is_list => "required".to_owned(),
         (None, None | Some("")) => "not set".to_owned(),
-        (None, Some(absent)) => format!("`{absent}`"),
+        (None, Some(fallback)) => format!("`{fallback}`"),
     }
 }
 

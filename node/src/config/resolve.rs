@@ -38,6 +38,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
             "conflicts with `cluster.bootstrap_secret_file`: the cluster assigns node IDs",
         ));
     }
+
     Ok(Config {
         node: node(&raw.node)?,
         cluster: cluster::resolve(&raw.cluster)?,
@@ -112,14 +113,15 @@ fn configurations(raw: &raw::Configurations) -> Result<Configurations, ConfigErr
 }
 
 fn log(raw: &raw::Log) -> Result<Log, ConfigError> {
-    let bad = |detail: String| invalid_value("log.level", detail);
-    EnvFilter::try_new(&raw.level).map_err(|e| bad(e.to_string()))?;
+    let invalid = |detail: String| invalid_value("log.level", detail);
+    EnvFilter::try_new(&raw.level).map_err(|e| invalid(e.to_string()))?;
+
     // A bare word that is not a level would be parsed as a module name and silence all other
     // modules.
     let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();
     let mut words = raw.level.split(',').map(str::trim);
     if let Some(word) = words.find(|word| !word.contains(['=', ':', '[', '_']) && !is_level(word)) {
-        return Err(bad(format!(
+        return Err(invalid(format!(
             "`{word}` is not a log level; write off, error, warn, info, debug or trace, or module=level"
         )));
     }
@@ -142,13 +144,14 @@ fn devices(raw: &raw::Devices) -> Result<Devices, ConfigError> {
             format!("`{span}` is not between 1s and 6h"),
         ))
     };
-    let by_type = raw.heartbeat_intervals.iter().map(|(of_type, span)| {
+    let by_type = raw.heartbeat_intervals.iter().map(|(device_type, span)| {
         let span = interval("heartbeat_intervals", *span)?;
-        Ok((of_type.clone(), span))
+        Ok((device_type.clone(), span))
     });
+
     Ok(Devices {
         shadow_fields: ShadowFields::parse(&raw.indexed_shadow_fields)
-            .map_err(|why| invalid_value("devices.indexed_shadow_fields", why))?,
+            .map_err(|reason| invalid_value("devices.indexed_shadow_fields", reason))?,
         admission: raw.admission,
         forget_unproven_after: raw.forget_unproven_after.0,
         heartbeats: HeartbeatRule {
@@ -168,6 +171,7 @@ fn api(raw: &Raw) -> Result<Option<Api>, ConfigError> {
         record_bytes(size)
             .ok_or_else(|| invalid_value("api.tls_record_max", "must be from 512B to 16KiB"))
     });
+
     Ok(Some(Api {
         bind,
         pair: tls::api_certificate_files(&raw.api, &raw.tls)?,
@@ -261,26 +265,27 @@ fn tls(raw: &Raw) -> Result<Option<Tls>, ConfigError> {
     let api = &raw.api;
     // With its own certificate, the API needs `[tls]` only for the device CA, if there is one.
     let api = api.bind.0.is_some() && (api.certificate.is_none() || raw.tls.ca.is_some());
-    let listeners = raw.listener.iter().any(|l| is_secure(l.kind));
-    let wanted = listeners || api || raw.aws.bind.0.is_some() || raw.cameras.bind.0.is_some();
-    wanted.then(|| tls::resolve(&raw.tls)).transpose()
+    let has_secure_listener = raw.listener.iter().any(|l| is_secure(l.kind));
+    let is_needed =
+        has_secure_listener || api || raw.aws.bind.0.is_some() || raw.cameras.bind.0.is_some();
+    is_needed.then(|| tls::resolve(&raw.tls)).transpose()
 }
 
 /// Checks that the names in a list are non-empty, printable and unique.
-fn check_names<'a>(what: &str, names: impl Iterator<Item = &'a String>) -> Result<(), ConfigError> {
+fn check_names<'a>(kind: &str, names: impl Iterator<Item = &'a String>) -> Result<(), ConfigError> {
     let mut seen = BTreeSet::new();
     for name in names {
-        let shown = escape_text(name);
-        let why = if name.is_empty() {
+        let escaped = escape_text(name);
+        let reason = if name.is_empty() {
             "has no name"
-        } else if shown != *name {
+        } else if escaped != *name {
             "has invisible characters in its name"
         } else if !seen.insert(name) {
             "is defined twice"
         } else {
             continue;
         };
-        return Err(invalid_value(format!("{what} `{shown}`"), why));
+        return Err(invalid_value(format!("{kind} `{escaped}`"), reason));
     }
     Ok(())
 }
@@ -312,7 +317,7 @@ fn listeners(raw: &[raw::Listener]) -> Result<Vec<Listener>, ConfigError> {
 }
 
 fn listener(raw: &raw::Listener) -> Result<Listener, ConfigError> {
-    let refused = |why: &str| Err(invalid_value(format!("listener `{}`", raw.name), why));
+    let invalid = |reason: &str| Err(invalid_value(format!("listener `{}`", raw.name), reason));
     let is_shared = raw.identity == Identity::SharedCertificate;
     if (is_shared
         || matches!(
@@ -321,30 +326,33 @@ fn listener(raw: &raw::Listener) -> Result<Listener, ConfigError> {
         ))
         && !is_secure(raw.kind)
     {
-        return refused("identity by certificate needs kind = \"tls\" or \"wss\"");
+        return invalid("identity by certificate needs kind = \"tls\" or \"wss\"");
     }
     if is_shared == raw.certificates.is_empty() {
-        return refused(
+        return invalid(
             "`certificates` names the shared certificates, for identity `shared-certificate` and \
              no other: a device's own certificate must not authenticate every device",
         );
     }
-    let is_unproven = matches!(raw.identity, Identity::ClientId | Identity::Anonymous);
-    if is_unproven && !raw.bind.ip().is_loopback() {
-        return refused("anonymous clients may connect from loopback only");
+
+    let is_unauthenticated = matches!(raw.identity, Identity::ClientId | Identity::Anonymous);
+    if is_unauthenticated && !raw.bind.ip().is_loopback() {
+        return invalid("anonymous clients may connect from loopback only");
     }
     if raw.kind == ListenerKind::Alpn && raw.identity != Identity::RegisteredCertificate {
-        return refused("kind = \"alpn\" needs identity = \"registered-certificate\"");
+        return invalid("kind = \"alpn\" needs identity = \"registered-certificate\"");
     }
+
     if raw.authorizer.is_some()
         && raw.kind != ListenerKind::Alpn
         && raw.identity != Identity::Authorizer
     {
-        return refused("`authorizer` needs identity = \"authorizer\" or kind = \"alpn\"");
+        return invalid("`authorizer` needs identity = \"authorizer\" or kind = \"alpn\"");
     }
     let Ok(authorizer) = raw.authorizer.as_deref().map(str::parse).transpose() else {
-        return refused("`authorizer` must be the name of an authorizer in the catalog");
+        return invalid("`authorizer` must be the name of an authorizer in the catalog");
     };
+
     Ok(Listener {
         authorizer,
         name: raw.name.clone(),
@@ -396,10 +404,10 @@ mod tests {
 
     #[test]
     fn the_api_is_not_opened_to_the_network_by_accident() {
-        let refused = resolve_error("[http]\nbind = \"0.0.0.0:8080\"").expect("refused");
-        assert!(refused.starts_with("http.bind: "), "{refused}");
-        let said = "[http]\nbind = \"0.0.0.0:8080\"\nopen_to_network = true";
-        assert_eq!(resolve_error(said), None);
+        let error = resolve_error("[http]\nbind = \"0.0.0.0:8080\"").expect("refused");
+        assert!(error.starts_with("http.bind: "), "{error}");
+        let opted_in = "[http]\nbind = \"0.0.0.0:8080\"\nopen_to_network = true";
+        assert_eq!(resolve_error(opted_in), None);
         assert_eq!(resolve_error("[http]\nbind = \"[::1]:8080\""), None);
         assert_eq!(resolve_error("[http]\nbind = \"off\""), None);
     }
@@ -446,8 +454,9 @@ mod tests {
             );
             resolve_error(&text)
         };
+
         assert_eq!(user("bäcker one"), None);
-        for (name, told) in [
+        for (name, expected) in [
             ("", "user ``: has no name"),
             // The BOM at the start of a user list saved by Notepad.
             (
@@ -455,7 +464,7 @@ mod tests {
                 "user `\\u{feff}ada`: has invisible characters in its name",
             ),
         ] {
-            assert_eq!(user(name).as_deref(), Some(told));
+            assert_eq!(user(name).as_deref(), Some(expected));
         }
     }
 

@@ -11,18 +11,21 @@ use super::{
 
 /// Renders all effective values with secrets redacted. If `origins` is set, each line includes its
 /// origin.
-pub fn show(loaded: &LoadedConfig, origins: bool) -> String {
+pub fn show(loaded: &LoadedConfig, shows_origins: bool) -> String {
     let mut text = String::new();
     let Ok(table) = Table::try_from(&loaded.raw) else {
         return text;
     };
+
     for (section, value) in &table {
         match value {
-            Value::Table(keys) => write_table(&mut text, section, keys, origins.then_some(loaded)),
+            Value::Table(keys) => {
+                write_table(&mut text, section, keys, shows_origins.then_some(loaded))
+            },
             Value::Array(items) => {
                 for keys in items.iter().filter_map(Value::as_table) {
                     write_section(&mut text, &format!("[[{section}]]"), keys, |_| {
-                        origins.then(|| origin(loaded, section))
+                        shows_origins.then(|| origin(loaded, section))
                     });
                 }
             },
@@ -39,11 +42,11 @@ pub fn show(loaded: &LoadedConfig, origins: bool) -> String {
 /// Writes a section, and then the sections in it.
 fn write_table(text: &mut String, section: &str, keys: &Table, origins: Option<&LoadedConfig>) {
     let path = |key: &str| format!("{section}.{key}");
-    let (nested, own): (Table, Table) = keys
+    let (nested, own_keys): (Table, Table) = keys
         .clone()
         .into_iter()
         .partition(|(key, _)| is_section(&path(key)));
-    write_section(text, &format!("[{section}]"), &own, |key| {
+    write_section(text, &format!("[{section}]"), &own_keys, |key| {
         origins.map(|loaded| origin(loaded, &path(key)))
     });
     write_unset_keys(text, section, keys);
@@ -57,10 +60,13 @@ fn write_table(text: &mut String, section: &str, keys: &Table, origins: Option<&
 
 /// Lists unset keys without a default as comments, since TOML has no null.
 fn write_unset_keys(text: &mut String, section: &str, keys: &Table) {
-    let described = SECTIONS.iter().find(|described| described.name == section);
-    let known = described.map_or(&[][..], |described| described.keys);
+    let schema = SECTIONS.iter().find(|schema| schema.name == section);
+    let schema_keys = schema.map_or(&[][..], |schema| schema.keys);
     // The section ends with an empty line.
-    for key in known.iter().filter(|key| !keys.contains_key(key.name)) {
+    for key in schema_keys
+        .iter()
+        .filter(|key| !keys.contains_key(key.name))
+    {
         text.insert_str(
             text.len().saturating_sub(1),
             &format!("# {} is not set\n", key.name),
@@ -70,22 +76,22 @@ fn write_unset_keys(text: &mut String, section: &str, keys: &Table) {
 
 fn write_section(
     text: &mut String,
-    head: &str,
+    header: &str,
     keys: &Table,
     comment: impl Fn(&str) -> Option<String>,
 ) {
     let mut line =
         |line: String| writeln!(text, "{line}").expect("writing to a String cannot fail");
-    line(head.to_owned());
+    line(header.to_owned());
     for (key, value) in keys {
-        let shown = if ["password_hash", "client_secret"].contains(&key.as_str()) {
+        let value_text = if ["password_hash", "client_secret"].contains(&key.as_str()) {
             "\"…\"".to_owned()
         } else {
             value.to_string()
         };
         match comment(key) {
-            Some(comment) => line(format!("{key} = {shown}  # {comment}")),
-            None => line(format!("{key} = {shown}")),
+            Some(comment) => line(format!("{key} = {value_text}  # {comment}")),
+            None => line(format!("{key} = {value_text}")),
         }
     }
     line(String::new());

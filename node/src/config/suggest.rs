@@ -5,10 +5,10 @@ use umbel_core::spelling::nearest;
 /// Adds a suggestion to serde's "unknown field `x`, expected one of `a`, `b`" text.
 pub(super) fn with_suggestion(message: &str) -> String {
     let mut quoted = message.split('`').skip(1).step_by(2);
-    let unknown = message.starts_with("unknown ");
+    let is_unknown = message.starts_with("unknown ");
     let suggestion = match quoted.next() {
         // Keys and enum values are lowercase.
-        Some(word) if unknown => nearest(&word.to_lowercase(), quoted),
+        Some(word) if is_unknown => nearest(&word.to_lowercase(), quoted),
         _ => None,
     };
     match suggestion {

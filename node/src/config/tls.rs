@@ -59,16 +59,17 @@ impl Config {
 
 pub(super) fn resolve(raw: &raw::Tls) -> Result<Tls, ConfigError> {
     let ca = file("tls.ca", raw.ca.as_ref())?;
-    let pair = CertificateFiles {
+    let files = CertificateFiles {
         certificate: file("tls.certificate", raw.certificate.as_ref())?,
         key: file("tls.key", raw.key.as_ref())?,
     };
+
     check_ca_file(&ca)?;
-    check("tls", &pair)?;
+    check("tls", &files)?;
     Ok(Tls {
         ca,
-        certificate: pair.certificate,
-        key: pair.key,
+        certificate: files.certificate,
+        key: files.key,
     })
 }
 
@@ -84,19 +85,20 @@ pub(super) fn api_certificate_files(
             key: file("tls.key", tls.key.as_ref())?,
         });
     }
-    let pair = CertificateFiles {
+
+    let files = CertificateFiles {
         certificate: file("api.certificate", api.certificate.as_ref())?,
         key: file("api.key", api.key.as_ref())?,
     };
-    check("api", &pair)?;
-    Ok(pair)
+    check("api", &files)?;
+    Ok(files)
 }
 
 fn file(key: &str, path: Option<&PathBuf>) -> Result<PathBuf, ConfigError> {
-    let missing = "a TLS listener needs it; `umbel ca init` and `umbel ca server` make one";
-    let path = path.ok_or_else(|| invalid_value(key, missing))?;
+    let hint = "a TLS listener needs it; `umbel ca init` and `umbel ca server` make one";
+    let path = path.ok_or_else(|| invalid_value(key, hint))?;
     // Reading a pipe could block forever.
-    if path.metadata().is_ok_and(|found| !found.is_file()) {
+    if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
         return Err(invalid_value(
             key,
             format!("{} is not a file", path.display()),
@@ -107,11 +109,14 @@ fn file(key: &str, path: Option<&PathBuf>) -> Result<PathBuf, ConfigError> {
 
 /// Checks that the file holds usable client CAs.
 fn check_ca_file(ca: &Path) -> Result<(), ConfigError> {
-    let (key, file) = ("tls.ca", ca.display());
+    let key = "tls.ca";
+    let file = ca.display();
     let unusable = |error: &dyn std::fmt::Display| invalid_value(key, format!("{file}: {error}"));
     let mut roots = RootCertStore::empty();
-    for one in umbel_pki::load_certificates(ca).map_err(|e| invalid_value(key, e.to_string()))? {
-        roots.add(one).map_err(|error| unusable(&error))?;
+    for certificate in
+        umbel_pki::load_certificates(ca).map_err(|e| invalid_value(key, e.to_string()))?
+    {
+        roots.add(certificate).map_err(|error| unusable(&error))?;
     }
     let provider = umbel_pki::provider();
     WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
@@ -121,40 +126,50 @@ fn check_ca_file(ca: &Path) -> Result<(), ConfigError> {
 }
 
 /// Checks that the chain starts with the server certificate and that the key matches it.
-fn check(section: &str, pair: &CertificateFiles) -> Result<(), ConfigError> {
-    let (of_chain, of_key) = (format!("{section}.certificate"), format!("{section}.key"));
-    let chain = umbel_pki::load_certificates(&pair.certificate)
-        .map_err(|e| invalid_value(&*of_chain, e.to_string()))?;
-    let key = umbel_pki::load_key(&pair.key).map_err(|e| invalid_value(&*of_key, e.to_string()))?;
+fn check(section: &str, files: &CertificateFiles) -> Result<(), ConfigError> {
+    let chain_setting = format!("{section}.certificate");
+    let key_setting = format!("{section}.key");
+    let chain = umbel_pki::load_certificates(&files.certificate)
+        .map_err(|e| invalid_value(&*chain_setting, e.to_string()))?;
+    let key =
+        umbel_pki::load_key(&files.key).map_err(|e| invalid_value(&*key_setting, e.to_string()))?;
+
     let provider = umbel_pki::provider();
     if let Err(error) = provider.key_provider.load_private_key(key.clone_key()) {
         return Err(invalid_value(
-            of_key,
-            format!("{}: {error}", pair.key.display()),
+            key_setting,
+            format!("{}: {error}", files.key.display()),
         ));
     }
-    let fits = |chain: Vec<CertificateDer<'static>>| {
+
+    let check_key_match = |chain: Vec<CertificateDer<'static>>| {
         CertifiedKey::from_der(chain, key.clone_key(), &provider).map(drop)
     };
-    let (certificate, key_file) = (pair.certificate.display(), pair.key.display());
-    match fits(chain.clone()) {
+    let certificate = files.certificate.display();
+    let key_file = files.key.display();
+    match check_key_match(chain.clone()) {
         Ok(()) => Ok(()),
         Err(TlsError::InconsistentKeys(_)) => {
             let mut others = chain.into_iter().skip(1);
-            Err(if others.any(|one| fits(vec![one]).is_ok()) {
-                invalid_value(
-                    of_chain,
-                    format!(
-                        "{certificate}: the server's certificate has to come first, then the one that signed it"
-                    ),
-                )
-            } else {
-                invalid_value(
-                    of_key,
-                    format!("{key_file} is not the key of the certificate in {certificate}"),
-                )
-            })
+            Err(
+                if others.any(|candidate| check_key_match(vec![candidate]).is_ok()) {
+                    invalid_value(
+                        chain_setting,
+                        format!(
+                            "{certificate}: the server's certificate has to come first, then the one that signed it"
+                        ),
+                    )
+                } else {
+                    invalid_value(
+                        key_setting,
+                        format!("{key_file} is not the key of the certificate in {certificate}"),
+                    )
+                },
+            )
         },
-        Err(error) => Err(invalid_value(of_chain, format!("{certificate}: {error}"))),
+        Err(error) => Err(invalid_value(
+            chain_setting,
+            format!("{certificate}: {error}"),
+        )),
     }
 }

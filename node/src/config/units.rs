@@ -30,8 +30,8 @@ pub(super) enum StringOrList {
 impl StringOrList {
     pub(super) fn all(&self) -> &[String] {
         match self {
-            Self::One(word) => std::slice::from_ref(word),
-            Self::Many(words) => words,
+            Self::One(item) => std::slice::from_ref(item),
+            Self::Many(items) => items,
         }
     }
 }
@@ -203,7 +203,8 @@ mod tests {
             drain: Option<Span>,
             cache: Option<Size>,
         }
-        for (text, told) in [
+
+        for (text, expected) in [
             (
                 "drain = 30",
                 "integer `30`, expected a time with its unit, such as \"30s\"",
@@ -216,8 +217,8 @@ mod tests {
             ),
             ("cache = \"64MB\"", "write 4096, 8KiB"),
         ] {
-            let refused = toml::from_str::<Keys>(text).expect_err(text).to_string();
-            assert!(refused.contains(told), "{refused}");
+            let error = toml::from_str::<Keys>(text).expect_err(text).to_string();
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

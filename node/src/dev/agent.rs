@@ -24,20 +24,21 @@ pub(super) fn respond(device: &str, topic: &str, payload: &[u8]) -> Option<(Stri
     let Some(rest) = topic.strip_prefix(&format!("$aws/things/{device}/")) else {
         let (execution, _) = topic.rsplit_once("/request")?;
         let (status, reason) = outcome(&body);
-        let reason =
-            reason.map(|why| json!({ "reasonCode": "SIMULATED", "reasonDescription": why }));
+        let reason = reason
+            .map(|message| json!({ "reasonCode": "SIMULATED", "reasonDescription": message }));
         return Some((
             format!("{execution}/response/json"),
             json!({ "status": status, "statusReason": reason }),
         ));
     };
-    let (rest, answer) = match rest {
+
+    let (rest, response) = match rest {
         "shadow/name/config/update/delta" => configure(body.get("state")?),
         "shadow/name/config/get/accepted" => configure(body.pointer("/state/delta")?),
         "jobs/notify-next" | "jobs/start-next/accepted" => {
             let job = body.pointer("/execution/jobId")?.as_str()?;
             let (status, reason) = outcome(body.pointer("/execution/jobDocument")?);
-            let details = reason.map(|why| json!({ "reason": why }));
+            let details = reason.map(|message| json!({ "reason": message }));
             (
                 format!("jobs/{job}/update"),
                 json!({ "status": status, "statusDetails": details }),
@@ -45,20 +46,20 @@ pub(super) fn respond(device: &str, topic: &str, payload: &[u8]) -> Option<(Stri
         },
         _ => return None,
     };
-    Some((format!("$aws/things/{device}/{rest}"), answer))
+    Some((format!("$aws/things/{device}/{rest}"), response))
 }
 
-fn outcome(asked: &Value) -> (&'static str, Option<&str>) {
-    match asked.get("fail") {
-        Some(why) => ("FAILED", why.as_str().or(Some("it was asked to fail"))),
+fn outcome(request: &Value) -> (&'static str, Option<&str>) {
+    match request.get("fail") {
+        Some(reason) => ("FAILED", reason.as_str().or(Some("it was asked to fail"))),
         None => ("SUCCEEDED", None),
     }
 }
 
 fn configure(delta: &Value) -> (String, Value) {
     let reported = match outcome(delta) {
-        (_, Some(why)) => {
-            json!({ "config_error": { "version": delta.get("version"), "reason": why } })
+        (_, Some(reason)) => {
+            json!({ "config_error": { "version": delta.get("version"), "reason": reason } })
         },
         (_, None) => delta.clone(),
     };

@@ -70,11 +70,11 @@ impl Installer {
                 hash: Context::new(&SHA256),
             }))
         });
-        let started = (
+        let status_update = (
             format!("jobs/{job}/update"),
             json!({ "status": "IN_PROGRESS" }),
         );
-        Some(vec![started, self.block_request()?])
+        Some(vec![status_update, self.block_request()?])
     }
 
     /// Requests the next block. Repeat it periodically, because a response can be lost or rejected.

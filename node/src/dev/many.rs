@@ -79,63 +79,70 @@ impl Member {
 pub(super) async fn start(args: &DevArgs, files: &Files) -> Result<Vec<Member>> {
     let folder = super::utf8_data_dir(&args.data)?;
     let count = usize::from(args.nodes);
-    let mut free = args.any_port.then(free_link_ports);
-    let sites = (0..count).map(|n| NodeSlot::prepare(&folder, n, free.as_mut()));
-    let sites = sites.collect::<Result<Vec<_>>>()?;
-    let seeds: Vec<_> = sites.iter().map(|site| site.link.to_string()).collect();
+    let mut free_ports = args.any_port.then(free_link_ports);
+    let slots = (0..count).map(|n| NodeSlot::prepare(&folder, n, free_ports.as_mut()));
+    let slots = slots.collect::<Result<Vec<_>>>()?;
+    let seeds: Vec<_> = slots.iter().map(|slot| slot.link.to_string()).collect();
+
     // Start existing members first, because joining requires a quorum.
-    let (known, mut new): (Vec<_>, Vec<_>) = sites.iter().partition(|site| site.is_member());
-    for site in &sites {
-        site.configure(files, &seeds, args.any_port)?;
+    let (existing, mut new_slots): (Vec<_>, Vec<_>) =
+        slots.iter().partition(|slot| slot.is_member());
+    for slot in &slots {
+        slot.configure(files, &seeds, args.any_port)?;
     }
-    let (mut members, removed) = start_existing_members(known).await?;
+    let (mut members, removed) = start_existing_members(existing).await?;
     // Replace each node that an operator removed with a new one.
-    for site in removed {
-        site.set_aside()?;
-        new.push(site);
+    for slot in removed {
+        slot.set_aside()?;
+        new_slots.push(slot);
     }
-    for site in new {
-        let loaded = config::load(Some(&site.config()), std::env::vars_os())?;
+
+    for slot in new_slots {
+        let loaded = config::load(Some(&slot.config()), std::env::vars_os())?;
         if let Some(first) = members.first() {
             let token = token(first).await?;
             membership::join(&loaded.config, &seeds, &token).await?;
         } else {
             membership::init(&loaded.config).await?;
         }
-        let member = match site.start().await? {
+        let member = match slot.start().await? {
             Some(member) => wait_until_ready(member).await?,
             None => None,
         };
         members.push(member.context("a node was removed while it started")?);
     }
+
     members.sort_by_key(|member| member.id);
     Ok(members)
 }
 
 /// Starts the existing members. Also returns the slots of those that have since been removed.
-async fn start_existing_members(known: Vec<&NodeSlot>) -> Result<(Vec<Member>, Vec<&NodeSlot>)> {
-    let mut started = Vec::with_capacity(known.len());
-    for site in known {
-        started.push((site, site.start().await?));
+async fn start_existing_members(slots: Vec<&NodeSlot>) -> Result<(Vec<Member>, Vec<&NodeSlot>)> {
+    let mut started = Vec::with_capacity(slots.len());
+    for slot in slots {
+        started.push((slot, slot.start().await?));
     }
-    let (mut serve, mut removed) = (Vec::with_capacity(started.len()), Vec::new());
-    for (site, member) in started {
+
+    let mut serving = Vec::with_capacity(started.len());
+    let mut removed = Vec::new();
+    for (slot, member) in started {
         match member {
             Some(member) => match wait_until_ready(member).await? {
-                Some(member) => serve.push((site, member)),
-                None => removed.push(site),
+                Some(member) => serving.push((slot, member)),
+                None => removed.push(slot),
             },
-            None => removed.push(site),
+            None => removed.push(slot),
         }
     }
-    let belong = wait_for_membership(serve.iter().map(|(_, member)| member)).await?;
-    let mut members = Vec::with_capacity(serve.len());
-    for (site, mut member) in serve {
-        if belong.contains(&member.id) {
+
+    let member_ids = wait_for_membership(serving.iter().map(|(_, member)| member)).await?;
+    let mut members = Vec::with_capacity(serving.len());
+    for (slot, mut member) in serving {
+        if member_ids.contains(&member.id) {
             members.push(member);
         } else {
             member.child.wait().await?;
-            removed.push(site);
+            removed.push(slot);
         }
     }
     Ok((members, removed))
@@ -146,13 +153,13 @@ pub(super) fn ports_json(members: &[Member], ca: &Path) -> Value {
     let nodes: Vec<_> = members
         .iter()
         .map(|member| {
-            let about = json!({
+            let details = json!({
                 "node": member.id,
                 "pid": member.pid(),
                 "config": member.config,
                 "log": member.log,
             });
-            merged(&member.written, about)
+            merged(&member.written, details)
         })
         .collect();
     let first = members.first();
@@ -161,12 +168,12 @@ pub(super) fn ports_json(members: &[Member], ca: &Path) -> Value {
 }
 
 /// Merges the fields of two JSON objects.
-fn merged(one: &Value, other: Value) -> Value {
-    let mut all = one.as_object().cloned().unwrap_or_default();
+fn merged(base: &Value, other: Value) -> Value {
+    let mut fields = base.as_object().cloned().unwrap_or_default();
     if let Value::Object(other) = other {
-        all.extend(other);
+        fields.extend(other);
     }
-    Value::Object(all)
+    Value::Object(fields)
 }
 
 /// Stops all running nodes and waits for them to exit.
@@ -206,22 +213,34 @@ struct NodeSlot {
 impl NodeSlot {
     /// Prepares the `n`th node's directory and link address. The port is kept across restarts,
     /// because peers remember it.
-    fn prepare(folder: &Path, n: usize, free: Option<impl Iterator<Item = u16>>) -> Result<Self> {
-        let folder = folder.join(format!("node-{}", n + 1));
-        let shown = || folder.display().to_string();
-        fs::create_dir_all(&folder).with_context(shown)?;
-        let n = u16::try_from(n)?;
-        let note = folder.join("link-port");
-        let kept = fs::read_to_string(&note).ok();
-        let kept = kept.and_then(|text| text.trim().parse::<u16>().ok());
-        let port = match (kept, free) {
+    fn prepare(
+        folder: &Path,
+        index: usize,
+        free_ports: Option<impl Iterator<Item = u16>>,
+    ) -> Result<Self> {
+        let folder = folder.join(format!("node-{}", index + 1));
+        let folder_name = || folder.display().to_string();
+        fs::create_dir_all(&folder).with_context(folder_name)?;
+        let index = u16::try_from(index)?;
+
+        let port_file = folder.join("link-port");
+        let stored_port = fs::read_to_string(&port_file).ok();
+        let stored_port = stored_port.and_then(|text| text.trim().parse::<u16>().ok());
+        let port = match (stored_port, free_ports) {
             (Some(port), _) => port,
-            (None, Some(mut free)) => free.next().context("no free port for the link")?,
-            (None, None) => LINK_PORT + n * PORT_STEP,
+            (None, Some(mut free_ports)) => {
+                free_ports.next().context("no free port for the link")?
+            },
+            (None, None) => LINK_PORT + index * PORT_STEP,
         };
-        fs::write(&note, port.to_string()).with_context(shown)?;
+        fs::write(&port_file, port.to_string()).with_context(folder_name)?;
+
         let link = SocketAddr::from(([127, 0, 0, 1], port));
-        Ok(Self { n, folder, link })
+        Ok(Self {
+            n: index,
+            folder,
+            link,
+        })
     }
 
     fn config(&self) -> PathBuf {
@@ -233,13 +252,15 @@ impl NodeSlot {
     }
 
     fn is_member(&self) -> bool {
-        ClusterIdentity::load(&self.data()).is_ok_and(|found| found.is_some())
+        ClusterIdentity::load(&self.data()).is_ok_and(|identity| identity.is_some())
     }
 
     fn configure(&self, files: &Files, seeds: &[String], any_port: bool) -> Result<()> {
         let others = seeds.iter().filter(|seed| **seed != self.link.to_string());
         let others: Vec<_> = others.map(|seed| format!("\"{seed}\"")).collect();
-        let (link, zone, others) = (self.link, self.n + 1, others.join(", "));
+        let link = self.link;
+        let zone = self.n + 1;
+        let others = others.join(", ");
         let cluster = format!(
             "[cluster]\nbind = \"{link}\"\nseeds = [{others}]\nzone = \"zone-{zone}\"\ntransfers_max = {TRANSFERS_MAX}\n\n"
         );
@@ -254,7 +275,8 @@ impl NodeSlot {
     fn set_aside(&self) -> Result<()> {
         let identity = ClusterIdentity::load(&self.data())?;
         let id = identity.context("the node has no cluster identity")?.node;
-        let (from, to) = (self.data(), self.folder.join(format!("removed-node-{id}")));
+        let from = self.data();
+        let to = self.folder.join(format!("removed-node-{id}"));
         fs::rename(&from, &to).with_context(|| from.display().to_string())
     }
 
@@ -263,42 +285,45 @@ impl NodeSlot {
     async fn start(&self) -> Result<Option<Member>> {
         let log_path = self.folder.join("node.log");
         let log = File::options().create(true).append(true).open(&log_path)?;
-        let ports = self.folder.join("ports.json");
+        let ports_file = self.folder.join("ports.json");
         // Remove the stale file of an earlier run.
-        drop(fs::remove_file(&ports));
+        drop(fs::remove_file(&ports_file));
         let mut child = Command::new(std::env::current_exe()?)
             .args(["node", "--until-eof", "--config"])
             .arg(self.config())
             .arg("--ports-file")
-            .arg(&ports)
+            .arg(&ports_file)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(log)
             .kill_on_drop(true)
             .spawn()?;
-        let began = Instant::now();
-        let written: Value = loop {
-            if let Some(ended) = child.try_wait()? {
-                if ended.code() == Some(REMOVED.into()) {
+
+        let started_at = Instant::now();
+        let ports_json: Value = loop {
+            if let Some(status) = child.try_wait()? {
+                if status.code() == Some(REMOVED.into()) {
                     return Ok(None);
                 }
-                let last = last_line(&log_path);
-                let hint = if last.contains(&io::Error::from(Errno::ADDRINUSE).to_string()) {
+                let log_tail = last_line(&log_path);
+                let hint = if log_tail.contains(&io::Error::from(Errno::ADDRINUSE).to_string()) {
                     "; --any-port lets the system choose"
                 } else {
                     ""
                 };
                 bail!(
-                    "node {} ended with {ended}: {last} ({}){hint}",
+                    "node {} ended with {status}: {log_tail} ({}){hint}",
                     self.n + 1,
                     log_path.display()
                 );
             }
-            let written = fs::read(&ports).ok();
-            if let Some(written) = written.and_then(|text| serde_json::from_slice(&text).ok()) {
-                break written;
+
+            let ports_json = fs::read(&ports_file).ok();
+            if let Some(ports_json) = ports_json.and_then(|text| serde_json::from_slice(&text).ok())
+            {
+                break ports_json;
             }
-            if began.elapsed() > START_TIMEOUT {
+            if started_at.elapsed() > START_TIMEOUT {
                 bail!(
                     "node {} does not start; see {}",
                     self.n + 1,
@@ -307,14 +332,15 @@ impl NodeSlot {
             }
             sleep(POLL_INTERVAL).await;
         };
+
         let identity = ClusterIdentity::load(&self.data())?;
         let identity = identity.context("the node has no cluster identity")?;
         Ok(Some(Member {
             id: identity.node.0,
-            at: serde_json::from_value(written.clone())?,
+            at: serde_json::from_value(ports_json.clone())?,
             config: self.config(),
             log: log_path,
-            written,
+            written: ports_json,
             child,
         }))
     }
@@ -326,15 +352,15 @@ fn last_line(log: &Path) -> String {
 }
 
 /// Creates a join token, retrying until the cluster can commit it.
-async fn token(first: &Member) -> Result<String> {
-    let client = first.client()?;
-    let began = Instant::now();
+async fn token(member: &Member) -> Result<String> {
+    let client = member.client()?;
+    let started_at = Instant::now();
     loop {
         let body = Some(json!({}).to_string());
         let path = ["api", "v1", "cluster", "tokens"];
         match client.send(Method::POST, &path, &[], body, None).await {
-            Ok(made) => return Ok(text(&made, "token")),
-            Err(error) if began.elapsed() > START_TIMEOUT => return Err(error.into()),
+            Ok(response) => return Ok(text(&response, "token")),
+            Err(error) if started_at.elapsed() > START_TIMEOUT => return Err(error.into()),
             Err(_not_yet) => sleep(POLL_INTERVAL).await,
         }
     }
@@ -349,14 +375,14 @@ fn text(value: &Value, name: &str) -> String {
 /// while down is briefly ready before it finds out, but no peer talks to it.
 async fn wait_for_membership(serving: impl Iterator<Item = &Member>) -> Result<BTreeSet<u64>> {
     let clients: Vec<Client> = serving.map(Member::client).collect::<Result<_>>()?;
-    let began = Instant::now();
+    let started_at = Instant::now();
     while !clients.is_empty() {
         for client in &clients {
             if let Some(members) = fetch_membership(client).await {
                 return Ok(members);
             }
         }
-        if began.elapsed() > START_TIMEOUT {
+        if started_at.elapsed() > START_TIMEOUT {
             bail!("the cluster has not reached a quorum");
         }
         sleep(POLL_INTERVAL).await;
@@ -376,14 +402,14 @@ async fn fetch_membership(client: &Client) -> Option<BTreeSet<u64>> {
 /// Waits until a node is ready. Returns `None` if it exits because it was removed from the cluster.
 async fn wait_until_ready(mut member: Member) -> Result<Option<Member>> {
     let client = member.client()?;
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
         let reply = client
             .request(Method::GET, &["readyz"], &[], None, None)
             .await;
         match reply {
             Ok(reply) if reply.status == 200 => return Ok(Some(member)),
-            _ if began.elapsed() > START_TIMEOUT => {
+            _ if started_at.elapsed() > START_TIMEOUT => {
                 bail!(
                     "node {} is not ready; see {}",
                     member.id,
@@ -392,12 +418,13 @@ async fn wait_until_ready(mut member: Member) -> Result<Option<Member>> {
             },
             _ => sleep(POLL_INTERVAL).await,
         }
-        if let Some(ended) = member.child.try_wait()? {
-            if ended.code() == Some(REMOVED.into()) {
+
+        if let Some(status) = member.child.try_wait()? {
+            if status.code() == Some(REMOVED.into()) {
                 return Ok(None);
             }
-            let last = last_line(&member.log);
-            bail!("node {} ended with {ended}: {last}", member.id);
+            let log_tail = last_line(&member.log);
+            bail!("node {} ended with {status}: {log_tail}", member.id);
         }
     }
 }

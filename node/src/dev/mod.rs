@@ -69,12 +69,12 @@ impl SimulatedFleet {
         self,
         api: Option<SocketAddr>,
         brokers: Vec<SocketAddr>,
-        mut tell: impl FnMut(&str),
+        mut print: impl FnMut(&str),
     ) -> JoinSet<()> {
         let Some(api) = api.filter(|_| self.is_demo) else {
             return simulate::start(self.devices, &brokers);
         };
-        tell(&demo::welcome(self.devices));
+        print(&demo::welcome(self.devices));
         let mut tasks = JoinSet::new();
         tasks.spawn(Box::pin(demo::run_demo(self.devices, api, brokers)));
         tasks
@@ -88,34 +88,35 @@ pub fn prepare(args: &DevArgs) -> Result<Files> {
     let profiles = profiles::SelectedProfiles::read(&args.profiles)?;
     let folder = utf8_data_dir(&args.data)?;
     fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
+
     let now = SystemClock::start().wall();
-    let authority_folder = folder.join("ca");
-    let keys = profiles.key_kind();
-    let authority =
-        CertificateAuthority::open(&authority_folder, "Umbel development authority", keys, now)?;
+    let ca_dir = folder.join("ca");
+    let key_kind = profiles.key_kind();
+    let ca = CertificateAuthority::open(&ca_dir, "Umbel development authority", key_kind, now)?;
     let names: Vec<String> = ["localhost", "127.0.0.1", "::1"]
         .into_iter()
         .map(str::to_owned)
         .chain(args.names.iter().cloned())
         .collect();
-    authority
-        .issue_server_with(&names, keys, now)?
-        .write(&authority_folder, "server")?;
-    let sample = sample_certificate(&authority, &folder, now)?;
+    ca.issue_server_with(&names, key_kind, now)?
+        .write(&ca_dir, "server")?;
+    let sample = sample_certificate(&ca, &folder, now)?;
+
     let config = folder.join("umbel.toml");
-    let ports = (!args.any_port).then_some(0);
-    let text = configuration(&folder.join("state"), &authority_folder, ports, "");
+    let port_offset = (!args.any_port).then_some(0);
+    let text = configuration(&folder.join("state"), &ca_dir, port_offset, "");
     let backup_section = if args.demo {
         prepare_backups(&folder)?
     } else {
         String::new()
     };
-    let text = text + &profiles.configuration(ports) + &backup_section;
+    let text = text + &profiles.configuration(port_offset) + &backup_section;
     fs::write(&config, text).with_context(|| config.display().to_string())?;
+
     Ok(Files {
         config,
-        ca: authority_folder.join(CERTIFICATE_FILE),
-        authority: authority_folder,
+        ca: ca_dir.join(CERTIFICATE_FILE),
+        authority: ca_dir,
         sample,
         backup_section,
         profiles,
@@ -123,8 +124,8 @@ pub fn prepare(args: &DevArgs) -> Result<Files> {
 }
 
 /// Creates the folder for the demo's backups, and returns their section of the configuration.
-fn prepare_backups(data: &Path) -> Result<String> {
-    let folder = data.join("backups");
+fn prepare_backups(data_dir: &Path) -> Result<String> {
+    let folder = data_dir.join("backups");
     fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
     let folder = toml::Value::String(folder.display().to_string());
     Ok(format!(
@@ -134,21 +135,21 @@ fn prepare_backups(data: &Path) -> Result<String> {
 
 /// Returns a UTF-8 path to the data directory, for the configuration file. Uses the relative path
 /// if the absolute one is not UTF-8.
-fn utf8_data_dir(data: &Path) -> Result<PathBuf> {
-    let folder = std::path::absolute(data)?;
+fn utf8_data_dir(data_dir: &Path) -> Result<PathBuf> {
+    let folder = std::path::absolute(data_dir)?;
     if folder.to_str().is_some() {
         return Ok(folder);
     }
     anyhow::ensure!(
-        data.to_str().is_some(),
+        data_dir.to_str().is_some(),
         "`{}` is not UTF-8, and no configuration file could name it; choose another folder with --data",
-        data.display()
+        data_dir.display()
     );
-    Ok(data.to_owned())
+    Ok(data_dir.to_owned())
 }
 
 fn sample_certificate(
-    authority: &CertificateAuthority,
+    ca: &CertificateAuthority,
     folder: &Path,
     now: umbel_core::time::Timestamp,
 ) -> Result<(PathBuf, PathBuf)> {
@@ -156,8 +157,7 @@ fn sample_certificate(
     let file = |suffix: &str| devices.join(format!("{SAMPLE_DEVICE}.{suffix}"));
     if !file("pem").exists() || !file("key").exists() {
         let device = DeviceId::parse(SAMPLE_DEVICE)?;
-        authority
-            .issue_device(&device, now)?
+        ca.issue_device(&device, now)?
             .write(&devices, SAMPLE_DEVICE)?;
     }
     Ok((file("pem"), file("key")))
@@ -165,9 +165,10 @@ fn sample_certificate(
 
 /// Renders a node configuration. `ports` is an offset to the default ports. With `None`, the OS
 /// assigns them.
-fn configuration(data: &Path, authority: &Path, ports: Option<u16>, cluster: &str) -> String {
-    let port = |usual: u16| ports.map_or(0, |offset| usual + offset);
+fn configuration(data: &Path, ca_dir: &Path, port_offset: Option<u16>, cluster: &str) -> String {
+    let port = |default_port: u16| port_offset.map_or(0, |offset| default_port + offset);
     let text = |path: PathBuf| toml::Value::String(path.display().to_string());
+
     format!(
         "# Written by `umbel dev`, every time it starts.\n\
          [node]\ndata_dir = {data}\nadmin_password_file = {password}\naws_credentials_file = {credentials}\n\n\
@@ -181,11 +182,11 @@ fn configuration(data: &Path, authority: &Path, ports: Option<u16>, cluster: &st
          [[listener]]\nname = \"mqtts\"\nkind = \"tls\"\nbind = \"127.0.0.1:{mqtts}\"\nidentity = \"certificate\"\n\n\
          [[listener]]\nname = \"ws\"\nkind = \"ws\"\nbind = \"127.0.0.1:{ws}\"\nidentity = \"anonymous\"\norigins = [\"localhost\"]\n",
         data = text(data.to_owned()),
-        password = text(authority.with_file_name(PASSWORD_FILE)),
-        credentials = text(authority.with_file_name(CREDENTIALS_FILE)),
-        ca = text(authority.join("ca.pem")),
-        certificate = text(authority.join("server.pem")),
-        key = text(authority.join("server.key")),
+        password = text(ca_dir.with_file_name(PASSWORD_FILE)),
+        credentials = text(ca_dir.with_file_name(CREDENTIALS_FILE)),
+        ca = text(ca_dir.join("ca.pem")),
+        certificate = text(ca_dir.join("server.pem")),
+        key = text(ca_dir.join("server.key")),
         http = port(8080),
         api = port(8444),
         aws = port(8443),
@@ -208,28 +209,31 @@ pub fn with_hint(error: anyhow::Error) -> anyhow::Error {
 }
 
 /// Renders the startup banner: the endpoints and three commands to copy.
-pub fn welcome(files: &Files, at: &Endpoints, devices: usize) -> String {
+pub fn welcome(files: &Files, bound: &Endpoints, devices: usize) -> String {
     let address = |name: &str| {
-        at.listeners
+        bound
+            .listeners
             .get(name)
             .map_or_else(|| "off".to_owned(), ToString::to_string)
     };
-    let port = |name: &str| at.listeners.get(name).map_or(0, SocketAddr::port);
-    let http = at
+    let port = |name: &str| bound.listeners.get(name).map_or(0, SocketAddr::port);
+    let http = bound
         .http
         .map_or_else(|| "off".to_owned(), |http| format!("http://{http}"));
-    let secure = |at: Option<SocketAddr>| {
-        at.map_or_else(
+    let https_url = |bound: Option<SocketAddr>| {
+        bound.map_or_else(
             || "off".to_owned(),
-            |at| format!("https://localhost:{}", at.port()),
+            |bound| format!("https://localhost:{}", bound.port()),
         )
     };
-    let (certificate, key) = (files.sample.0.display(), files.sample.1.display());
+    let certificate = files.sample.0.display();
+    let key = files.sample.1.display();
     let thing = if devices > 0 {
         simulate::name(1)
     } else {
         "kettle".to_owned()
     };
+
     format!(
         "\n\
          Umbel is ready.\n\n\
@@ -246,8 +250,8 @@ pub fn welcome(files: &Files, at: &Endpoints, devices: usize) -> String {
          Connect as a device, with a certificate:\n\
          \x20 mosquitto_pub -h localhost -p {mqtts_port} --cafile {ca} --cert {certificate} --key {key} -i {SAMPLE_DEVICE} -t '$aws/things/{SAMPLE_DEVICE}/shadow/update' -m '{{\"state\":{{\"reported\":{{\"on\":true}}}}}}'\n",
         mqtt = address("mqtt"),
-        api = secure(at.api),
-        aws = secure(at.aws),
+        api = https_url(bound.api),
+        aws = https_url(bound.aws),
         credentials = files.authority.with_file_name(CREDENTIALS_FILE).display(),
         mqtts = address("mqtts"),
         ws = address("ws"),
@@ -261,8 +265,8 @@ pub fn welcome(files: &Files, at: &Endpoints, devices: usize) -> String {
 pub async fn cluster(
     args: &DevArgs,
     files: &Files,
-    ended: impl Future<Output = ()>,
-    mut tell: impl FnMut(&str),
+    shutdown: impl Future<Output = ()>,
+    mut print: impl FnMut(&str),
 ) -> Result<()> {
     let mut members = Box::pin(many::start(args, files)).await?;
     let apis: Vec<_> = members.iter().map(|member| member.at.http).collect();
@@ -271,18 +275,21 @@ pub async fn cluster(
     if let Some(path) = &args.ports_file {
         crate::ports_file::write_json(path, &ports)?;
     }
-    tell(&cluster_welcome(&members, args.devices));
-    files.profiles.welcome(&ports).for_each(|line| tell(&line));
+
+    print(&cluster_welcome(&members, args.devices));
+    files.profiles.welcome(&ports).for_each(|line| print(&line));
     if let Some(first) = members.first() {
-        tell(&console::login_hint(files, &first.config, first.at.http));
+        print(&console::login_hint(files, &first.config, first.at.http));
     }
+
     let brokers: Vec<_> = members.iter().map(|member| member.at.mqtt).collect();
     let api = members.first().map(|member| member.at.http);
-    let devices = SimulatedFleet::from_args(args).start(api, brokers, &mut tell);
+    let devices = SimulatedFleet::from_args(args).start(api, brokers, &mut print);
     tokio::select! {
-        () = ended => {},
-        () = watch::watch(&mut members, &mut tell) => {},
+        () = shutdown => {},
+        () = watch::watch(&mut members, &mut print) => {},
     }
+
     drop(devices);
     many::stop_all(members).await;
     Ok(())
@@ -295,20 +302,22 @@ fn cluster_welcome(members: &[many::Member], devices: usize) -> String {
         "node", "MQTT", "TLS", "WebSocket", "API", "AWS", "pid"
     )];
     lines.extend(members.iter().map(|member| {
-        let at = &member.at;
+        let ports = &member.at;
         format!(
             "  {:<6}{:<18}{:<7}{:<11}{:<24}{:<7}{:<9}{}",
             member.id,
-            at.mqtt.to_string(),
-            at.mqtts.port(),
-            at.ws.port(),
-            format!("http://{}", at.http),
-            at.aws.port(),
+            ports.mqtt.to_string(),
+            ports.mqtts.port(),
+            ports.ws.port(),
+            format!("http://{}", ports.http),
+            ports.aws.port(),
             member.pid(),
             member.log.display()
         )
     }));
-    let (count, lines) = (members.len(), lines.join("\n"));
+
+    let count = members.len();
+    let lines = lines.join("\n");
     let Some((first, last)) = members.first().zip(members.last()) else {
         return lines;
     };
@@ -317,6 +326,7 @@ fn cluster_welcome(members: &[many::Member], devices: usize) -> String {
     } else {
         "kettle".to_owned()
     };
+
     format!(
         "\n\
          Umbel is ready: {count} nodes accept clients. A line below says when every shard has its replicas.\n\n\

@@ -32,16 +32,16 @@ fn sections(profile: &str, port: &dyn Fn(u16) -> u16) -> String {
 
 /// Returns the banner line for a profile. `ports` is the content of the ports file.
 fn welcome(profile: &str, ports: &Value) -> String {
-    let at = |listener: &str| ports.get(listener).and_then(Value::as_str).unwrap_or("off");
+    let address = |listener: &str| ports.get(listener).and_then(Value::as_str).unwrap_or("off");
     match profile {
         "hive-cam" => format!(
             "Profile hive-cam is applied: cameras connect to https://{}, `umbel-loadtest cameras` simulates four, and http://{}/cameras shows them.",
-            at("camera"),
-            at("http")
+            address("camera"),
+            address("http")
         ),
         "f2" => format!(
             "Profile f2 is applied: controllers get certificates at http://{}/issue, and `umbel-loadtest controllers` simulates four.",
-            at("f2_certificates")
+            address("f2_certificates")
         ),
         _ => format!(
             "Profile {profile} is applied: `umbel ctl profile status` shows how it handles messages."
@@ -55,14 +55,15 @@ pub struct SelectedProfiles(Vec<Document>);
 
 impl SelectedProfiles {
     /// Reads and validates built-in profiles and files.
-    pub fn read(named: &[String]) -> Result<Self> {
-        let mut all = Vec::new();
-        for name in named {
-            let found = documents(Path::new(name)).map_err(|why| anyhow!("--profile: {why}"))?;
-            all.extend(found);
+    pub fn read(names: &[String]) -> Result<Self> {
+        let mut selected = Vec::new();
+        for name in names {
+            let loaded =
+                documents(Path::new(name)).map_err(|error| anyhow!("--profile: {error}"))?;
+            selected.extend(loaded);
         }
-        all.sort_by_key(|document| document.kind.dependency_order());
-        Ok(Self(all))
+        selected.sort_by_key(|document| document.kind.dependency_order());
+        Ok(Self(selected))
     }
 
     /// Returns whether a profile with this name is selected, either built in or as a modified copy.
@@ -81,8 +82,11 @@ impl SelectedProfiles {
     }
 
     fn names(&self) -> Vec<&str> {
-        let profiles = self.0.iter().filter(|one| one.kind == Kind::Profile);
-        let mut names: Vec<_> = profiles.map(|one| one.name.as_str()).collect();
+        let profiles = self
+            .0
+            .iter()
+            .filter(|document| document.kind == Kind::Profile);
+        let mut names: Vec<_> = profiles.map(|document| document.name.as_str()).collect();
         names.sort_unstable();
         names.dedup();
         names
@@ -90,8 +94,8 @@ impl SelectedProfiles {
 
     /// Returns the profiles' extra node configuration. `ports` is an offset to the default ports.
     /// With `None`, the OS assigns them.
-    pub(super) fn configuration(&self, ports: Option<u16>) -> String {
-        let port = |usual: u16| ports.map_or(0, |offset| usual + offset);
+    pub(super) fn configuration(&self, port_offset: Option<u16>) -> String {
+        let port = |default_port: u16| port_offset.map_or(0, |offset| default_port + offset);
         self.names()
             .iter()
             .map(|name| sections(name, &port))
@@ -114,18 +118,21 @@ impl SelectedProfiles {
         let Some(first) = clients.first() else {
             return Ok(());
         };
-        let until = Instant::now() + APPLY_TIMEOUT;
+
+        let deadline = Instant::now() + APPLY_TIMEOUT;
         for Document {
             kind, name, spec, ..
         } in &self.0
         {
             let path = ["api", "v1", kind.plural(), name.as_str()];
-            let put = put(first, &path, format!(r#"{{"spec":{spec}}}"#), until).await;
+            let put = put(first, &path, format!(r#"{{"spec":{spec}}}"#), deadline).await;
             let revision = put.with_context(|| format!("{kind} {name} is not applied"))?;
             for client in &clients {
-                let is_known =
-                    |found: Value| found.get("revision").and_then(Value::as_u64) >= revision;
-                while !client.get(&path, &[]).await.is_ok_and(is_known) && Instant::now() < until {
+                let is_applied =
+                    |resource: Value| resource.get("revision").and_then(Value::as_u64) >= revision;
+                while !client.get(&path, &[]).await.is_ok_and(is_applied)
+                    && Instant::now() < deadline
+                {
                     sleep(POLL_INTERVAL).await;
                 }
             }
@@ -135,14 +142,19 @@ impl SelectedProfiles {
 }
 
 /// Stores a resource, with retries, and returns its new revision.
-async fn put(client: &Client, path: &[&str], body: String, until: Instant) -> Result<Option<u64>> {
+async fn put(
+    client: &Client,
+    path: &[&str],
+    body: String,
+    deadline: Instant,
+) -> Result<Option<u64>> {
     loop {
         let reply = client
             .request(Method::PUT, path, &[], Some(body.clone()), None)
             .await?;
         match reply.status {
             200 | 201 => return Ok(reply.body.get("revision").and_then(Value::as_u64)),
-            429 | 503 | 504 if Instant::now() < until => sleep(POLL_INTERVAL).await,
+            429 | 503 | 504 if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
             status => bail!(umbel_ctl::commands::failure::CommandError::from_response(
                 status,
                 &reply.body

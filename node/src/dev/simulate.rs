@@ -45,8 +45,8 @@ pub fn start(devices: usize, brokers: &[SocketAddr]) -> JoinSet<()> {
 /// The brokers in the order in which the `n`th device tries them.
 pub(super) fn rotated(brokers: &[SocketAddr], n: usize) -> Vec<SocketAddr> {
     let mut brokers = brokers.to_vec();
-    let mine = n % brokers.len().max(1);
-    brokers.rotate_left(mine);
+    let offset = n % brokers.len().max(1);
+    brokers.rotate_left(offset);
     brokers
 }
 
@@ -59,13 +59,14 @@ async fn run_connection(device: &mut Device, broker: SocketAddr) {
     let publish = |topic: String, body: Value| {
         drop(client.try_publish(topic, QoS::AtLeastOnce, false, body.to_string()));
     };
-    let every = device
+
+    let interval = device
         .sensors
         .as_ref()
         .map_or(REPORT_INTERVAL, |sensors| sensors.interval);
     // Jitter the reports of devices that connected together.
-    let first = time::Instant::now() + every.mul_f64(rand::random());
-    let mut reports = time::interval_at(first, every);
+    let first_report_at = time::Instant::now() + interval.mul_f64(rand::random());
+    let mut reports = time::interval_at(first_report_at, interval);
     reports.set_missed_tick_behavior(time::MissedTickBehavior::Skip);
     let measure = |device: &Device, is_first| {
         let sensors = device.sensors.iter();
@@ -75,10 +76,11 @@ async fn run_connection(device: &mut Device, broker: SocketAddr) {
             publish(topic, body);
         }
     };
+
     // A report tick would cancel a connection attempt in progress.
     let mut is_connected = false;
     loop {
-        let told = tokio::select! {
+        let pending_report = tokio::select! {
             _ = reports.tick(), if is_connected => {
                 measure(device, false);
                 if let Some((topic, body)) = device.firmware.block_request().map(|request| device.address(request)) {
@@ -113,7 +115,7 @@ async fn run_connection(device: &mut Device, broker: SocketAddr) {
                 ClientEvent::Disconnected => return,
             },
         };
-        if let Some(report) = told {
+        if let Some(report) = pending_report {
             publish(device.topic("update"), report);
         }
     }

@@ -27,46 +27,48 @@ enum ReportedState {
 }
 
 /// Polls until the future is dropped, and calls `tell` with each line of output.
-pub(super) async fn watch(members: &mut [Member], mut tell: impl FnMut(&str)) {
+pub(super) async fn watch(members: &mut [Member], mut print: impl FnMut(&str)) {
     let mut is_complete = false;
-    let mut told: BTreeMap<u64, ReportedState> = members
+    let mut reported: BTreeMap<u64, ReportedState> = members
         .iter()
         .map(|m| (m.id, ReportedState::Running))
         .collect();
     loop {
         sleep(POLL_INTERVAL).await;
         for member in members.iter_mut() {
-            if told.get(&member.id) == Some(&ReportedState::Running)
-                && let Ok(Some(ended)) = member.child.try_wait()
+            if reported.get(&member.id) == Some(&ReportedState::Running)
+                && let Ok(Some(status)) = member.child.try_wait()
             {
-                let (line, now) = if ended.code() == Some(REMOVED.into()) {
+                let (line, new_state) = if status.code() == Some(REMOVED.into()) {
                     (format_removed(member.id), ReportedState::Removed)
                 } else {
-                    (gone(member, ended), ReportedState::gone(false))
+                    (gone(member, status), ReportedState::gone(false))
                 };
-                tell(&line);
-                told.insert(member.id, now);
+                print(&line);
+                reported.insert(member.id, new_state);
             }
         }
-        let is_quiet = told
+
+        let is_stable = reported
             .values()
-            .all(|told| matches!(told, ReportedState::Running | ReportedState::Removed));
-        if is_quiet && is_complete {
+            .all(|reported| matches!(reported, ReportedState::Running | ReportedState::Removed));
+        if is_stable && is_complete {
             continue;
         }
-        let Some((nodes, cluster)) = fetch_status(members, &told).await else {
+        let Some((nodes, cluster)) = fetch_status(members, &reported).await else {
             continue;
         };
-        if !is_complete && is_quiet && is_fully_replicated(&cluster) {
+
+        if !is_complete && is_stable && is_fully_replicated(&cluster) {
             is_complete = true;
-            tell(&format_replicated(members, &nodes));
+            print(&format_replicated(members, &nodes));
         }
         for member in members.iter() {
-            let Some(state) = told.get_mut(&member.id) else {
+            let Some(state) = reported.get_mut(&member.id) else {
                 continue;
             };
             if let Some(line) = next_message(state, member.id, &nodes, &cluster) {
-                tell(&line);
+                print(&line);
             }
         }
     }
@@ -83,10 +85,10 @@ impl ReportedState {
 }
 
 /// Formats the message for an exited node, with the command to restart it.
-fn gone(member: &Member, ended: ExitStatus) -> String {
+fn gone(member: &Member, status: ExitStatus) -> String {
     let config = member.config.display();
     format!(
-        "node {} is gone ({ended})\n  start it again: umbel node --config {config}",
+        "node {} is gone ({status})\n  start it again: umbel node --config {config}",
         member.id
     )
 }
@@ -99,7 +101,7 @@ fn is_fully_replicated(cluster: &Value) -> bool {
 /// Formats the message for full replication, with instructions for testing failover.
 fn format_replicated(members: &[Member], nodes: &Value) -> String {
     let last = members.last();
-    let kill = last.map(|last| {
+    let kill_hint = last.map(|last| {
         format!(
             "\n\nTo test failover, kill node {} and watch this output.\n  kill -9 {}\n",
             last.id,
@@ -110,7 +112,7 @@ fn format_replicated(members: &[Member], nodes: &Value) -> String {
         "Every shard has its replicas: {} nodes are one broker. {}{}",
         members.len(),
         owners(nodes),
-        kill.unwrap_or_default()
+        kill_hint.unwrap_or_default()
     )
 }
 
@@ -120,7 +122,7 @@ fn format_removed(id: u64) -> String {
 
 /// Advances a node's reported state and returns the message to print, if any.
 fn next_message(
-    told: &mut ReportedState,
+    reported: &mut ReportedState,
     id: u64,
     nodes: &Value,
     cluster: &Value,
@@ -130,7 +132,8 @@ fn next_message(
     if node(nodes, id).is_none() && !cluster["meta_leader"].is_u64() {
         return None;
     }
-    let (at, is_noticed, is_mended) = match told {
+
+    let (exited_at, is_noticed, is_recovered) = match reported {
         ReportedState::Running | ReportedState::Removed => return None,
         ReportedState::Restarted => {
             let state = node(nodes, id).map(|node| &node["state"]);
@@ -139,7 +142,7 @@ fn next_message(
                 return None;
             }
             let line = format!("node {id} is gone again: it is {state}");
-            *told = if state == "removed" {
+            *reported = if state == "removed" {
                 ReportedState::Removed
             } else {
                 ReportedState::gone(true)
@@ -147,32 +150,35 @@ fn next_message(
             return Some(line);
         },
         ReportedState::Exited {
-            at,
+            at: exited_at,
             is_noticed,
-            is_mended,
-        } => (at, is_noticed, is_mended),
+            is_mended: is_recovered,
+        } => (exited_at, is_noticed, is_recovered),
     };
-    let took = at.elapsed().as_secs_f64();
+
+    let seconds = exited_at.elapsed().as_secs_f64();
     let Some(node) = node(nodes, id) else {
-        *told = ReportedState::Removed;
+        *reported = ReportedState::Removed;
         return Some(format_removed(id));
     };
     let state = node.get("state")?.as_str()?.to_owned();
+
     if is_up(&state) && *is_noticed {
-        *told = ReportedState::Restarted;
+        *reported = ReportedState::Restarted;
         return Some(format!("node {id} is back"));
     }
     if !is_up(&state) && !*is_noticed {
         *is_noticed = true;
         return Some(format!(
-            "  the others noticed after {took:.1} s: it is {state}"
+            "  the others noticed after {seconds:.1} s: it is {state}"
         ));
     }
+
     let is_served = cluster.get("shards_served") == cluster.get("shards");
-    if *is_noticed && !*is_mended && is_served {
-        *is_mended = true;
+    if *is_noticed && !*is_recovered && is_served {
+        *is_recovered = true;
         return Some(format!(
-            "  every shard is served again after {took:.1} s: {}",
+            "  every shard is served again after {seconds:.1} s: {}",
             owners(nodes)
         ));
     }
@@ -186,7 +192,8 @@ fn is_up(state: &str) -> bool {
 /// Formats the number of shards that each node owns.
 fn owners(nodes: &Value) -> String {
     let owner = |node: &Value| {
-        let (id, owned) = (node.get("id")?.as_u64()?, node.get("owned")?.as_u64()?);
+        let id = node.get("id")?.as_u64()?;
+        let owned = node.get("owned")?.as_u64()?;
         (owned > 0).then(|| format!("node {id} owns {owned}"))
     };
     let owners: Vec<_> = items(nodes).filter_map(owner).collect();
@@ -205,16 +212,16 @@ fn items(nodes: &Value) -> impl Iterator<Item = &Value> {
 /// Fetches the node list and cluster status from any running node.
 async fn fetch_status(
     members: &[Member],
-    told: &BTreeMap<u64, ReportedState>,
+    reported: &BTreeMap<u64, ReportedState>,
 ) -> Option<(Value, Value)> {
-    let runs = |member: &&Member| {
-        let told = told.get(&member.id);
+    let is_running = |member: &&Member| {
+        let reported = reported.get(&member.id);
         matches!(
-            told,
+            reported,
             Some(ReportedState::Running | ReportedState::Restarted)
         )
     };
-    for member in members.iter().filter(runs) {
+    for member in members.iter().filter(is_running) {
         let client = member.client().ok()?;
         let nodes = client.get(&["api", "v1", "cluster", "nodes"], &[]).await;
         let cluster = client.get(&["api", "v1", "cluster"], &[]).await;
@@ -232,18 +239,19 @@ mod tests {
     use super::*;
 
     /// Returns the messages printed as successive polls see a node in these states.
-    fn messages_for(told: &mut ReportedState, states: &[Option<&str>]) -> Vec<String> {
-        let looks = states.iter().filter_map(|state| {
+    fn messages_for(reported: &mut ReportedState, states: &[Option<&str>]) -> Vec<String> {
+        let messages = states.iter().filter_map(|state| {
             let items: Vec<_> = state
                 .iter()
                 .map(|s| json!({ "id": 3, "state": s }))
                 .collect();
             let (nodes, cluster) = (json!({ "items": items }), json!({ "meta_leader": 1 }));
-            next_message(told, 3, &nodes, &cluster)
+            next_message(reported, 3, &nodes, &cluster)
         });
-        let first = |line: String| line.lines().next().unwrap_or_default().trim().to_owned();
-        let cut = |line: String| line.split(" after ").next().unwrap_or_default().to_owned();
-        looks.map(first).map(cut).collect()
+        let first_line = |line: String| line.lines().next().unwrap_or_default().trim().to_owned();
+        let strip_duration =
+            |line: String| line.split(" after ").next().unwrap_or_default().to_owned();
+        messages.map(first_line).map(strip_duration).collect()
     }
 
     #[test]

@@ -16,14 +16,14 @@ const fn site(
     name: &'static str,
     region: &'static str,
     time_zone: &'static str,
-    at: (f64, f64),
+    position: (f64, f64),
 ) -> Site {
     Site {
         name,
         region,
         time_zone,
-        lat: at.0,
-        lng: at.1,
+        lat: position.0,
+        lng: position.1,
     }
 }
 
@@ -144,8 +144,9 @@ impl Site {
 impl Profile {
     /// Creates the profile for a 1-based device number.
     pub(super) fn for_number(number: usize) -> Self {
-        let sites = SITES.len() - usize::from(number <= ALWAYS_HEALTHY_DEVICES);
-        let site = SITES.get((number - 1) % sites).unwrap_or(&OUTAGE_SITE);
+        let site_count = SITES.len() - usize::from(number <= ALWAYS_HEALTHY_DEVICES);
+        let site = SITES.get((number - 1) % site_count).unwrap_or(&OUTAGE_SITE);
+
         let fault = match number % 120 {
             _ if *site == OUTAGE_SITE => Some(Fault::Outage),
             21 => Some(Fault::Flaps),
@@ -160,6 +161,7 @@ impl Profile {
             4 => Model::Door,
             _ => Model::Tracker,
         };
+
         Self {
             number,
             model,
@@ -170,9 +172,9 @@ impl Profile {
 
     /// Returns the registry attributes that an operator would set.
     pub(super) fn record(&self) -> Value {
-        let stands = !matches!(self.model, Model::Door | Model::Tracker);
+        let is_stationary = !matches!(self.model, Model::Door | Model::Tracker);
         let mut location = json!({ "zone": ZONES.get(self.number / 7 % ZONES.len()) });
-        if let Some(location) = location.as_object_mut().filter(|_| stands) {
+        if let Some(location) = location.as_object_mut().filter(|_| is_stationary) {
             location.insert("gps".to_owned(), self.position(0.0));
         }
         json!({
@@ -197,8 +199,8 @@ impl Profile {
     /// distributed modulo 1.
     pub(super) fn fraction(&self, irrational: f64) -> f64 {
         // Gives the devices of a site consecutive indexes.
-        let place = self.number / SITES.len() + self.number % SITES.len() * 1_000;
-        (f64::from(u32::try_from(place).unwrap_or_default()) * irrational).fract()
+        let index = self.number / SITES.len() + self.number % SITES.len() * 1_000;
+        (f64::from(u32::try_from(index).unwrap_or_default()) * irrational).fract()
     }
 
     /// Returns the position after moving `travelled` radians around the site.

@@ -56,18 +56,21 @@ pub(super) async fn run_demo(devices: usize, api: SocketAddr, brokers: Vec<Socke
     let Ok(client) = Client::new(&format!("http://{api}")).map(Arc::new) else {
         return;
     };
+
     raise_open_files();
     Box::pin(create_catalog(&client)).await;
 
     let interval = Duration::from_secs((devices / REPORTS_PER_SECOND) as u64);
     let interval = interval.max(simulate::REPORT_INTERVAL);
     let (uplink, has_uplink) = watch::channel(true);
-    let turns = Arc::new(Semaphore::new(REGISTRATION_CONCURRENCY));
+    let permits = Arc::new(Semaphore::new(REGISTRATION_CONCURRENCY));
     let (created, new_devices) = mpsc::channel(DEVICES_WITH_HISTORY);
     let mut tasks = JoinSet::new();
+
     for profile in (1..=devices).map(Profile::for_number) {
-        let turn = Arc::clone(&turns).acquire_owned().await;
-        let (client, has_uplink) = (Arc::clone(&client), has_uplink.clone());
+        let permit = Arc::clone(&permits).acquire_owned().await;
+        let client = Arc::clone(&client);
+        let has_uplink = has_uplink.clone();
         let brokers = simulate::rotated(&brokers, profile.number);
         let created = created.clone();
         tasks.spawn(async move {
@@ -79,7 +82,7 @@ pub(super) async fn run_demo(devices: usize, api: SocketAddr, brokers: Vec<Socke
             {
                 created.send(profile).await.unwrap_or_default();
             }
-            drop(turn);
+            drop(permit);
             let device = Device::with_sensors(id, Sensors::new(profile, interval));
             Box::pin(run_device(device, profile.fault, &brokers, has_uplink)).await;
         });
@@ -91,6 +94,7 @@ pub(super) async fn run_demo(devices: usize, api: SocketAddr, brokers: Vec<Socke
     )));
     let bridge_client = Arc::clone(&client);
     tasks.spawn(async move { Box::pin(zigbee::run_bridge(&bridge_client, &brokers)).await });
+
     tokio::join!(
         sleep(FIRST_OUTAGE_AFTER),
         Box::pin(upload_firmware(&client)),
@@ -171,10 +175,10 @@ async fn run_device(
         },
         Some(Fault::Outage) => {
             while has_uplink.wait_for(|is_up| *is_up).await.is_ok() {
-                let lost = async { drop(has_uplink.wait_for(|is_up| !is_up).await) };
+                let uplink_lost = async { drop(has_uplink.wait_for(|is_up| !is_up).await) };
                 tokio::select! {
                     () = device.run(brokers) => {},
-                    () = lost => {},
+                    () = uplink_lost => {},
                 }
             }
         },
@@ -241,6 +245,7 @@ async fn upload_firmware(client: &Client) {
         ("sha256", umbel_pki::sha256_hex(&file)),
         ("device_types", "thermostat".to_owned()),
     ];
+
     for attempt in 1..=UPLOAD_ATTEMPTS {
         match client.upload(&path, &query, file.clone().into()).await {
             Ok(_) => return,
@@ -255,11 +260,11 @@ async fn upload_firmware(client: &Client) {
 /// Registers a device's attributes unless it already has a site. Returns whether the device is new.
 async fn register(client: &Client, id: &str, profile: &Profile) -> bool {
     let path = ["api", "v1", "devices", id];
-    let known = request_with_retry(client, Method::GET, &path, None).await;
-    if known.status == 404 || known.body.get("site").is_none_or(Value::is_null) {
+    let existing = request_with_retry(client, Method::GET, &path, None).await;
+    if existing.status == 404 || existing.body.get("site").is_none_or(Value::is_null) {
         request_with_retry(client, Method::PUT, &path, Some(&profile.record())).await;
     }
-    known.status == 404
+    existing.status == 404
 }
 
 /// Retries until the node can respond, since shards are still getting their owners and replicas.

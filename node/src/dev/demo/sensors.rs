@@ -50,9 +50,9 @@ impl Sensors {
             format!("umbel/devices/{device}/telemetry"),
             telemetry(&self.profile, self.phase()),
         )];
-        let moves = self.profile.model == Model::Tracker;
-        if is_first || moves {
-            let location = moves.then(|| json!({ "gps": self.profile.position(self.phase()) }));
+        let is_mobile = self.profile.model == Model::Tracker;
+        if is_first || is_mobile {
+            let location = is_mobile.then(|| json!({ "gps": self.profile.position(self.phase()) }));
             let reported = json!({ "firmware_version": firmware, "location": location });
             messages.push((
                 format!("$aws/things/{device}/shadow/name/registration/update"),
@@ -86,7 +86,8 @@ fn telemetry(profile: &Profile, phase: f64) -> Value {
         let value = middle + swing * (wave + own - 0.5 + rand::random_range(-0.15..0.15));
         (value * 10.0).round() / 10.0
     };
-    let (temperature, rssi) = (around(21.0, 2.5), around(-64.0, 6.0));
+    let temperature = around(21.0, 2.5);
+    let rssi = around(-64.0, 6.0);
     match profile.model {
         Model::Thermostat => {
             json!({ "temperature": temperature, "humidity": around(45.0, -8.0), "rssi": rssi })

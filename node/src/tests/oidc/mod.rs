@@ -288,44 +288,52 @@ async fn oidc_login_creates_a_user_and_updates_its_roles() {
 async fn invalid_or_replayed_logins_are_rejected() {
     let provider = Provider::start(Key::curve()).await;
     provider.state.lock().person = anna(&json!(["admins"]));
-    let house = Box::pin(Fixture::start(&provider.issuer)).await;
-    for (lie, why) in [
+    let fixture = Box::pin(Fixture::start(&provider.issuer)).await;
+
+    for (fault, expected) in [
         (TokenFault::Nonce, "another login"),
         (TokenFault::Audience, "another client"),
         (TokenFault::Expired, "expired"),
         (TokenFault::ForeignKey, "signature"),
     ] {
-        provider.state.lock().lie = lie;
-        let mut browser = house.browser();
+        provider.state.lock().lie = fault;
+        let mut browser = fixture.browser();
         let refused = browser.log_in().await;
         assert_eq!(
             refused.status,
             StatusCode::UNAUTHORIZED,
-            "{lie:?}: {refused:?}"
+            "{fault:?}: {refused:?}"
         );
-        assert!(refused.detail().contains(why), "{refused:?}");
-        assert_eq!(browser.cookies.len(), 0, "{lie:?}");
+        assert!(refused.detail().contains(expected), "{refused:?}");
+        assert_eq!(browser.cookies.len(), 0, "{fault:?}");
     }
     provider.state.lock().lie = TokenFault::Nothing;
 
     // The callback fails in another browser, and when replayed with the original cookie.
-    let mut browser = house.browser();
-    let back = browser.visit_provider().await;
-    let begun = browser.cookies.clone();
-    let mut other = house.browser();
+    let mut browser = fixture.browser();
+    let callback = browser.visit_provider().await;
+    let original_cookies = browser.cookies.clone();
+    let mut other = fixture.browser();
     other.visit_provider().await;
-    for browser in [&mut house.browser(), &mut other] {
-        assert_eq!(browser.get(&back).await.status, StatusCode::UNAUTHORIZED);
+    for browser in [&mut fixture.browser(), &mut other] {
+        assert_eq!(
+            browser.get(&callback).await.status,
+            StatusCode::UNAUTHORIZED
+        );
     }
-    assert_eq!(browser.get(&back).await.status, StatusCode::OK);
-    assert_eq!(browser.get(&back).await.status, StatusCode::UNAUTHORIZED);
-    browser.cookies = begun;
-    let replayed = browser.get(&back).await;
+
+    assert_eq!(browser.get(&callback).await.status, StatusCode::OK);
+    assert_eq!(
+        browser.get(&callback).await.status,
+        StatusCode::UNAUTHORIZED
+    );
+    browser.cookies = original_cookies;
+    let replayed = browser.get(&callback).await;
     assert_eq!(replayed.status, StatusCode::UNAUTHORIZED, "{replayed:?}");
     assert_eq!(browser.cookies.len(), 0);
 
     // Authenticated users who may not log in.
-    for (person, why) in [
+    for (person, expected) in [
         (anna(&json!(["others"])), "none of your groups"),
         (
             json!({ "sub": "1", "preferred_username": "anna" }),
@@ -345,18 +353,18 @@ async fn invalid_or_replayed_logins_are_rejected() {
             state.more = json!({ "sub": person["sub"] });
             state.person = person;
         }
-        let refused = house.browser().log_in().await;
+        let refused = fixture.browser().log_in().await;
         assert_eq!(refused.status, StatusCode::FORBIDDEN, "{refused:?}");
-        assert!(refused.detail().contains(why), "{refused:?}");
+        assert!(refused.detail().contains(expected), "{refused:?}");
     }
-    house.wait_for_audit_entry("admin", 403).await;
+    fixture.wait_for_audit_entry("admin", 403).await;
 
-    let elsewhere = house
+    let foreign_redirect = fixture
         .browser()
         .get("/api/v1/login/oidc?return_to=//evil.example")
         .await;
-    assert_eq!(elsewhere.status, StatusCode::BAD_REQUEST);
-    house.stop().await;
+    assert_eq!(foreign_redirect.status, StatusCode::BAD_REQUEST);
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -364,33 +372,40 @@ async fn provider_outage_is_reported_and_password_login_still_works() {
     let provider = Provider::start(Key::curve()).await;
     provider.state.lock().person = anna(&json!(["admins"]));
     let issuer = provider.issuer.clone();
-    let house = Box::pin(Fixture::start(&issuer)).await;
-    let mut browser = house.browser();
-    let sent = browser.get("/api/v1/login/oidc").await;
-    let (_, query) = sent.location.split_once('?').expect("a query");
-    let back = format!(
+    let fixture = Box::pin(Fixture::start(&issuer)).await;
+
+    let mut browser = fixture.browser();
+    let redirect = browser.get("/api/v1/login/oidc").await;
+    let (_, query) = redirect.location.split_once('?').expect("a query");
+    let callback = format!(
         "/api/v1/login/oidc/callback?code=1&state={}",
         fields(query)["state"]
     );
+
     provider.stop().await;
-    for path in ["/api/v1/login/oidc", &back] {
-        let away = browser.get(path).await;
-        assert_eq!(away.status, StatusCode::BAD_GATEWAY, "{away:?}");
-        let why = away.detail();
-        assert!(why.contains(&issuer) && why.contains("refused"), "{why}");
+    for path in ["/api/v1/login/oidc", &callback] {
+        let response = browser.get(path).await;
+        assert_eq!(response.status, StatusCode::BAD_GATEWAY, "{response:?}");
+        let detail = response.detail();
+        assert!(
+            detail.contains(&issuer) && detail.contains("refused"),
+            "{detail}"
+        );
     }
-    let password = std::fs::read_to_string(house.folder.path().join("password"));
+
+    let password = std::fs::read_to_string(fixture.folder.path().join("password"));
     let password = password.expect("the first user's password");
     let login = json!({ "name": "admin", "password": password.trim() }).to_string();
-    let come = browser.send(Method::POST, "/api/v1/login", login).await;
-    assert_eq!(come.status, StatusCode::OK, "{come:?}");
+    let logged_in = browser.send(Method::POST, "/api/v1/login", login).await;
+    assert_eq!(logged_in.status, StatusCode::OK, "{logged_in:?}");
+
     let wrong = json!({ "name": "admin", "password": "wrong" }).to_string();
-    let mut stranger = house.browser();
+    let mut stranger = fixture.browser();
     stranger.send(Method::POST, "/api/v1/login", wrong).await;
     let unknown = json!({ "name": "correct-horse", "password": "x" }).to_string();
     stranger.send(Method::POST, "/api/v1/login", unknown).await;
-    for (by, status) in [("admin", 200), ("admin", 401), ("anonymous", 401)] {
-        house.wait_for_audit_entry(by, status).await;
+    for (actor, status) in [("admin", 200), ("admin", 401), ("anonymous", 401)] {
+        fixture.wait_for_audit_entry(actor, status).await;
     }
-    house.stop().await;
+    fixture.stop().await;
 }
