@@ -36,10 +36,10 @@ pub(crate) fn start() -> io::Result<()> {
         due: Instant::now(),
         longest: Duration::ZERO,
     }));
-    let ticking = Arc::clone(&probe);
+    let task_probe = Arc::clone(&probe);
     tokio::spawn(async move {
         loop {
-            ticking.lock().record_tick();
+            task_probe.lock().record_tick();
             sleep(INTERVAL).await;
         }
     });

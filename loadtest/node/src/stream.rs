@@ -81,8 +81,8 @@ impl AsyncRead for MemoryStream {
         }
 
         let count = inbox.bytes.len().min(buffer.remaining());
-        let (read, rest) = inbox.bytes.split_at(count);
-        buffer.put_slice(read);
+        let (chunk, rest) = inbox.bytes.split_at(count);
+        buffer.put_slice(chunk);
         inbox.bytes = rest.to_vec();
         Poll::Ready(Ok(()))
     }

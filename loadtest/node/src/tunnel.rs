@@ -72,6 +72,7 @@ impl Demultiplexer {
             self.inboxes.resize(index + 1, None);
         }
         let slot = self.inboxes.get_mut(index)?;
+
         match frame {
             Frame::Open if slot.is_some() || !self.acceptor.has_room() => None,
             Frame::Open => {
@@ -101,6 +102,7 @@ impl Outbox {
             bytes: Mutex::new(Some(Vec::new())),
             has_room: Condvar::new(),
         });
+
         let outbox = Arc::clone(&this);
         start_thread(move || {
             let mut batch = Vec::new();
@@ -113,6 +115,7 @@ impl Outbox {
             outbox.close();
             Ok(())
         })?;
+
         Ok(this)
     }
 
