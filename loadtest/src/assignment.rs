@@ -90,15 +90,15 @@ pub(crate) enum Cue {
 const SILENCE_OFFSET: f64 = 0.25;
 
 /// Returns whether the `nth` device goes silent, in a fleet without other special roles.
-pub(crate) fn falls_silent(nth: u32, share: f64) -> bool {
-    is_in_share(nth, share, SILENCE_OFFSET)
+pub(crate) fn falls_silent(index: u32, share: f64) -> bool {
+    is_in_share(index, share, SILENCE_OFFSET)
 }
 
 /// Selects an evenly spaced share of a fleet.
-fn is_in_share(nth: u32, share: f64, offset: f64) -> bool {
-    let chosen_before = |nth: f64| (nth * share + offset).floor();
-    let nth = f64::from(nth);
-    chosen_before(nth + 1.0) > chosen_before(nth)
+fn is_in_share(index: u32, share: f64, offset: f64) -> bool {
+    let chosen_before = |index: f64| (index * share + offset).floor();
+    let index = f64::from(index);
+    chosen_before(index + 1.0) > chosen_before(index)
 }
 
 impl Assignment {
@@ -117,8 +117,8 @@ impl Assignment {
     /// Returns whether a device idles and then goes silent.
     pub(crate) fn is_silenced(&self, device: u32) -> bool {
         let share = self.shape.silence.as_ref().map(|silence| silence.share);
-        let is_free = !self.is_flapping(device) && !self.is_slow(device);
-        is_free && self.is_chosen(device, share, SILENCE_OFFSET)
+        let has_no_role = !self.is_flapping(device) && !self.is_slow(device);
+        has_no_role && self.is_chosen(device, share, SILENCE_OFFSET)
     }
 
     /// Returns whether a device has no special role.
@@ -134,8 +134,9 @@ impl Assignment {
 
     pub(crate) fn is_persistent(&self, device: u32) -> bool {
         // The shift gives the roles of every hundredth device both kinds of session.
-        let nth = self.worker + device * self.workers;
-        device < self.devices() && is_in_share(nth + nth / 100, self.shape.session.persistent, 0.0)
+        let index = self.worker + device * self.workers;
+        device < self.devices()
+            && is_in_share(index + index / 100, self.shape.session.persistent, 0.0)
     }
 
     pub(crate) fn receives_broadcast(&self, device: u32) -> bool {

@@ -29,9 +29,9 @@ impl Backoff {
 
     /// Counts a failure and returns the delay.
     pub(crate) fn after_failure(&mut self) -> Duration {
-        let pause = jittered_delay(self.0);
+        let delay = jittered_delay(self.0);
         self.0 += 1;
-        pause
+        delay
     }
 
     /// Resets the backoff.

@@ -77,6 +77,7 @@ impl Client {
         socket.bind(source)?;
         let tcp = socket.connect(target.address).await?;
         tcp.set_nodelay(true)?;
+
         let stream = match &target.tls {
             None => Stream::Plain(tcp),
             Some((config, name)) => {
@@ -89,6 +90,7 @@ impl Client {
             inbound: BytesMut::new(),
             next_id: 1,
         };
+
         client.send(|out| connect.write(out)).await?;
         match client.next().await? {
             Packet::ConnAck(ack)
@@ -184,6 +186,7 @@ impl Client {
                 Err(e) => Err(e.into()),
             };
         }
+
         match self.stream.io().read_buf(&mut self.inbound).await? {
             0 => bail!("connection closed by the server"),
             _ => Ok(()),

@@ -77,51 +77,59 @@ struct EnrollmentClient {
 pub(crate) async fn run(args: EnrolArgs) -> Result<()> {
     let folder = WorkDir::at(args.folder.as_deref())?;
     let program = sibling_program("umbel", args.umbel.as_deref())?;
-    let (node, door) = start(&program, &folder.subdir("enrol")?)?;
-    let door = Arc::new(door);
+    let (node, client) = start(&program, &folder.subdir("enrol")?)?;
+    let client = Arc::new(client);
+
     // An imported CA takes effect after a short delay.
-    let began = Instant::now();
-    while let Err(error) = door.enrol("first").await {
-        ensure!(began.elapsed() < ENROLL_TIMEOUT, "{error:#}");
+    let started_at = Instant::now();
+    while let Err(error) = client.enrol("first").await {
+        ensure!(started_at.elapsed() < ENROLL_TIMEOUT, "{error:#}");
         sleep(RETRY_DELAY).await;
     }
-    let (before, began) = (usage(node.id())?, Instant::now());
-    let mut latencies = enroll_all(&door, args.devices, args.at_once).await?;
-    let (seconds, after) = (began.elapsed().as_secs_f64(), usage(node.id())?);
+
+    let before = usage(node.id())?;
+    let started_at = Instant::now();
+    let mut latencies = enroll_all(&client, args.devices, args.at_once).await?;
+    let seconds = started_at.elapsed().as_secs_f64();
+    let after = usage(node.id())?;
+
     latencies.sort_unstable();
-    let at = |part: usize| {
-        let found = latencies.get(latencies.len() * part / 100);
-        found.or_else(|| latencies.last()).map_or(0.0, milliseconds)
+    let percentile = |percent: usize| {
+        let latency = latencies.get(latencies.len() * percent / 100);
+        latency
+            .or_else(|| latencies.last())
+            .map_or(0.0, milliseconds)
     };
     let count = latencies.len();
     let cpu = after.cpu.saturating_sub(before.cpu);
-    let enrolled = EnrollmentReport {
+    let report = EnrollmentReport {
         devices: count,
         at_once: args.at_once,
         a_second: count as f64 / seconds,
-        p50_ms: at(50),
-        p99_ms: at(99),
+        p50_ms: percentile(50),
+        p99_ms: percentile(99),
         cpu_ms_each: milliseconds(&cpu) / count.max(1) as f64,
     };
+
     println!(
         "{count} devices, {} at a time: {:.0} enrolments/s, p50 {:.1} ms, p99 {:.1} ms, {:.2} ms of CPU each",
-        args.at_once, enrolled.a_second, enrolled.p50_ms, enrolled.p99_ms, enrolled.cpu_ms_each
+        args.at_once, report.a_second, report.p50_ms, report.p99_ms, report.cpu_ms_each
     );
     if let Some(path) = &args.json {
-        std::fs::write(path, serde_json::to_vec_pretty(&enrolled)?)
+        std::fs::write(path, serde_json::to_vec_pretty(&report)?)
             .with_context(|| path.display().to_string())?;
     }
     Ok(())
 }
 
-fn milliseconds(span: &Duration) -> f64 {
-    span.as_secs_f64() * 1000.0
+fn milliseconds(duration: &Duration) -> f64 {
+    duration.as_secs_f64() * 1000.0
 }
 
 /// Starts a node that provisions clients with a factory bootstrap certificate.
 fn start(program: &Path, folder: &Path) -> Result<(Process, EnrollmentClient)> {
-    let at = |name: &str| folder.join(name).display().to_string();
-    let folders = [at("ca"), at("factory")];
+    let path = |name: &str| folder.join(name).display().to_string();
+    let folders = [path("ca"), path("factory")];
     let [ca, factory] = folders.each_ref().map(String::as_str);
     // Lift the rate limit: it applies per caller, and all requests use one certificate.
     let config = format!(
@@ -129,20 +137,22 @@ fn start(program: &Path, folder: &Path) -> Result<(Process, EnrollmentClient)> {
          [tls]\nca = \"{ca}/ca.pem\"\ncertificate = \"{ca}/server.pem\"\nkey = \"{ca}/server.key\"\n\
          [api]\nbind = \"127.0.0.1:0\"\nrequests_per_minute = {}\n\
          [[listener]]\nname = \"mqtts\"\nkind = \"tls\"\nbind = \"127.0.0.1:0\"\nidentity = \"certificate\"\n",
-        at("data"),
+        path("data"),
         u32::MAX
     );
     let launcher = Launcher::new(program, folder, &config)?;
+
     let run = |arguments: &[&str]| -> Result<()> {
-        let done = launcher.run(&[&["ca", "--dir"][..], arguments].concat())?;
-        let told = done.error.trim();
-        ensure!(done.code == Some(0), "umbel ca {arguments:?}: {told}");
+        let output = launcher.run(&[&["ca", "--dir"][..], arguments].concat())?;
+        let stderr = output.error.trim();
+        ensure!(output.code == Some(0), "umbel ca {arguments:?}: {stderr}");
         Ok(())
     };
     run(&[ca, "init"])?;
     run(&[ca, "server", "localhost", "127.0.0.1"])?;
     run(&[factory, "init", "--name", "Factory"])?;
     run(&[factory, "issue", "batch", "--out", factory])?;
+
     let node = launcher.start()?;
     let server = format!("http://{}", node.at("http")?);
     run(&[
@@ -153,38 +163,41 @@ fn start(program: &Path, folder: &Path) -> Result<(Process, EnrollmentClient)> {
         "--server",
         &server,
     ])?;
-    let identity = [at("factory/batch.pem"), at("factory/batch.key")].map(PathBuf::from);
+
+    let identity = [path("factory/batch.pem"), path("factory/batch.key")].map(PathBuf::from);
     let [certificate, key] = &identity;
     let tls = client_config(&folder.join("ca/ca.pem"), Some((certificate, key)))?;
     let mut tls = ClientConfig::clone(&tls);
     // A new device has no TLS session to resume.
     tls.resumption = Resumption::disabled();
+
     let address = node.at("api")?;
-    let door = EnrollmentClient {
+    let client = EnrollmentClient {
         address,
         tls: Arc::new(tls),
         request: request()?,
     };
-    Ok((node, door))
+    Ok((node, client))
 }
 
 /// Creates one CSR for all devices. That costs the node the same, and saves key generation here.
 fn request() -> Result<String> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    let request = CertificateParams::default().serialize_request(&key)?;
-    Ok(request.pem()?)
+    let csr = CertificateParams::default().serialize_request(&key)?;
+    Ok(csr.pem()?)
 }
 
 /// Enrolls devices with a concurrency of `at_once`, and returns the latencies.
 async fn enroll_all(
-    door: &Arc<EnrollmentClient>,
+    client: &Arc<EnrollmentClient>,
     devices: usize,
-    at_once: usize,
+    concurrency: usize,
 ) -> Result<Vec<Duration>> {
     let next = Arc::new(AtomicUsize::new(0));
     let mut tasks = JoinSet::new();
-    for _ in 0..at_once.max(1) {
-        let (door, next) = (Arc::clone(door), Arc::clone(&next));
+    for _ in 0..concurrency.max(1) {
+        let client = Arc::clone(client);
+        let next = Arc::clone(&next);
         tasks.spawn(async move {
             let mut latencies = Vec::new();
             loop {
@@ -192,15 +205,16 @@ async fn enroll_all(
                 if n >= devices {
                     return Ok::<_, anyhow::Error>(latencies);
                 }
-                let began = Instant::now();
-                door.enrol(&format!("device-{n}")).await?;
-                latencies.push(began.elapsed());
+                let started_at = Instant::now();
+                client.enrol(&format!("device-{n}")).await?;
+                latencies.push(started_at.elapsed());
             }
         });
     }
+
     let mut latencies = Vec::with_capacity(devices);
-    while let Some(done) = tasks.join_next().await {
-        latencies.extend(done??);
+    while let Some(result) = tasks.join_next().await {
+        latencies.extend(result??);
     }
     Ok(latencies)
 }
@@ -208,10 +222,14 @@ async fn enroll_all(
 impl EnrollmentClient {
     /// Requests a certificate for one device.
     async fn enrol(&self, device: &str) -> Result<()> {
-        let answer = timeout(ENROLL_TIMEOUT, self.send_request(device)).await;
-        let answer = answer.with_context(|| format!("{device}: no answer in time"))??;
-        let is_made = answer.starts_with(b"HTTP/1.1 201");
-        ensure!(is_made, "{device}: {}", String::from_utf8_lossy(&answer));
+        let response = timeout(ENROLL_TIMEOUT, self.send_request(device)).await;
+        let response = response.with_context(|| format!("{device}: no answer in time"))??;
+        let is_created = response.starts_with(b"HTTP/1.1 201");
+        ensure!(
+            is_created,
+            "{device}: {}",
+            String::from_utf8_lossy(&response)
+        );
         Ok(())
     }
 
@@ -222,14 +240,16 @@ impl EnrollmentClient {
              Content-Length: {}\r\nConnection: close\r\n\r\n{body}",
             body.len()
         );
+
         let tcp = TcpStream::connect(self.address).await?;
         tcp.set_nodelay(true)?;
         let name = ServerName::try_from("localhost")?;
         let connector = TlsConnector::from(Arc::clone(&self.tls));
         let mut stream = connector.connect(name, tcp).await?;
+
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = Vec::with_capacity(RESPONSE_BYTES);
-        stream.read_to_end(&mut answer).await?;
-        Ok(answer)
+        let mut response = Vec::with_capacity(RESPONSE_BYTES);
+        stream.read_to_end(&mut response).await?;
+        Ok(response)
     }
 }

@@ -61,10 +61,11 @@ pub(crate) struct WorkerPlan {
 /// Divides the fleet among workers. The error names the exceeded limit.
 pub(crate) fn divide(shape: &Shape, server: &Server) -> Result<WorkerPlan> {
     if !server.in_memory.is_empty() {
-        let each = IN_MEMORY_BYTES + server.tls.as_ref().map_or(0, |_| 2 * TLS_BYTES);
-        let text = check_memory(shape.devices.into(), each, available_memory()?)?;
+        let bytes_per_device = IN_MEMORY_BYTES + server.tls.as_ref().map_or(0, |_| 2 * TLS_BYTES);
+        let text = check_memory(shape.devices.into(), bytes_per_device, available_memory()?)?;
         return Ok(WorkerPlan { workers: 1, text });
     }
+
     // Devices that never retry model arrivals, of which the server may reject most.
     let must_all_connect = shape.connection.retry != RetryPolicy::Never;
     let files = "/proc/sys/fs/file-nr";
@@ -83,19 +84,19 @@ pub(crate) fn divide(shape: &Shape, server: &Server) -> Result<WorkerPlan> {
 
 /// Checks the limits for nodes that will be started locally. `all` is the total number of
 /// connections, and `most` is the maximum in one process, whether client or node.
-pub(crate) fn check(all: usize, most: usize) -> Result<()> {
+pub(crate) fn check(total: usize, per_process: usize) -> Result<()> {
     let files = raise_files()?;
     ensure!(
-        most as u64 + OTHER_FILES <= files,
-        "open files: a process may open {files}, {most} connections need one each; raise `ulimit -Hn`"
+        per_process as u64 + OTHER_FILES <= files,
+        "open files: a process may open {files}, {per_process} connections need one each; raise `ulimit -Hn`"
     );
-    check_memory(all as u64, LOCAL_BYTES, available_memory()?).map(drop)
+    check_memory(total as u64, LOCAL_BYTES, available_memory()?).map(drop)
 }
 
 /// Checks that TLS connections with both ends on this machine fit in memory.
 pub(crate) fn check_local_tls(connections: u64) -> Result<()> {
-    let each = LOCAL_BYTES + 2 * TLS_BYTES;
-    check_memory(connections, each, available_memory()?).map(drop)
+    let bytes_per_connection = LOCAL_BYTES + 2 * TLS_BYTES;
+    check_memory(connections, bytes_per_connection, available_memory()?).map(drop)
 }
 
 /// Raises the open-file limit of this process and its children, and returns it.
@@ -110,14 +111,15 @@ pub(crate) fn raise_files() -> Result<u64> {
 }
 
 /// Checks that the connections fit in memory, and describes their usage.
-fn check_memory(connections: u64, each: u64, available: u64) -> Result<String> {
-    let (needed, memory) = (connections * each, available / 100 * MEMORY_PERCENT);
+fn check_memory(connections: u64, bytes_per_connection: u64, available: u64) -> Result<String> {
+    let needed = connections * bytes_per_connection;
+    let memory = available / 100 * MEMORY_PERCENT;
     ensure!(
         needed <= memory,
         "memory: {connections} connections take {} MiB, {} MiB are available: at most {}",
         needed >> 20,
         memory >> 20,
-        memory / each
+        memory / bytes_per_connection
     );
     Ok(format!(
         "{} of {} MiB of memory",
@@ -128,8 +130,8 @@ fn check_memory(connections: u64, each: u64, available: u64) -> Result<String> {
 
 impl MachineLimits {
     fn divide(self, devices: u64, server: &Server) -> Result<WorkerPlan> {
-        let is_here = is_local(server);
-        let ends = if is_here { 2 } else { 1 };
+        let is_local_server = is_local(server);
+        let ends = if is_local_server { 2 } else { 1 };
 
         let per_worker = self.files.min(PER_WORKER).saturating_sub(OTHER_FILES);
         ensure!(
@@ -144,6 +146,7 @@ impl MachineLimits {
             self.files,
             WORKERS_MAX * per_worker
         );
+
         ensure!(
             devices * ends <= self.system_files,
             "open files: the system has {} left, {devices} devices need {}; raise fs.file-max",
@@ -157,7 +160,8 @@ impl MachineLimits {
                  start it with a higher limit (`ulimit -n`, LimitNOFILE of systemd)"
             );
         }
-        let ports = if is_here {
+
+        let ports = if is_local_server {
             ensure!(
                 self.ports >= 2 * u64::from(CLIENTS_PER_ADDRESS),
                 "ports: {} for each address are too few; widen net.ipv4.ip_local_port_range",
@@ -165,19 +169,25 @@ impl MachineLimits {
             );
             "from many addresses of 127.0.0.0/8".to_owned()
         } else {
-            let all = self.ports * server.addresses.len() as u64;
+            let total_ports = self.ports * server.addresses.len() as u64;
             ensure!(
-                devices <= all,
-                "ports: this machine has {all} towards the server, {devices} devices need one each; \
+                devices <= total_ports,
+                "ports: this machine has {total_ports} towards the server, {devices} devices need one each; \
                  widen net.ipv4.ip_local_port_range or name more addresses of the server"
             );
-            format!("{all} ports")
+            format!("{total_ports} ports")
         };
+
         let tls = if server.tls.is_some() { TLS_BYTES } else { 0 };
-        let own = KERNEL_BYTES + OWN_BYTES + tls;
-        let servers = KERNEL_BYTES + SERVER_BYTES + tls;
-        let each = if is_here { own + servers } else { own };
-        let memory = check_memory(devices, each, self.memory)?;
+        let client_bytes = KERNEL_BYTES + OWN_BYTES + tls;
+        let server_bytes = KERNEL_BYTES + SERVER_BYTES + tls;
+        let bytes_per_device = if is_local_server {
+            client_bytes + server_bytes
+        } else {
+            client_bytes
+        };
+        let memory = check_memory(devices, bytes_per_device, self.memory)?;
+
         Ok(WorkerPlan {
             workers: u32::try_from(workers)?,
             text: format!(
@@ -189,7 +199,10 @@ impl MachineLimits {
 }
 
 fn is_local(server: &Server) -> bool {
-    server.addresses.iter().all(|one| one.ip().is_loopback())
+    server
+        .addresses
+        .iter()
+        .all(|address| address.ip().is_loopback())
 }
 
 pub(crate) fn available_memory() -> Result<u64> {
@@ -205,8 +218,8 @@ pub(crate) fn available_memory() -> Result<u64> {
 /// Reads the `nth` number from a `/proc` file.
 fn number(path: &str, nth: usize) -> Result<u64> {
     let text = fs::read_to_string(path).context(path.to_owned())?;
-    let word = text.split_whitespace().nth(nth).context(path.to_owned())?;
-    word.parse().context(path.to_owned())
+    let field = text.split_whitespace().nth(nth).context(path.to_owned())?;
+    field.parse().context(path.to_owned())
 }
 
 #[cfg(test)]

@@ -110,6 +110,7 @@ fn main() -> Result<ExitCode> {
         worker::run()?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let runtime = tokio::runtime::Runtime::new()?;
     runtime.block_on(async {
         match command {
@@ -125,7 +126,7 @@ fn main() -> Result<ExitCode> {
             Command::Faces(args) => faces::run(args).await?,
             Command::Controllers(args) => until_interrupted(controllers::run(args)).await?,
             Command::Shapes { name } => shape::show(name.as_deref())?,
-            Command::Cluster(verb) => until_interrupted(cluster::run(verb)).await?,
+            Command::Cluster(subcommand) => until_interrupted(cluster::run(subcommand)).await?,
             Command::Worker => {},
         }
         Ok(ExitCode::SUCCESS)

@@ -12,14 +12,16 @@ pub(crate) fn reports(metrics: u32) -> Vec<String> {
         let mut text = String::from("{");
         for metric in 0..metrics as usize {
             let hundredths = 1000 * metric + variant * (metric + 7) % 50;
-            let (whole, rest) = (hundredths / 100, hundredths % 100);
-            write!(text, r#""sensor_{metric:02}":{whole}.{rest:02},"#)
+            let integer = hundredths / 100;
+            let rest = hundredths % 100;
+            write!(text, r#""sensor_{metric:02}":{integer}.{rest:02},"#)
                 .expect("writing to a String cannot fail");
         }
         while text.len() + 40 < PAYLOAD_BYTES {
             write!(text, r#""label_{}":"operational","#, text.len())
                 .expect("writing to a String cannot fail");
         }
+
         let rest = PAYLOAD_BYTES.saturating_sub(text.len() + 10);
         format!(r#"{text}"note":"{}"}}"#, "x".repeat(rest))
     };

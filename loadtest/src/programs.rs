@@ -13,8 +13,8 @@ const SERVERS: [&str; 2] = ["/usr/sbin", "/usr/local/sbin"];
 const PEERS: &str = "../peers/bin";
 
 /// Returns `named`, or by default the program `name` next to this executable.
-pub(crate) fn sibling_program(name: &str, named: Option<&Path>) -> Result<PathBuf> {
-    if let Some(path) = named {
+pub(crate) fn sibling_program(name: &str, override_path: Option<&Path>) -> Result<PathBuf> {
+    if let Some(path) = override_path {
         return Ok(path.to_owned());
     }
     let path = env::current_exe()?.with_file_name(name);
@@ -27,21 +27,25 @@ pub(crate) fn sibling_program(name: &str, named: Option<&Path>) -> Result<PathBu
 }
 
 /// Returns `named`, or searches for the program `name`. Returns `None` if it is not installed.
-pub(crate) fn find_installed(name: &str, named: Option<&Path>) -> Result<Option<PathBuf>> {
-    if let Some(path) = named {
-        let found = path.exists();
-        ensure!(found, "{} is not there", path.display());
+pub(crate) fn find_installed(name: &str, override_path: Option<&Path>) -> Result<Option<PathBuf>> {
+    if let Some(path) = override_path {
+        let exists = path.exists();
+        ensure!(exists, "{} is not there", path.display());
         return Ok(Some(path.to_owned()));
     }
-    let own = env::current_exe()?;
-    let own = own.parent().context("this program's folder")?.join(PEERS);
+
+    let peers_dir = env::current_exe()?;
+    let peers_dir = peers_dir
+        .parent()
+        .context("this program's folder")?
+        .join(PEERS);
     #[expect(
         clippy::disallowed_methods,
         reason = "`PATH` is not part of a node's configuration"
     )]
-    let search = env::var("PATH").unwrap_or_default();
-    let folders = env::split_paths(&search).chain(SERVERS.map(PathBuf::from));
-    let mut folders = folders.chain([own]);
+    let search_path = env::var("PATH").unwrap_or_default();
+    let folders = env::split_paths(&search_path).chain(SERVERS.map(PathBuf::from));
+    let mut folders = folders.chain([peers_dir]);
     Ok(folders.find_map(|folder| {
         let path = folder.join(name);
         path.is_file().then_some(path)

@@ -40,8 +40,8 @@ pub(crate) fn renice(pid: u32, nice: i32) -> Result<()> {
     for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
         let thread = thread?;
         let name = fs::read_to_string(thread.path().join("comm")).unwrap_or_default();
-        let is_judged_by = name.trim_end() == CLUSTER_THREAD;
-        let nice = if is_judged_by { nice / 2 } else { nice };
+        let is_cluster_thread = name.trim_end() == CLUSTER_THREAD;
+        let nice = if is_cluster_thread { nice / 2 } else { nice };
         let id = thread.file_name().to_string_lossy().parse()?;
         // The thread may have exited, or already have a higher niceness.
         let _unchanged = setpriority_process(Pid::from_raw(id), nice);

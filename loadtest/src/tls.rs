@@ -25,12 +25,19 @@ pub(crate) fn client_configs(
     let mut config = ClientConfig::clone(&*client_config(&tls.ca, identity)?);
     config.resumption = Resumption::disabled();
     let shared = Arc::new(config);
-    let own = || {
+
+    let resuming_config = || {
         let mut config = ClientConfig::clone(&shared);
         config.resumption = Resumption::store(Arc::new(Tickets::default()));
         Arc::new(config)
     };
-    let configs = (0..clients).map(|_| if resume { own() } else { Arc::clone(&shared) });
+    let configs = (0..clients).map(|_| {
+        if resume {
+            resuming_config()
+        } else {
+            Arc::clone(&shared)
+        }
+    });
     Ok((configs.collect(), name))
 }
 
@@ -52,20 +59,21 @@ pub(crate) fn client_config_from_pem(
     certificate: &str,
     key: &str,
 ) -> Result<Arc<ClientConfig>> {
-    let all =
+    let parse_pem =
         |text: &str| CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes())?;
-    config(all(ca)?, Some((all(certificate)?, key)))
+    config(parse_pem(ca)?, Some((parse_pem(certificate)?, key)))
 }
 
 fn config(
-    authorities: Vec<CertificateDer<'static>>,
+    cas: Vec<CertificateDer<'static>>,
     identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 ) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
-    for certificate in authorities {
+    for certificate in cas {
         roots.add(certificate)?;
     }
+
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots);

@@ -55,49 +55,53 @@ struct Latencies {
 
 pub(super) async fn run(args: &CamerasArgs) -> Result<()> {
     let folder = WorkDir::at(None)?;
-    let home = folder.subdir("cameras")?;
+    let node_dir = folder.subdir("cameras")?;
     let mut command = Command::new(sibling_program("umbel", args.umbel.as_deref())?);
     command
         .args(["dev", "--profile", "hive-cam", "--any-port", "--data"])
-        .arg(home.join("data"));
+        .arg(node_dir.join("data"));
     command.env("UMBEL__MEDIA__KEEP", format!("{}s", args.keep.as_secs()));
-    let node = Process::start(&home, command)?;
-    let (fleet, mqtt) = (
-        args.fleet(&Endpoints::from_ports(&node.ports()?)?)?,
-        node.at("mqtt")?,
-    );
+    let node = Process::start(&node_dir, command)?;
+
+    let fleet = args.fleet(&Endpoints::from_ports(&node.ports()?)?)?;
+    let mqtt = node.at("mqtt")?;
     fleet.is_active.store(false, Relaxed);
-    let (_playing, began) = (fleet.spawn_all(), Instant::now());
+    let _cameras = fleet.spawn_all();
+    let started_at = Instant::now();
     while fleet.connects.load(Relaxed) < fleet.cameras {
         ensure!(
-            began.elapsed() < CONNECT_TIMEOUT,
+            started_at.elapsed() < CONNECT_TIMEOUT,
             "the cameras did not all connect"
         );
         sleep(PROBE_INTERVAL).await;
     }
+
     let duration = args.duration.unwrap_or(DURATION);
-    let without = latencies(mqtt, duration / PARTS).await?;
-    let before = usage(node.id())?;
+    let baseline = latencies(mqtt, duration / PARTS).await?;
+
+    let usage_before = usage(node.id())?;
     fleet.is_active.store(true, Relaxed);
-    let media = home.join("data/state/media");
-    let (with, peaks) = tokio::try_join!(
+    let media = node_dir.join("data/state/media");
+    let (under_load, peaks) = tokio::try_join!(
         latencies(mqtt, duration),
         peaks(node.id(), &media, duration)
     )?;
     let (resident_mb, media_mb) = peaks.into_iter().unzip();
+
     let report = Report {
         cameras: fleet.cameras,
         recordings: fleet.recordings.load(Relaxed),
         failures: fleet.failures.load(Relaxed),
         cores: usage(node.id())?
             .cpu
-            .saturating_sub(before.cpu)
+            .saturating_sub(usage_before.cpu)
             .div_duration_f64(duration),
         resident_mb,
         media_mb,
-        without,
-        with,
+        without: baseline,
+        with: under_load,
     };
+
     report.print();
     if let Some(path) = &args.json {
         fs::write(path, serde_json::to_vec_pretty(&report)?)
@@ -119,25 +123,33 @@ impl Report {
             cores,
             resident_mb,
             media_mb,
-            without,
-            with,
+            without: baseline,
+            with: under_load,
             ..
         } = self;
+
         println!(
             "{cameras} cameras uploaded {recordings} recordings; the node took {cores:.2} cores"
         );
         println!(
             "most in each third of the run: memory {resident_mb:?} MB, media on disk {media_mb:?} MB"
         );
-        for (what, without, with) in [
-            ("a message of others", without.message_ms, with.message_ms),
-            ("a shadow update", without.shadow_ms, with.shadow_ms),
+
+        for (label, baseline, under_load) in [
+            (
+                "a message of others",
+                baseline.message_ms,
+                under_load.message_ms,
+            ),
+            ("a shadow update", baseline.shadow_ms, under_load.shadow_ms),
         ] {
-            for (part, (without, with)) in ["p50", "p99"].iter().zip(without.into_iter().zip(with))
+            for (percentile, (baseline, under_load)) in ["p50", "p99"]
+                .iter()
+                .zip(baseline.into_iter().zip(under_load))
             {
-                let more = (with / without - 1.0) * 100.0;
+                let increase = (under_load / baseline - 1.0) * 100.0;
                 println!(
-                    "{what}, {part}: {without:.2} ms without uploads, {with:.2} ms with ({more:+.0} %)"
+                    "{label}, {percentile}: {baseline:.2} ms without uploads, {under_load:.2} ms with ({increase:+.0} %)"
                 );
             }
         }
@@ -148,7 +160,8 @@ impl Report {
 async fn peaks(pid: u32, media: &Path, duration: Duration) -> Result<Vec<(u64, u64)>> {
     let mut peaks = Vec::new();
     for _ in 0..PARTS {
-        let (end, mut peak) = (Instant::now() + duration / PARTS, (0, 0));
+        let end = Instant::now() + duration / PARTS;
+        let mut peak = (0, 0);
         while Instant::now() < end {
             sleep(Duration::from_secs(1).min(duration / PARTS)).await;
             peak = (
@@ -165,8 +178,8 @@ async fn peaks(pid: u32, media: &Path, duration: Duration) -> Result<Vec<(u64, u
 fn directory_size(folder: &Path) -> u64 {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let sizes = entries.map(|entry| match entry.metadata() {
-        Ok(found) if found.is_dir() => directory_size(&entry.path()),
-        found => found.map_or(0, |found| found.len()),
+        Ok(metadata) if metadata.is_dir() => directory_size(&entry.path()),
+        metadata => metadata.map_or(0, |metadata| metadata.len()),
     });
     sizes.sum()
 }
@@ -193,45 +206,44 @@ async fn latencies(mqtt: SocketAddr, duration: Duration) -> Result<Latencies> {
 async fn probe(
     address: SocketAddr,
     id: &str,
-    (out, back): (&str, &str),
+    (request_topic, response_topic): (&str, &str),
     duration: Duration,
 ) -> Result<[f64; 2]> {
-    let (target, any) = (
-        Target { address, tls: None },
-        SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
-    );
-    let mut client = Client::connect(&target, any, id, RESPONSE_TIMEOUT).await?;
-    client.subscribe(back).await?;
-    let (end, mut ticks, mut all) = (
-        Instant::now() + duration,
-        interval(PROBE_INTERVAL),
-        Vec::new(),
-    );
+    let target = Target { address, tls: None };
+    let source = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let mut client = Client::connect(&target, source, id, RESPONSE_TIMEOUT).await?;
+    client.subscribe(response_topic).await?;
+
+    let end = Instant::now() + duration;
+    let mut ticks = interval(PROBE_INTERVAL);
+    let mut samples = Vec::new();
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+
     while ticks.tick().await < end {
-        let (began, body) = (
-            Instant::now(),
-            format!(r#"{{"state":{{"reported":{{"n":{}}}}}}}"#, all.len()),
-        );
+        let sent_at = Instant::now();
+        let body = format!(r#"{{"state":{{"reported":{{"n":{}}}}}}}"#, samples.len());
         client
-            .publish(out, QoS::AtLeastOnce, body.as_bytes())
+            .publish(request_topic, QoS::AtLeastOnce, body.as_bytes())
             .await?;
-        let heard = loop {
-            if let Packet::Publish(heard) = timeout(RESPONSE_TIMEOUT, client.next())
+
+        let message = loop {
+            if let Packet::Publish(message) = timeout(RESPONSE_TIMEOUT, client.next())
                 .await
-                .context(back.to_owned())??
+                .context(response_topic.to_owned())??
             {
-                break heard;
+                break message;
             }
         };
-        all.push(began.elapsed());
-        if heard.qos == QoS::AtLeastOnce {
-            client.acknowledge(heard.pkid).await?;
+        samples.push(sent_at.elapsed());
+        if message.qos == QoS::AtLeastOnce {
+            client.acknowledge(message.pkid).await?;
         }
     }
-    all.sort_unstable();
-    Ok([50, 99].map(|part| {
-        all.get(all.len() * part / 100)
-            .map_or(0.0, |took| took.as_secs_f64() * 1000.0)
+
+    samples.sort_unstable();
+    Ok([50, 99].map(|percentile| {
+        samples
+            .get(samples.len() * percentile / 100)
+            .map_or(0.0, |latency| latency.as_secs_f64() * 1000.0)
     }))
 }

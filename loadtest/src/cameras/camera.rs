@@ -60,14 +60,14 @@ impl Fleet {
         servers: Vec<String>,
         https: Https,
         footage: Footage,
-        (cameras, every): (usize, Duration),
+        (cameras, activity_interval): (usize, Duration),
     ) -> Arc<Self> {
         Arc::new(Self {
             servers,
             https,
             footage,
             cameras,
-            every,
+            every: activity_interval,
             is_told: cameras <= 12,
             starting: Semaphore::new(STARTING_MAX),
             is_active: AtomicBool::new(true),
@@ -130,7 +130,7 @@ struct Activity {
 }
 
 fn now() -> u64 {
-    UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs())
+    UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs())
 }
 
 impl Camera {
@@ -138,14 +138,15 @@ impl Camera {
         let mut backoff = Backoff::new();
         loop {
             let session = Box::pin(self.start()).await;
-            let ended = match session {
+            let result = match session {
                 Ok(session) => {
                     backoff.succeeded();
                     Box::pin(self.serve(session)).await
                 },
                 Err(error) => Err(error),
             };
-            match ended {
+
+            match result {
                 Ok(()) => sleep(REBOOT_DURATION).await,
                 Err(error) => {
                     self.failed(&error);
@@ -156,8 +157,9 @@ impl Camera {
     }
 
     async fn start(&self) -> Result<Session> {
-        let (fleet, id) = (&self.fleet, &self.id);
-        let _turn = fleet.starting.acquire().await;
+        let fleet = &self.fleet;
+        let id = &self.id;
+        let _permit = fleet.starting.acquire().await;
         let configuration = fleet.configuration(self.number).await?;
         let url = format!(
             "{}/hivecam/cert/{id}",
@@ -165,13 +167,15 @@ impl Camera {
         );
         let credentials = fleet.https.request(("GET", &url), &[], b"").await?;
         let target = https::broker(&configuration, &credentials).await?;
-        let gone = json!({ "status": "disconnected", "timestamp": now() }).to_string();
+
+        let will_payload = json!({ "status": "disconnected", "timestamp": now() }).to_string();
         let will = text(&configuration, "/mqtt/topics/disconnect")?;
-        let will = Some(LastWill::new(will, gone, QoS::AtLeastOnce, false));
-        let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let mut client = Client::connect_with_will(&target, any, id, KEEP_ALIVE, will).await?;
-        let commands = text(&configuration, "/mqtt/topics/subscribe")?;
-        client.subscribe(&format!("{commands}/#")).await?;
+        let will = Some(LastWill::new(will, will_payload, QoS::AtLeastOnce, false));
+        let source = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+        let mut client = Client::connect_with_will(&target, source, id, KEEP_ALIVE, will).await?;
+        let command_topic = text(&configuration, "/mqtt/topics/subscribe")?;
+        client.subscribe(&format!("{command_topic}/#")).await?;
+
         let mut session = Session {
             client,
             configuration: Arc::new(configuration),
@@ -182,6 +186,7 @@ impl Camera {
         let hello = json!({ "status": "connected", "timestamp": now(), "clientId": id, "ipAddress": address, "device": device });
         session.send("connect", "", &hello).await?;
         session.publish_state().await?;
+
         fleet.connects.fetch_add(1, Relaxed);
         self.log("is connected");
         Ok(session)
@@ -190,14 +195,17 @@ impl Camera {
     /// Runs until a reboot command. The camera then closes the connection without DISCONNECT, so
     /// its will is published.
     async fn serve(&self, mut session: Session) -> Result<()> {
-        let (fleet, began) = (&self.fleet, Instant::now());
-        let first = fleet
+        let fleet = &self.fleet;
+        let started_at = Instant::now();
+        let initial_delay = fleet
             .every
             .mul_f64(self.number as f64 / fleet.cameras as f64);
-        let mut activities = interval_at(began + first, fleet.every);
+        let mut activities = interval_at(started_at + initial_delay, fleet.every);
         activities.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let (mut status, mut uploads, mut turn) =
-            (interval(STATUS_INTERVAL), JoinSet::new(), self.number);
+        let mut status_ticks = interval(STATUS_INTERVAL);
+        let mut uploads = JoinSet::new();
+        let mut sequence = self.number;
+
         loop {
             tokio::select! {
                 packet = session.client.next() => if let Packet::Publish(command) = packet?
@@ -205,10 +213,10 @@ impl Camera {
                 {
                     return Ok(());
                 },
-                _ = status.tick() => session.publish_status(began.elapsed()).await?,
+                _ = status_ticks.tick() => session.publish_status(started_at.elapsed()).await?,
                 _ = activities.tick() => if session.mode == "ARMED" && fleet.is_active.load(Relaxed) {
-                    let activity = Activity::new(turn);
-                    turn += 1;
+                    let activity = Activity::new(sequence);
+                    sequence += 1;
                     if !activity.is_reported_after_upload() {
                         self.report(&mut session, &activity).await?;
                     }
@@ -226,12 +234,14 @@ impl Camera {
         if command.qos == QoS::AtLeastOnce {
             session.client.acknowledge(command.pkid).await?;
         }
-        let said: Value = serde_json::from_slice(&command.payload).unwrap_or_default();
+
+        let payload: Value = serde_json::from_slice(&command.payload).unwrap_or_default();
         let name = command.topic.splitn(4, '/').nth(3).unwrap_or_default();
-        let mode = text(&said, "/mode")
+        let mode = text(&payload, "/mode")
             .ok()
             .filter(|_| name == "system/setmode");
         self.log(format!("obeys {name} {}", mode.unwrap_or_default()).trim());
+
         if let Some(mode) = mode {
             mode.clone_into(&mut session.mode);
             session.publish_state().await?;
@@ -240,18 +250,17 @@ impl Camera {
     }
 
     fn thumbnail(&self, activity: &Activity) -> (&'static str, &[u8]) {
-        let all = &self.fleet.footage.thumbnails;
-        let found = all.get(activity.turn % all.len());
-        found.map_or(("MOTION", &[]), |(kind, zip)| (kind, zip))
+        let thumbnails = &self.fleet.footage.thumbnails;
+        let thumbnail = thumbnails.get(activity.turn % thumbnails.len());
+        thumbnail.map_or(("MOTION", &[]), |(kind, zip)| (kind, zip))
     }
 
     async fn report(&self, session: &mut Session, activity: &Activity) -> Result<()> {
-        let (id, kind) = (&activity.id, self.thumbnail(activity).0);
-        let (began, confidence) = (
-            activity.ended_at - footage::SECONDS,
-            f64::from(rand::random_range(70..100)) / 100.0,
-        );
-        let start = json!({ "eventId": id, "activityType": kind, "timestamp": began, "confidence": confidence });
+        let id = &activity.id;
+        let kind = self.thumbnail(activity).0;
+        let started_at = activity.ended_at - footage::SECONDS;
+        let confidence = f64::from(rand::random_range(70..100)) / 100.0;
+        let start = json!({ "eventId": id, "activityType": kind, "timestamp": started_at, "confidence": confidence });
         session.send("publish", "/activity/start", &start).await?;
         let stop = json!({ "eventId": id, "timestamp": activity.ended_at });
         session.send("publish", "/activity/stop", &stop).await
@@ -259,7 +268,7 @@ impl Camera {
 
     async fn upload_all(self, configuration: Arc<Value>, activity: Activity) -> Activity {
         let (kind, thumbnail) = self.thumbnail(&activity);
-        let both = async {
+        let uploads = async {
             if activity.has_late_picture() {
                 sleep(LATE_PICTURE_DELAY).await;
             }
@@ -273,7 +282,8 @@ impl Camera {
             )
             .await
         };
-        match both.await {
+
+        match uploads.await {
             Ok(()) => {
                 self.fleet.recordings.fetch_add(1, Relaxed);
                 self.log(&format!("uploaded {kind} {}", activity.id));
@@ -295,34 +305,36 @@ impl Camera {
             ("x-amz-meta-eventId", &activity.id),
             ("x-amz-meta-activityType", self.thumbnail(activity).0),
         ];
-        let wish = json!({
+        let request = json!({
             "fileName": format!("{}-1-{part}.zip", activity.id),
             "category": category,
             "metadata": metadata.into_iter().collect::<Value>(),
         });
+
         let url = format!(
             "{}/presignedUploadUrl",
             text(configuration, "/fileUploadServerUrl")?
         );
-        let (https, json) = (&self.fleet.https, [("Content-Type", "application/json")]);
-        let given = https
-            .request(("POST", &url), &json, wish.to_string().as_bytes())
+        let https = &self.fleet.https;
+        let headers = [("Content-Type", "application/json")];
+        let response = https
+            .request(("POST", &url), &headers, request.to_string().as_bytes())
             .await?;
         https
-            .request(("PUT", text(&given, "/url")?), &metadata, file)
+            .request(("PUT", text(&response, "/url")?), &metadata, file)
             .await
             .map(drop)
     }
 
-    fn log(&self, what: &str) {
+    fn log(&self, message: &str) {
         if self.fleet.is_told {
-            println!("camera {} {what}", self.number + 1);
+            println!("camera {} {message}", self.number + 1);
         }
     }
 
     fn failed(&self, error: &anyhow::Error) {
-        let before = self.fleet.failures.fetch_add(1, Relaxed);
-        if self.fleet.is_told || before < 10 {
+        let earlier_failures = self.fleet.failures.fetch_add(1, Relaxed);
+        if self.fleet.is_told || earlier_failures < 10 {
             eprintln!("camera {}: {error:#}", self.number + 1);
         }
     }
@@ -330,8 +342,9 @@ impl Camera {
 
 impl Session {
     /// Publishes to a subtopic of a configured topic.
-    async fn send(&mut self, topic: &str, below: &str, message: &Value) -> Result<()> {
-        let topic = text(&self.configuration, &format!("/mqtt/topics/{topic}"))?.to_owned() + below;
+    async fn send(&mut self, topic: &str, suffix: &str, message: &Value) -> Result<()> {
+        let topic =
+            text(&self.configuration, &format!("/mqtt/topics/{topic}"))?.to_owned() + suffix;
         let message = message.to_string();
         self.client
             .publish(&topic, QoS::AtLeastOnce, message.as_bytes())
@@ -358,13 +371,17 @@ impl Session {
 }
 
 impl Activity {
-    fn new(turn: usize) -> Self {
+    fn new(sequence: usize) -> Self {
         let mut id = format!("{:032x}", rand::random::<u128>());
-        for at in [20, 16, 12, 8] {
-            id.insert(at, '-');
+        for index in [20, 16, 12, 8] {
+            id.insert(index, '-');
         }
         let ended_at = now();
-        Self { id, turn, ended_at }
+        Self {
+            id,
+            turn: sequence,
+            ended_at,
+        }
     }
 
     /// Simulates files that arrive before their event message.

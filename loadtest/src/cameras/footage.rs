@@ -48,6 +48,7 @@ impl Footage {
             let encrypted = cipher.encrypt_padded_vec::<Pkcs7>(&plain);
             entries.push((format!("/720p/{number}.ts"), encrypted));
         }
+
         let thumbnail = |(kind, picture): (_, &[u8])| {
             Ok((
                 kind,
@@ -63,9 +64,9 @@ impl Footage {
 
 fn zip(entries: &[(String, Vec<u8>)]) -> Result<Vec<u8>> {
     let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
-    let stored = SimpleFileOptions::default().compression_method(CompressionMethod::Stored);
+    let options = SimpleFileOptions::default().compression_method(CompressionMethod::Stored);
     for (name, bytes) in entries {
-        zip.start_file(name, stored)?;
+        zip.start_file(name, options)?;
         zip.write_all(bytes)?;
     }
     Ok(zip.finish()?.into_inner())

@@ -50,6 +50,7 @@ impl Https {
             .rsplit_once(':')
             .with_context(|| format!("{server} has no port"))?;
         let (address, name) = resolve(host, port.parse()?).await?;
+
         let mut head =
             format!("{method} /{path} HTTP/1.1\r\nHost: {server}\r\nConnection: close\r\n");
         head.extend(
@@ -58,6 +59,7 @@ impl Https {
                 .flat_map(|(name, value)| [*name, ": ", *value, "\r\n"]),
         );
         let head = format!("{head}Content-Length: {}\r\n\r\n", body.len());
+
         let exchange = async {
             let tcp = TcpStream::connect(address).await?;
             tcp.set_nodelay(true)?;
@@ -65,16 +67,22 @@ impl Https {
             stream.write_all(head.as_bytes()).await?;
             stream.write_all(body).await?;
             stream.flush().await?;
-            let mut answer = Vec::new();
-            stream.read_to_end(&mut answer).await.map(|_| answer)
+            let mut response = Vec::new();
+            stream.read_to_end(&mut response).await.map(|_| response)
         };
-        let answer = timeout(RESPONSE_TIMEOUT, Box::pin(exchange)).await;
-        let answer = answer
+
+        let response = timeout(RESPONSE_TIMEOUT, Box::pin(exchange)).await;
+        let response = response
             .context("no answer in time")?
             .context(server.to_owned())?;
-        let answer = HttpResponse::parse(&answer).context("no HTTP answer")?;
-        ensure!(answer.status == 200, "{}: {}", answer.status, answer.text());
-        Ok(answer.json())
+        let response = HttpResponse::parse(&response).context("no HTTP answer")?;
+        ensure!(
+            response.status == 200,
+            "{}: {}",
+            response.status,
+            response.text()
+        );
+        Ok(response.json())
     }
 }
 
@@ -92,9 +100,9 @@ pub(super) async fn broker(configuration: &Value, credentials: &Value) -> Result
 }
 
 /// Returns a required string field of a response.
-pub(super) fn text<'a>(answer: &'a Value, pointer: &str) -> Result<&'a str> {
-    let found = answer.pointer(pointer).and_then(Value::as_str);
-    found.with_context(|| format!("the answer has no {pointer}"))
+pub(super) fn text<'a>(response: &'a Value, pointer: &str) -> Result<&'a str> {
+    let value = response.pointer(pointer).and_then(Value::as_str);
+    value.with_context(|| format!("the answer has no {pointer}"))
 }
 
 async fn resolve(host: &str, port: u16) -> Result<(SocketAddr, ServerName<'static>)> {

@@ -67,12 +67,13 @@ pub(crate) struct CamerasArgs {
 }
 
 fn span(text: &str) -> Result<Duration, &'static str> {
-    let read = parse_span(text).filter(|span| !span.is_zero());
-    read.ok_or("write it like 20s or 3m")
+    let parsed = parse_span(text).filter(|span| !span.is_zero());
+    parsed.ok_or("write it like 20s or 3m")
 }
 
 fn size(text: &str) -> Result<usize, &'static str> {
-    let (thousand, kib) = (1000_u64, 1024);
+    let thousand = 1000_u64;
+    let kib = 1024;
     let units = [
         ("B", 1),
         ("kB", thousand),
@@ -82,8 +83,9 @@ fn size(text: &str) -> Result<usize, &'static str> {
         ("MiB", kib << 10),
         ("GiB", kib << 20),
     ];
-    let read = parse_quantity(text, &units).and_then(|bytes| usize::try_from(bytes).ok());
-    read.ok_or("write it like 500kB or 2MB")
+
+    let parsed = parse_quantity(text, &units).and_then(|bytes| usize::try_from(bytes).ok());
+    parsed.ok_or("write it like 500kB or 2MB")
 }
 
 /// Endpoints that the cameras connect to.
@@ -99,20 +101,21 @@ impl Endpoints {
     fn from_ports(ports: &Value) -> Result<Self> {
         let nodes = ports.get("nodes").and_then(Value::as_array);
         let nodes = nodes.map_or_else(|| std::slice::from_ref(ports), Vec::as_slice);
-        let all = |name: &'static str| {
+        let addresses = |name: &'static str| {
             nodes
                 .iter()
                 .filter_map(move |node| node.get(name)?.as_str())
         };
-        let servers: Vec<_> = all("camera").map(str::to_owned).collect();
+        let servers: Vec<_> = addresses("camera").map(str::to_owned).collect();
         ensure!(
             !servers.is_empty(),
             "the node has no camera port: start it with --profile hive-cam"
         );
+
         Ok(Self {
             servers,
             ca: https::text(ports, "/ca")?.into(),
-            api: all("http").find_map(|at| at.parse().ok()),
+            api: addresses("http").find_map(|address| address.parse().ok()),
         })
     }
 
@@ -123,12 +126,15 @@ impl Endpoints {
 }
 
 impl CamerasArgs {
-    fn fleet(&self, site: &Endpoints) -> Result<std::sync::Arc<Fleet>> {
-        let (cameras, every, bytes) = if self.benchmark { BENCHMARK } else { DEMO };
-        let https = Https::with_ca(self.ca.as_ref().unwrap_or(&site.ca))?;
+    fn fleet(&self, endpoints: &Endpoints) -> Result<std::sync::Arc<Fleet>> {
+        let (cameras, interval, bytes) = if self.benchmark { BENCHMARK } else { DEMO };
+        let https = Https::with_ca(self.ca.as_ref().unwrap_or(&endpoints.ca))?;
         let footage = Footage::new(self.size.unwrap_or(bytes))?;
-        let shape = (self.cameras.unwrap_or(cameras), self.every.unwrap_or(every));
-        Ok(Fleet::new(site.servers.clone(), https, footage, shape))
+        let load = (
+            self.cameras.unwrap_or(cameras),
+            self.every.unwrap_or(interval),
+        );
+        Ok(Fleet::new(endpoints.servers.clone(), https, footage, load))
     }
 }
 
@@ -137,7 +143,8 @@ pub(crate) async fn run(args: CamerasArgs) -> Result<()> {
     if args.benchmark {
         return benchmark::run(&args).await;
     }
-    let site = match (&args.ports_file, &args.server) {
+
+    let endpoints = match (&args.ports_file, &args.server) {
         (Some(file), _) => Endpoints::read(file)?,
         (None, server) => Endpoints {
             servers: vec![server.as_deref().unwrap_or(DEV.0).to_owned()],
@@ -145,16 +152,19 @@ pub(crate) async fn run(args: CamerasArgs) -> Result<()> {
             api: DEV.1.parse().ok().filter(|_| server.is_none()),
         },
     };
+
     let hint = "is `umbel dev --profile hive-cam` running, in this folder?";
-    let fleet = args.fleet(&site).context(hint)?;
+    let fleet = args.fleet(&endpoints).context(hint)?;
     fleet.configuration(0).await.context(hint)?;
-    if let Some(api) = site.api {
+    if let Some(api) = endpoints.api {
         name(api, fleet.cameras).await;
         println!("Look at http://localhost:{}/cameras", api.port());
     }
-    let _playing = fleet.spawn_all();
+
+    let _cameras = fleet.spawn_all();
     sleep(args.duration.unwrap_or(Duration::MAX)).await;
-    let (recordings, failures) = (fleet.recordings.load(Relaxed), fleet.failures.load(Relaxed));
+    let recordings = fleet.recordings.load(Relaxed);
+    let failures = fleet.failures.load(Relaxed);
     println!("{recordings} recordings were uploaded");
     ensure!(failures == 0, "{failures} connections or uploads failed");
     Ok(())

@@ -34,7 +34,7 @@ impl Api {
         body: &str,
     ) -> Result<Vec<u8>> {
         let headers = [("Content-Type", "application/json")];
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
             let attempt = async {
                 let response = self.0.request(method, path, &headers, body).await?;
@@ -45,22 +45,23 @@ impl Api {
                 );
                 Ok(response.body)
             };
-            let answer = timeout(RESPONSE_TIMEOUT, attempt).await;
-            match answer.context("no answer").flatten() {
-                Err(_) if began.elapsed() < RESPONSE_TIMEOUT => sleep(RETRY_DELAY).await,
-                answer => return answer.with_context(|| format!("{method} {path}")),
+
+            let result = timeout(RESPONSE_TIMEOUT, attempt).await;
+            match result.context("no answer").flatten() {
+                Err(_) if started_at.elapsed() < RESPONSE_TIMEOUT => sleep(RETRY_DELAY).await,
+                result => return result.with_context(|| format!("{method} {path}")),
             }
         }
     }
 
     /// Counts the devices that match a query. `+` encodes a space.
     pub(super) async fn count(&mut self, query: &str) -> Result<usize> {
-        let answer: Value = serde_json::from_slice(
+        let response: Value = serde_json::from_slice(
             &self
                 .send("GET", &format!("devices/count?q={query}"), "")
                 .await?,
         )?;
-        Ok(answer
+        Ok(response
             .get("count")
             .and_then(Value::as_u64)
             .context("no count")?
@@ -72,23 +73,26 @@ impl Api {
     pub(super) async fn wait_for_count(
         &mut self,
         query: &str,
-        devices: usize,
-        every: Duration,
+        expected: usize,
+        poll_interval: Duration,
     ) -> Result<()> {
-        let (mut last, mut since) = (0, Instant::now());
+        let mut last_count = 0;
+        let mut changed_at = Instant::now();
         loop {
-            let now = self.count(query).await?;
-            if now == devices {
+            let count = self.count(query).await?;
+            if count == expected {
                 return Ok(());
             }
-            if now != last {
-                (last, since) = (now, Instant::now());
+
+            if count != last_count {
+                last_count = count;
+                changed_at = Instant::now();
             }
             ensure!(
-                since.elapsed() < 4 * RESPONSE_TIMEOUT,
-                "{query}: {now} devices, and not {devices}"
+                changed_at.elapsed() < 4 * RESPONSE_TIMEOUT,
+                "{query}: {count} devices, and not {expected}"
             );
-            sleep(every).await;
+            sleep(poll_interval).await;
         }
     }
 }

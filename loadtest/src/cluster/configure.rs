@@ -90,14 +90,13 @@ struct Heartbeats {
 
 /// Measures and prints.
 pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
-    let (folder, before, devices) = (
-        WorkDir::new(&args.common)?,
-        load_average()?,
-        args.devices.get(),
-    );
+    let folder = WorkDir::new(&args.common)?;
+    let load_before = load_average()?;
+    let devices = args.devices.get();
     let processes = devices.div_ceil(CONNECTIONS_PER_PROCESS_MAX).max(NODES);
     limits::check(devices, devices.div_ceil(processes))?;
     let gateways = if processes > NODES { processes } else { 0 };
+
     let plan = Plan {
         umbel: &args.common.umbel,
         folder: &folder.subdir("configure")?,
@@ -111,20 +110,24 @@ pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
         args.devices_per_second
     );
     let nodes = Nodes::start_with(&plan, &settings).await?;
+
     let mut fleets = connect(&nodes, processes, &args).await?;
     println!("{devices} devices are connected; at rest");
-    let rest = async {
+    let idle = async {
         sleep(Duration::from_secs(args.rest_seconds)).await;
         Ok(())
     };
-    let at_rest = time_with_heartbeats(&nodes, rest).await?.1;
-    let (mut api, mut versions) = (Api::new(nodes.api(0)?), Vec::new());
+    let at_rest = time_with_heartbeats(&nodes, idle).await?.1;
+
+    let mut api = Api::new(nodes.api(0)?);
+    let mut versions = Vec::new();
     for minor in 0..2 {
         let version = format!("v1.{minor}");
         let body = json!({"interval": 30 + minor, "recognition": {"threshold": 0.85, "liveness": minor > 0}});
         let definition = json!({"spec": {"versions": {&version: body}}}).to_string();
         println!("{version}");
-        let followed = async {
+
+        let propagation = async {
             if args.rollout && minor > 0 {
                 return roll_out(&mut api, &body, devices).await;
             }
@@ -132,15 +135,17 @@ pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
             api.wait_for_count(&format!("config_version:{version}"), devices, POLL_INTERVAL)
                 .await
         };
-        let (seconds, meanwhile) = time_with_heartbeats(&nodes, followed).await?;
-        let a_second = devices as f64 / seconds;
-        println!("  all have reported it after {seconds:.1} s: {a_second:.0} devices/s");
+
+        let (seconds, heartbeats) = time_with_heartbeats(&nodes, propagation).await?;
+        let per_second = devices as f64 / seconds;
+        println!("  all have reported it after {seconds:.1} s: {per_second:.0} devices/s");
         versions.push(VersionResult {
             seconds,
-            a_second,
-            meanwhile,
+            a_second: per_second,
+            meanwhile: heartbeats,
         });
     }
+
     let connections_lost = states(&mut fleets)
         .await?
         .iter()
@@ -150,7 +155,7 @@ pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
     nodes.kill_all()?;
     write_report(
         &args.common,
-        before,
+        load_before,
         ConfigureReport {
             devices,
             at_rest,
@@ -165,10 +170,12 @@ async fn roll_out(api: &mut Api, body: &Value, devices: usize) -> Result<()> {
     let patch = json!({"spec": {"active": "v1.0", "versions": {"v1.1": body}}});
     api.send("PATCH", "configurations/all", &patch.to_string())
         .await?;
+
     let action = json!({"configuration": {"name": "all", "version": "v1.1"}});
     let spec = json!({"targets": {"query": "config_version:v1.0"}, "action": action, "rate": "unlimited", "timeout": "10m", "expires": "10m"});
     api.send("PUT", "rollouts/all", &json!({"spec": spec}).to_string())
         .await?;
+
     loop {
         let status: Value =
             serde_json::from_slice(&api.send("GET", "rollouts/all/status", "").await?)?;
@@ -188,19 +195,22 @@ async fn connect(
     processes: usize,
     args: &ConfigureArgs,
 ) -> Result<Vec<DeviceProcess>> {
-    let (devices, rate) = (args.devices.get(), args.connect_rate.get() as f64);
+    let devices = args.devices.get();
+    let rate = args.connect_rate.get() as f64;
     let share = |n: usize| (n..devices).step_by(processes).len();
     let arguments = [
         format!("--connect-rate={}", rate / processes as f64),
         "--keep-alive=300".to_owned(),
         "--follow".to_owned(),
     ];
+
     let fleets = (0..processes)
         .map(|n| DeviceProcess::spawn(nodes, nodes.count() - 1 - n, share(n), &arguments));
     let mut fleets: Vec<_> = fleets.collect::<Result<_>>()?;
-    let patience = Duration::from_secs_f64(devices as f64 / rate) * 4 + RESPONSE_TIMEOUT;
+
+    let timeout = Duration::from_secs_f64(devices as f64 / rate) * 4 + RESPONSE_TIMEOUT;
     for (n, fleet) in fleets.iter_mut().enumerate() {
-        fleet.wait_connected(share(n) as u64, patience).await?;
+        fleet.wait_connected(share(n) as u64, timeout).await?;
     }
     Ok(fleets)
 }
@@ -211,26 +221,34 @@ async fn time_with_heartbeats(
     nodes: &Nodes,
     work: impl Future<Output = Result<()>>,
 ) -> Result<(f64, Heartbeats)> {
-    let last = nodes.count() - 1;
+    let last_node = nodes.count() - 1;
     let source = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let client = Client::connect(
-        &nodes.target(last)?,
+        &nodes.target(last_node)?,
         source,
         "bystander",
         2 * RESPONSE_TIMEOUT,
     )
     .await?;
-    let mut api = Api::new(nodes.api(last)?);
+
+    let mut api = Api::new(nodes.api(last_node)?);
     // The first heartbeat needs a commit, so exclude it.
     api.send("POST", "devices/poller/heartbeat", "{}").await?;
-    let (mqtt, http, began) = (Latencies::new(), Latencies::new(), Instant::now());
+
+    let mqtt = Latencies::new();
+    let http = Latencies::new();
+    let started_at = Instant::now();
     tokio::select! {
         done = work => done?,
         failed = send_heartbeats((client, &mqtt), (api, &http)) => failed?,
     }
-    let (mqtt, http) = (mqtt.summary(), http.summary());
+    let mqtt = mqtt.summary();
+    let http = http.summary();
     println!("  PINGREQ of another device: {mqtt}\n  heartbeat over HTTP: {http}");
-    Ok((began.elapsed().as_secs_f64(), Heartbeats { mqtt, http }))
+    Ok((
+        started_at.elapsed().as_secs_f64(),
+        Heartbeats { mqtt, http },
+    ))
 }
 
 async fn send_heartbeats(
@@ -238,13 +256,13 @@ async fn send_heartbeats(
     (mut api, http): (Api, &Latencies),
 ) -> Result<()> {
     loop {
-        let began = Instant::now();
+        let sent_at = Instant::now();
         client.ping().await?;
         while timeout(RESPONSE_TIMEOUT, client.next()).await?? != Packet::PingResp {}
-        mqtt.record(began.elapsed());
-        let began = Instant::now();
+        mqtt.record(sent_at.elapsed());
+        let sent_at = Instant::now();
         api.send("POST", "devices/poller/heartbeat", "{}").await?;
-        http.record(began.elapsed());
+        http.record(sent_at.elapsed());
         sleep(HEARTBEAT_INTERVAL).await;
     }
 }
@@ -254,13 +272,13 @@ async fn send_heartbeats(
 pub(super) async fn subscribe_to_configuration(
     client: &mut Client,
     id: &str,
-    was_away: bool,
+    is_reconnect: bool,
 ) -> Result<()> {
     let update = format!("$aws/things/{id}/shadow/name/config/update");
-    for answer in ["rejected", "delta"] {
-        client.subscribe(&format!("{update}/{answer}")).await?;
+    for suffix in ["rejected", "delta"] {
+        client.subscribe(&format!("{update}/{suffix}")).await?;
     }
-    if was_away {
+    if is_reconnect {
         client.publish(&update, QoS::AtLeastOnce, NO_CHANGE).await?;
     }
     Ok(())
@@ -271,10 +289,12 @@ pub(super) async fn report(client: &mut Client, delta: &Publish) -> Result<()> {
     if delta.qos != QoS::AtMostOnce {
         client.acknowledge(delta.pkid).await?;
     }
+
     if let Some(topic) = delta.topic.strip_suffix("/rejected") {
         sleep(RETRY_AFTER).await;
         client.publish(topic, QoS::AtLeastOnce, NO_CHANGE).await?;
     }
+
     if let Some(topic) = delta.topic.strip_suffix("/delta") {
         let delta: Value = serde_json::from_slice(&delta.payload)?;
         let reported = json!({"state": {"reported": delta.get("state")}}).to_string();

@@ -71,7 +71,8 @@ struct CrossResult {
 pub(super) async fn run(args: CrossArgs) -> Result<()> {
     // Each pair exists twice: with a local and with a remote subscriber.
     limits::check(4 * args.pairs, 4 * args.pairs)?;
-    let (folder, before) = (WorkDir::new(&args.common)?, load_average()?);
+    let folder = WorkDir::new(&args.common)?;
+    let load_before = load_average()?;
     let nodes = Nodes::start(&Plan {
         umbel: &args.common.umbel,
         folder: &folder.subdir("nodes")?,
@@ -81,53 +82,60 @@ pub(super) async fn run(args: CrossArgs) -> Result<()> {
         huge_pages: false,
     })
     .await?;
-    let mut sides = Vec::new();
+
+    let mut scenarios = Vec::new();
     for (name, subscriber) in [("same node", 0), ("other node", 1)] {
         let pairs = connect(&nodes, &args, subscriber).await?;
         let tallies = [None, Some(args.rate)].map(Tally::new);
-        sides.push((name, pairs, tallies));
+        scenarios.push((name, pairs, tallies));
     }
+
     // Wait for the disk syncs of the connects before measuring idle usage.
     sleep(Duration::from_secs(3)).await;
-    let (cpu, began) = (nodes.cpu()?, Instant::now());
+    let cpu = nodes.cpu()?;
+    let started_at = Instant::now();
     sleep(Duration::from_secs(args.seconds.max(5))).await;
-    let idle = nodes.cpu()?.saturating_sub(cpu).as_secs_f64() / began.elapsed().as_secs_f64();
+    let idle_cores =
+        nodes.cpu()?.saturating_sub(cpu).as_secs_f64() / started_at.elapsed().as_secs_f64();
 
     let payload: Arc<[u8]> = vec![b'x'; args.bytes].into();
     for _ in 0..args.rounds {
-        for (_, pairs, tallies) in &mut sides {
+        for (_, pairs, tallies) in &mut scenarios {
             for tally in tallies {
                 tally.run_round(&nodes, pairs, &args, &payload).await?;
             }
         }
     }
+
     println!(
         "{:<12} {:>9} {:>11} {:>9} {:>9} {:>9} {:>15}",
         "subscriber", "offered", "messages/s", "p50 ms", "p99 ms", "max ms", "µs CPU/message"
     );
-    let mut parts = Vec::new();
-    for (name, _, tallies) in &sides {
+    let mut results = Vec::new();
+    for (name, _, tallies) in &scenarios {
         for tally in tallies {
-            let part = tally.summarize(name, idle);
-            print(&part);
-            parts.push(part);
+            let result = tally.summarize(name, idle_cores);
+            print(&result);
+            results.push(result);
         }
     }
+
     nodes.kill_all()?;
-    write_report(&args.common, before, parts)
+    write_report(&args.common, load_before, results)
 }
 
-fn print(part: &CrossResult) {
+fn print(result: &CrossResult) {
     println!(
         "{:<12} {:>9} {:>11.0} {:>9.2} {:>9.2} {:>9.2} {:>15.1}",
-        part.subscriber,
-        part.offered
+        result.subscriber,
+        result
+            .offered
             .map_or_else(|| "flat out".to_owned(), |rate| rate.to_string()),
-        part.messages_per_second,
-        part.latency.p50_ms,
-        part.latency.p99_ms,
-        part.latency.max_ms,
-        part.cpu_micros_per_message,
+        result.messages_per_second,
+        result.latency.p50_ms,
+        result.latency.p99_ms,
+        result.latency.max_ms,
+        result.cpu_micros_per_message,
     );
 }
 
@@ -137,15 +145,23 @@ struct Pair {
     topic: String,
 }
 
-async fn connect(nodes: &Nodes, args: &CrossArgs, at: usize) -> Result<Vec<Pair>> {
+async fn connect(nodes: &Nodes, args: &CrossArgs, subscriber_node: usize) -> Result<Vec<Pair>> {
     let source = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let mut pairs = Vec::with_capacity(args.pairs);
     for n in 0..args.pairs {
-        let topic = format!("cross/{at}/{n}");
-        let (from, to) = (format!("from-{at}-{n}"), format!("to-{at}-{n}"));
-        let mut subscriber = Client::connect(&nodes.target(at)?, source, &to, KEEP_ALIVE).await?;
+        let topic = format!("cross/{subscriber_node}/{n}");
+        let publisher_id = format!("from-{subscriber_node}-{n}");
+        let subscriber_id = format!("to-{subscriber_node}-{n}");
+        let mut subscriber = Client::connect(
+            &nodes.target(subscriber_node)?,
+            source,
+            &subscriber_id,
+            KEEP_ALIVE,
+        )
+        .await?;
         subscriber.subscribe(&topic).await?;
-        let publisher = Client::connect(&nodes.target(0)?, source, &from, KEEP_ALIVE).await?;
+        let publisher =
+            Client::connect(&nodes.target(0)?, source, &publisher_id, KEEP_ALIVE).await?;
         pairs.push(Pair {
             publisher,
             subscriber,
@@ -164,9 +180,9 @@ struct Tally {
 }
 
 impl Tally {
-    fn new(offered: Option<u32>) -> Self {
+    fn new(offered_rate: Option<u32>) -> Self {
         Self {
-            offered,
+            offered: offered_rate,
             latencies: Arc::new(Latencies::new()),
             cpu: Duration::ZERO,
             took: Duration::ZERO,
@@ -182,42 +198,48 @@ impl Tally {
         payload: &Arc<[u8]>,
     ) -> Result<()> {
         let count = pairs.len().max(1) as f64;
-        let pause = self
+        let interval = self
             .offered
             .map(|rate| Duration::from_secs_f64(count / f64::from(rate.max(1))));
-        let span = Duration::from_secs(args.seconds);
-        let (cpu, began) = (nodes.cpu()?, Instant::now());
+        let duration = Duration::from_secs(args.seconds);
+
+        let cpu = nodes.cpu()?;
+        let started_at = Instant::now();
         let mut tasks = JoinSet::new();
         for (n, mut pair) in pairs.drain(..).enumerate() {
-            let (latencies, payload) = (Arc::clone(&self.latencies), Arc::clone(payload));
+            let latencies = Arc::clone(&self.latencies);
+            let payload = Arc::clone(payload);
             tasks.spawn(async move {
-                let mut due = began + pause.unwrap_or_default().mul_f64(n as f64 / count);
-                while due < began + span {
+                let mut due = started_at + interval.unwrap_or_default().mul_f64(n as f64 / count);
+                while due < started_at + duration {
                     sleep_until(due.into()).await;
                     latencies.record(pair.pass(&payload).await? - due);
-                    due = pause.map_or_else(Instant::now, |pause| due + pause);
+                    due = interval.map_or_else(Instant::now, |interval| due + interval);
                 }
                 anyhow::Ok(pair)
             });
         }
+
         while let Some(pair) = tasks.join_next().await {
             pairs.push(pair??);
         }
-        self.took += began.elapsed();
+        self.took += started_at.elapsed();
         self.cpu += nodes.cpu()?.saturating_sub(cpu);
         Ok(())
     }
 
     /// Summarizes the rounds. `idle` is the CPU seconds per second that all nodes use when idle.
-    fn summarize(&self, subscriber: &'static str, idle: f64) -> CrossResult {
-        let (latency, took) = (self.latencies.summary(), self.took.as_secs_f64());
+    fn summarize(&self, subscriber: &'static str, idle_cores: f64) -> CrossResult {
+        let latency = self.latencies.summary();
+        let seconds = self.took.as_secs_f64();
         let messages = latency.count.max(1) as f64;
         CrossResult {
             subscriber,
             offered: self.offered,
-            messages_per_second: latency.count as f64 / took,
+            messages_per_second: latency.count as f64 / seconds,
             latency,
-            cpu_micros_per_message: (self.cpu.as_secs_f64() - idle * took) * 1e6 / messages,
+            cpu_micros_per_message: (self.cpu.as_secs_f64() - idle_cores * seconds) * 1e6
+                / messages,
         }
     }
 }
@@ -225,23 +247,23 @@ impl Tally {
 impl Pair {
     /// Publishes a message and returns its arrival time.
     async fn pass(&mut self, payload: &[u8]) -> Result<Instant> {
-        let (acknowledged, arrived) = tokio::join!(
+        let (acknowledged, arrival) = tokio::join!(
             self.publisher.publish_acknowledged(&self.topic, payload),
             timeout(RESPONSE_TIMEOUT, receive_message(&mut self.subscriber)),
         );
         acknowledged?;
-        arrived.with_context(|| format!("nothing arrived on {}", self.topic))?
+        arrival.with_context(|| format!("nothing arrived on {}", self.topic))?
     }
 }
 
 async fn receive_message(subscriber: &mut Client) -> Result<Instant> {
     loop {
         if let Packet::Publish(message) = subscriber.next().await? {
-            let arrived = Instant::now();
+            let arrived_at = Instant::now();
             if message.qos == QoS::AtLeastOnce {
                 subscriber.acknowledge(message.pkid).await?;
             }
-            return Ok(arrived);
+            return Ok(arrived_at);
         }
     }
 }

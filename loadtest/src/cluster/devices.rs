@@ -106,50 +106,53 @@ pub(super) async fn run(args: DevicesArgs) -> Result<()> {
         back: Mutex::default(),
         failures: Mutex::default(),
     });
+
     let mut tasks = JoinSet::new();
-    let began = Instant::now();
+    let started_at = Instant::now();
     for n in 0..fleet.args.devices {
-        let due = began + Duration::from_secs_f64(n as f64 / fleet.args.connect_rate);
+        let due = started_at + Duration::from_secs_f64(n as f64 / fleet.args.connect_rate);
         let fleet = Arc::clone(&fleet);
         tasks.spawn(async move {
             sleep_until(due).await;
             fleet.run_device(n).await;
         });
     }
+
     spawn_blocking(move || fleet.serve_commands()).await?
 }
 
 impl Fleet {
     /// Handles commands until standard input closes.
     fn serve_commands(&self) -> Result<()> {
-        let mut answers = io::stdout().lock();
-        for question in io::stdin().lock().lines() {
-            let question = question?;
-            if question == "mark" {
+        let mut stdout = io::stdout().lock();
+        for command in io::stdin().lock().lines() {
+            let command = command?;
+            if command == "mark" {
                 *self.mark.lock().expect("the lock is not poisoned") = Instant::now();
             }
-            let answer = match question.as_str() {
+
+            let response = match command.as_str() {
                 "report" => serde_json::to_string(&self.report())?,
                 _ => serde_json::to_string(&State {
                     open: self.open.load(Ordering::Relaxed),
                     lost: self.lost.load(Ordering::Relaxed),
                 })?,
             };
-            writeln!(answers, "{answer}")?;
-            answers.flush()?;
+            writeln!(stdout, "{response}")?;
+            stdout.flush()?;
         }
         Ok(())
     }
 
     fn report(&self) -> Report {
         let mark = *self.mark.lock().expect("the lock is not poisoned");
-        let since = |at: &Instant| at.saturating_duration_since(mark).as_millis();
-        let back = self.back.lock().expect("the lock is not poisoned");
+        let since_mark = |time: &Instant| time.saturating_duration_since(mark).as_millis();
+        let reconnect_times = self.back.lock().expect("the lock is not poisoned");
         let failures = self.failures.lock().expect("the lock is not poisoned");
         Report {
-            back: back
+            back: reconnect_times
                 .iter()
-                .map(|at| u64::try_from(since(at)).unwrap_or(u64::MAX))
+                .map(|time| u64::try_from(since_mark(time)).unwrap_or(u64::MAX))
                 .collect(),
             failures: failures.clone(),
         }
@@ -158,24 +161,28 @@ impl Fleet {
     /// Runs one device, reconnecting after failures.
     async fn run_device(&self, n: usize) {
         let mut backoff = Backoff::new();
-        let (mut server, mut was_lost) = (self.args.server, false);
+        let mut server = self.args.server;
+        let mut was_lost = false;
         loop {
             match self.connect(n, server, was_lost).await {
                 Ok(client) => {
                     backoff.succeeded();
                     if was_lost {
-                        let mut back = self.back.lock().expect("the lock is not poisoned");
-                        back.push(Instant::now());
+                        let mut reconnect_times =
+                            self.back.lock().expect("the lock is not poisoned");
+                        reconnect_times.push(Instant::now());
                     }
+
                     self.open.fetch_add(1, Ordering::Relaxed);
-                    let ended = self.keep_alive(client).await;
+                    let cause = self.keep_alive(client).await;
                     self.open.fetch_sub(1, Ordering::Relaxed);
                     self.lost.fetch_add(1, Ordering::Relaxed);
                     was_lost = true;
-                    self.fail(&ended);
+                    self.fail(&cause);
                 },
                 Err(error) => self.fail(&error),
             }
+
             sleep(backoff.after_failure()).await;
             if was_lost {
                 let other = self.args.others.choose(&mut rand::rng());
@@ -190,6 +197,7 @@ impl Fleet {
             address: server,
             tls: None,
         };
+
         // Give each device its own source address, to stay below the per-address limit.
         let [.., high, low] = u32::try_from(n).unwrap_or_default().to_be_bytes();
         let source = SocketAddr::from((Ipv4Addr::new(127, self.args.source, high, low), 0));
@@ -197,6 +205,7 @@ impl Fleet {
         let will = LastWill::new(format!("{WILLS}/{id}"), "gone", QoS::AtLeastOnce, false);
         let mut client =
             Client::connect_with_will(&target, source, &id, keep_alive, Some(will)).await?;
+
         if self.args.follow {
             subscribe_to_configuration(&mut client, &id, was_lost).await?;
         }
@@ -205,20 +214,22 @@ impl Fleet {
 
     /// Keeps the connection alive, and returns the error that ends it.
     async fn keep_alive(&self, mut client: Client) -> anyhow::Error {
-        let every = Duration::from_secs(self.args.keep_alive).mul_f64(0.8);
-        let mut next = Instant::now() + every.mul_f64(rand::rng().random_range(0.5..1.0));
+        let ping_interval = Duration::from_secs(self.args.keep_alive).mul_f64(0.8);
+        let mut next_ping =
+            Instant::now() + ping_interval.mul_f64(rand::rng().random_range(0.5..1.0));
+
         loop {
-            let done = tokio::select! {
+            let result = tokio::select! {
                 packet = client.next() => match packet {
                     Ok(Packet::Publish(delta)) => report(&mut client, &delta).await,
                     other => other.map(drop),
                 },
-                () = sleep_until(next) => {
-                    next += every;
+                () = sleep_until(next_ping) => {
+                    next_ping += ping_interval;
                     client.ping().await
                 },
             };
-            if let Err(error) = done {
+            if let Err(error) = result {
                 return error;
             }
         }
@@ -227,8 +238,8 @@ impl Fleet {
     fn fail(&self, error: &anyhow::Error) {
         let mut failures = self.failures.lock().expect("the lock is not poisoned");
         let text = error.root_cause().to_string();
-        let known = failures.contains_key(&text) || failures.len() < FAILURES_MAX;
-        let text = if known { text } else { "other".to_owned() };
+        let is_tracked = failures.contains_key(&text) || failures.len() < FAILURES_MAX;
+        let text = if is_tracked { text } else { "other".to_owned() };
         *failures.entry(text).or_default() += 1;
     }
 }

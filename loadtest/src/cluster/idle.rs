@@ -55,8 +55,9 @@ struct Node {
 
 /// Measures and prints the table.
 pub(super) async fn run(args: IdleArgs) -> Result<()> {
-    let (folder, before) = (WorkDir::new(&args.common)?, load_average()?);
-    let mut all = Vec::new();
+    let folder = WorkDir::new(&args.common)?;
+    let load_before = load_average()?;
+    let mut results = Vec::new();
     for shards in args.shards.iter().copied() {
         let nodes = Nodes::start(&Plan {
             umbel: &args.common.umbel,
@@ -67,20 +68,25 @@ pub(super) async fn run(args: IdleArgs) -> Result<()> {
             huge_pages: false,
         })
         .await?;
+
         sleep(Duration::from_secs(args.rest_seconds)).await;
         let idle = measure(&nodes, shards, Duration::from_secs(args.seconds)).await?;
         nodes.kill_all()?;
         print(&idle);
-        all.push(idle);
+        results.push(idle);
     }
-    write_report(&args.common, before, all)
+
+    write_report(&args.common, load_before, results)
 }
 
-async fn measure(nodes: &Nodes, shards: u16, span: Duration) -> Result<Idle> {
-    let (before, began) = (nodes.usage()?, Instant::now());
-    sleep(span).await;
-    let (after, seconds) = (nodes.usage()?, began.elapsed().as_secs_f64());
-    let each = before.iter().zip(&after).map(|(before, after)| Node {
+async fn measure(nodes: &Nodes, shards: u16, duration: Duration) -> Result<Idle> {
+    let before = nodes.usage()?;
+    let started_at = Instant::now();
+    sleep(duration).await;
+    let after = nodes.usage()?;
+    let seconds = started_at.elapsed().as_secs_f64();
+
+    let per_node = before.iter().zip(&after).map(|(before, after)| Node {
         cpu_percent_of_a_core: after.cpu.saturating_sub(before.cpu).as_secs_f64() / seconds * 100.0,
         resident_mib: after.resident as f64 / MIB,
     });
@@ -89,7 +95,7 @@ async fn measure(nodes: &Nodes, shards: u16, span: Duration) -> Result<Idle> {
         shards,
         seconds,
         proportional_mib: proportional? as f64 / MIB,
-        nodes: each.collect(),
+        nodes: per_node.collect(),
     })
 }
 

@@ -61,11 +61,9 @@ struct IndexReport {
 
 /// Measures and prints.
 pub(super) async fn run(args: IndexArgs) -> Result<()> {
-    let (folder, before, devices) = (
-        WorkDir::new(&args.common)?,
-        load_average()?,
-        args.devices.get(),
-    );
+    let folder = WorkDir::new(&args.common)?;
+    let load_before = load_average()?;
+    let devices = args.devices.get();
     let plan = Plan {
         umbel: &args.common.umbel,
         folder: &folder.subdir("index")?,
@@ -74,9 +72,11 @@ pub(super) async fn run(args: IndexArgs) -> Result<()> {
         shards: args.shards,
         huge_pages: false,
     };
+
     let mut nodes = Nodes::start(&plan).await?;
     register(&nodes, devices).await?;
     sleep(Duration::from_secs(args.rest_seconds)).await;
+
     let index_bytes_each = nodes.counter("umbel_fleet_index_bytes").await? / devices as f64;
     let resident: Vec<_> = nodes
         .usage()?
@@ -86,26 +86,29 @@ pub(super) async fn run(args: IndexArgs) -> Result<()> {
     println!(
         "index: {index_bytes_each:.0} bytes a device, without its id; the nodes have {resident:?} MiB"
     );
+
     let mut latencies = measure_queries(&nodes, devices, args.requests).await?;
-    let maps = measure_map(&nodes, devices, args.requests.div_ceil(10)).await?;
-    latencies.insert("map of the earth", maps);
+    let map_latency = measure_map(&nodes, devices, args.requests.div_ceil(10)).await?;
+    latencies.insert("map of the earth", map_latency);
     let api = Api::new(nodes.api(0)?);
     latencies.extend(search::measure(api, devices, args.requests.div_ceil(10)).await?);
-    for (what, latency) in &latencies {
-        println!("{what}: {latency}");
+    for (label, latency) in &latencies {
+        println!("{label}: {latency}");
     }
-    let began = nodes.restart(&plan)?;
+
+    let restarted_at = nodes.restart(&plan)?;
     Api::new(nodes.api(0)?)
         .wait_for_count("*", devices, Duration::from_millis(100))
         .await?;
-    let start_seconds = began.elapsed().as_secs_f64();
+    let start_seconds = restarted_at.elapsed().as_secs_f64();
     println!(
         "all nodes killed and started at once: every device is found again after {start_seconds:.1} s"
     );
+
     nodes.kill_all()?;
     write_report(
         &args.common,
-        before,
+        load_before,
         IndexReport {
             devices,
             index_bytes_each,
@@ -134,40 +137,47 @@ async fn measure_map(nodes: &Nodes, devices: usize, requests: usize) -> Result<S
     const HEADER: usize = 8;
     const PLACE: usize = 24;
     const CLUSTER: usize = 41;
-    let (mut api, latencies) = (Api::new(nodes.api(0)?), Latencies::new());
+
+    let mut api = Api::new(nodes.api(0)?);
+    let latencies = Latencies::new();
     for _ in 0..requests {
-        let began = Instant::now();
-        let answer = api.send("GET", "map?level=7", "").await?;
-        latencies.record(began.elapsed());
-        let (mut rest, mut found) = (answer.get(HEADER..).unwrap_or_default(), 0);
-        while let Some(([.., id], after)) = rest.split_first_chunk::<CLUSTER>() {
+        let sent_at = Instant::now();
+        let response = api.send("GET", "map?level=7", "").await?;
+        latencies.record(sent_at.elapsed());
+
+        let mut rest = response.get(HEADER..).unwrap_or_default();
+        let mut total = 0;
+        while let Some(([.., id_len], after)) = rest.split_first_chunk::<CLUSTER>() {
             let counts = rest
                 .get(PLACE..CLUSTER)
                 .unwrap_or_default()
                 .as_chunks()
                 .0
                 .iter();
-            found += counts
+            total += counts
                 .map(|count| u32::from_le_bytes(*count) as usize)
                 .sum::<usize>();
-            rest = after.get(usize::from(*id)..).unwrap_or_default();
+            rest = after.get(usize::from(*id_len)..).unwrap_or_default();
         }
+
         ensure!(
-            found == devices,
-            "the map has {found} devices, and not {devices}"
+            total == devices,
+            "the map has {total} devices, and not {devices}"
         );
     }
     Ok(latencies.summary())
 }
 
 async fn register(nodes: &Nodes, devices: usize) -> Result<()> {
-    let (mut tasks, began) = (JoinSet::new(), Instant::now());
+    let mut tasks = JoinSet::new();
+    let started_at = Instant::now();
     let mut api = Api::new(nodes.api(0)?);
     for n in 0..SITES {
         let site = json!({"spec": {"gps": position(n)}});
         api.send("PUT", &format!("sites/site-{n}"), &site.to_string())
             .await?;
     }
+
     for first in 0..REGISTER_CONCURRENCY {
         let mut api = Api::new(nodes.api(first % NODES)?);
         tasks.spawn(async move {
@@ -175,25 +185,30 @@ async fn register(nodes: &Nodes, devices: usize) -> Result<()> {
                 // Half of the devices have a position, spread over most of the earth. The others
                 // use that of their site.
                 let gps = n.is_multiple_of(2).then(|| position(n));
-                let said = json!({
+                let body = json!({
                     "location": {"gps": gps},
                     "type": format!("type-{}", n % TYPES),
                     "site": format!("site-{}", n % SITES),
                     "region": format!("region-{}", n % SITES % 8),
                     "attributes": {"model": format!("x{}", 200 + n % 23), "batch": (n % 14).to_string()},
                 });
-                api.send("PUT", &path(n), &said.to_string()).await?;
+
+                api.send("PUT", &path(n), &body.to_string()).await?;
                 if n > 0 && n.is_multiple_of(100_000) {
-                    println!("about {n} registered after {:.0?}", began.elapsed());
+                    println!("about {n} registered after {:.0?}", started_at.elapsed());
                 }
             }
             anyhow::Ok(())
         });
     }
-    while let Some(done) = tasks.join_next().await {
-        done??;
+
+    while let Some(result) = tasks.join_next().await {
+        result??;
     }
-    println!("{devices} devices registered in {:.1?}", began.elapsed());
+    println!(
+        "{devices} devices registered in {:.1?}",
+        started_at.elapsed()
+    );
     Ok(())
 }
 
@@ -203,7 +218,8 @@ async fn measure_queries(
     devices: usize,
     requests: usize,
 ) -> Result<BTreeMap<&'static str, Summary>> {
-    let (mut api, mut other) = (Api::new(nodes.api(0)?), Api::new(nodes.api(1)?));
+    let mut api = Api::new(nodes.api(0)?);
+    let mut other_api = Api::new(nodes.api(1)?);
     let [pages, counts, sites, changes] = [(); 4].map(|()| Latencies::new());
     for round in 0..requests {
         let query = format!(
@@ -211,51 +227,53 @@ async fn measure_queries(
             round % SITES,
             round % TYPES
         );
-        let wanted = (round % (SITES * TYPES)..devices)
+        let expected = (round % (SITES * TYPES)..devices)
             .step_by(SITES * TYPES)
             .len();
-        for (latencies, path, wanted) in [
+
+        for (latencies, path, expected) in [
             (
                 &pages,
                 format!("devices?limit={PAGE}&q={query}"),
-                wanted.min(PAGE),
+                expected.min(PAGE),
             ),
-            (&counts, format!("devices/count?q={query}"), wanted),
+            (&counts, format!("devices/count?q={query}"), expected),
             (&sites, "devices/counts?by=site".to_owned(), devices),
         ] {
-            let began = Instant::now();
-            let answer = api.send("GET", &path, "").await?;
-            latencies.record(began.elapsed());
-            let answer: Value = serde_json::from_slice(&answer)?;
-            let listed = || Some(answer.get("items")?.as_array()?.len() as u64);
-            let found = answer
+            let sent_at = Instant::now();
+            let response = api.send("GET", &path, "").await?;
+            latencies.record(sent_at.elapsed());
+
+            let response: Value = serde_json::from_slice(&response)?;
+            let listed = || Some(response.get("items")?.as_array()?.len() as u64);
+            let count = response
                 .get("count")
                 .and_then(Value::as_u64)
                 .or_else(listed)
                 .context("no devices")?;
             ensure!(
-                found == wanted as u64,
-                "{path}: {found} devices, and not {wanted}"
+                count == expected as u64,
+                "{path}: {count} devices, and not {expected}"
             );
         }
-        let (change, began) = (
-            json!({"tags": {"round": round.to_string()}}),
-            Instant::now(),
-        );
+
+        let change = json!({"tags": {"round": round.to_string()}});
+        let sent_at = Instant::now();
         api.send("PATCH", &path(round % devices), &change.to_string())
             .await?;
-        other
+        other_api
             .wait_for_count(&format!("tags.round:{round}"), 1, Duration::from_millis(1))
             .await?;
-        changes.record(began.elapsed());
+        changes.record(sent_at.elapsed());
     }
-    let all = [
+
+    let results = [
         ("filtered page", pages),
         ("filtered count", counts),
         ("counts by site", sites),
         ("change visible", changes),
     ];
-    Ok(all
-        .map(|(what, latencies)| (what, latencies.summary()))
+    Ok(results
+        .map(|(label, latencies)| (label, latencies.summary()))
         .into())
 }

@@ -58,8 +58,8 @@ pub(crate) struct CommonArgs {
     json: Option<PathBuf>,
 }
 
-pub(crate) async fn run(verb: ClusterCommand) -> Result<()> {
-    match verb {
+pub(crate) async fn run(command: ClusterCommand) -> Result<()> {
+    match command {
         ClusterCommand::Idle(args) => idle::run(args).await,
         ClusterCommand::Write(args) => write::run(args).await,
         ClusterCommand::Cross(args) => cross_node::run(args).await,
@@ -126,13 +126,13 @@ fn load_average() -> Result<String> {
 fn write_report<T: Serialize>(common: &CommonArgs, load_before: String, result: T) -> Result<()> {
     let load_after = load_average()?;
     println!("load average {load_before} before, {load_after} after");
-    let measured = Measured {
+    let report = Measured {
         load_before,
         load_after,
         result,
     };
     if let Some(path) = &common.json {
-        fs::write(path, serde_json::to_vec_pretty(&measured)?)
+        fs::write(path, serde_json::to_vec_pretty(&report)?)
             .with_context(|| path.display().to_string())?;
     }
     Ok(())

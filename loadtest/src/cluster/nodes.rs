@@ -53,6 +53,7 @@ impl Plan<'_> {
             n,
             shards: self.shards,
         };
+
         let roles = if self.gateways == 0 {
             ""
         } else if n < self.nodes {
@@ -68,6 +69,7 @@ impl Plan<'_> {
         if self.gateways > 0 && !scheduling::is_oversubscribed(self.gateways) {
             return Ok(launcher);
         }
+
         let variables = if self.gateways == 0 {
             &[]
         } else if n < self.nodes {
@@ -124,13 +126,14 @@ impl Nodes {
     }
 
     async fn start_cluster(plan: &Plan<'_>, configure: Configure<'_>) -> Result<Self> {
-        let all = plan.nodes + plan.gateways;
-        let links = (0..all).map(|_| link_address(None));
+        let total = plan.nodes + plan.gateways;
+        let links = (0..total).map(|_| link_address(None));
         let links: Vec<String> = links.collect();
         let mut this = Self {
             nodes: Vec::new(),
             shards: plan.shards,
         };
+
         for n in 0..plan.nodes {
             let launcher = plan.launcher(n, &links, configure)?;
             match this.nodes.first().zip(links.first()) {
@@ -144,6 +147,7 @@ impl Nodes {
             // Yield, so that a signal can cancel the startup.
             yield_now().await;
         }
+
         this.add_gateways(plan, &links, configure).await?;
         this.wait_healthy(plan.nodes)
             .await
@@ -163,16 +167,21 @@ impl Nodes {
             let launcher = plan.launcher(n, links, configure)?;
             let token = launcher.token(self.node(0)?.at("http")?)?;
             let seed = links.first().context("no first node")?;
-            let began = Instant::now();
+
+            let started_at = Instant::now();
             while let Err(error) = launcher.join(seed, &token) {
                 // The cluster limits the rate of joins.
                 let is_limited = error.to_string().contains("try again");
-                ensure!(is_limited && began.elapsed() < STARTUP_TIMEOUT, "{error:#}");
+                ensure!(
+                    is_limited && started_at.elapsed() < STARTUP_TIMEOUT,
+                    "{error:#}"
+                );
                 sleep(JOIN_RETRY_DELAY).await;
             }
             self.nodes.push(launcher.spawn()?);
             yield_now().await;
         }
+
         for gateway in self.nodes.iter_mut().skip(plan.nodes) {
             ensure!(gateway.wait_listening()?, "a gateway has ended");
             if scheduling::is_oversubscribed(plan.gateways) {
@@ -185,30 +194,32 @@ impl Nodes {
 
     /// Waits until every node with shards reports full replication, and all gateways are ready.
     async fn wait_healthy(&mut self, owners: usize) -> Result<()> {
-        let began = Instant::now();
-        let mut whole = 0;
-        while whole < owners {
+        let started_at = Instant::now();
+        let mut healthy = 0;
+        while healthy < owners {
             for node in &mut self.nodes {
                 if let Some(status) = node.exit_status()? {
                     bail!("a node exited unexpectedly: {status}");
                 }
             }
-            let seen = http::get(self.node(whole)?.at("http")?, "/api/v1/cluster").await;
-            let seen = seen.map(|answer| answer.json());
-            if seen.as_ref().is_ok_and(is_cluster_healthy) {
-                whole += 1;
+
+            let status = http::get(self.node(healthy)?.at("http")?, "/api/v1/cluster").await;
+            let status = status.map(|response| response.json());
+            if status.as_ref().is_ok_and(is_cluster_healthy) {
+                healthy += 1;
                 continue;
             }
             ensure!(
-                began.elapsed() < STARTUP_TIMEOUT,
-                "the cluster is not whole within {STARTUP_TIMEOUT:?}: {seen:?}"
+                started_at.elapsed() < STARTUP_TIMEOUT,
+                "the cluster is not whole within {STARTUP_TIMEOUT:?}: {status:?}"
             );
             sleep(self.poll_interval()).await;
         }
+
         for gateway in self.nodes.iter().skip(owners) {
             while let Err(error) = http::get(gateway.at("http")?, "/readyz").await {
                 ensure!(
-                    began.elapsed() < STARTUP_TIMEOUT,
+                    started_at.elapsed() < STARTUP_TIMEOUT,
                     "a gateway is not ready: {error:#}"
                 );
                 sleep(POLL_INTERVAL).await;
@@ -226,12 +237,12 @@ impl Nodes {
     /// Waits until every shard has its preferred owner, so that transfers do not affect the
     /// measurement. Prints a note on timeout.
     async fn wait_balanced(&self, owners: usize) -> Result<()> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
             if is_balanced(&self.shards(0).await?, owners) {
                 return Ok(());
             }
-            if began.elapsed() > BALANCE_TIMEOUT {
+            if started_at.elapsed() > BALANCE_TIMEOUT {
                 println!("note: owners are not balanced after {BALANCE_TIMEOUT:?}");
                 return Ok(());
             }
@@ -241,8 +252,8 @@ impl Nodes {
 
     /// All shards, as a node sees them.
     async fn shards(&self, n: usize) -> Result<Vec<Value>> {
-        let answer = http::get(self.node(n)?.at("http")?, "/api/v1/cluster/shards").await?;
-        let shards = answer
+        let response = http::get(self.node(n)?.at("http")?, "/api/v1/cluster/shards").await?;
+        let shards = response
             .json()
             .get("items")
             .and_then(Value::as_array)
@@ -252,26 +263,26 @@ impl Nodes {
 
     /// Returns the node ID of node `n`.
     pub(crate) async fn node_id(&self, n: usize) -> Result<u64> {
-        let answer = http::get(self.node(n)?.at("http")?, "/api/v1/cluster").await?;
-        let number = answer.json().get("me").and_then(Value::as_u64);
-        number.context("a node does not report its ID")
+        let response = http::get(self.node(n)?.at("http")?, "/api/v1/cluster").await?;
+        let id = response.json().get("me").and_then(Value::as_u64);
+        id.context("a node does not report its ID")
     }
 
     /// Waits until every shard has an owner other than `lost`. Returns the elapsed time, or `None`
     /// on timeout.
     pub(crate) async fn wait_for_failover(
         &self,
-        lost: u64,
-        within: Duration,
+        lost_node: u64,
+        timeout: Duration,
     ) -> Result<Option<Duration>> {
-        let began = Instant::now();
-        while began.elapsed() < within {
+        let started_at = Instant::now();
+        while started_at.elapsed() < timeout {
             // A node that is busy with elections may not answer.
             let shards = self.shards(0).await.unwrap_or_default();
             let owners = shards.iter().map(|shard| shard.get("owner")?.as_u64());
-            let is_owned = |owner: Option<u64>| owner.is_some_and(|owner| owner != lost);
+            let is_owned = |owner: Option<u64>| owner.is_some_and(|owner| owner != lost_node);
             if !shards.is_empty() && owners.into_iter().all(is_owned) {
-                return Ok(Some(began.elapsed()));
+                return Ok(Some(started_at.elapsed()));
             }
             sleep(2 * POLL_INTERVAL).await;
         }
@@ -280,9 +291,9 @@ impl Nodes {
 
     /// Waits until the first `owners` nodes have loaded the devices of all shards. Returns `false`
     /// on timeout.
-    pub(crate) async fn wait_all_served(&self, owners: usize, within: Duration) -> Result<bool> {
-        let began = Instant::now();
-        while began.elapsed() < within {
+    pub(crate) async fn wait_all_served(&self, owners: usize, timeout: Duration) -> Result<bool> {
+        let started_at = Instant::now();
+        while started_at.elapsed() < timeout {
             let mut served = 0.0;
             for n in 0..owners {
                 served += self.gauge(n, "umbel_fleet_shards_served").await?;
@@ -329,11 +340,11 @@ impl Nodes {
 
     /// Kills all nodes and restarts them with their data. Returns the start time.
     pub(crate) fn restart(&mut self, plan: &Plan<'_>) -> Result<Instant> {
-        let began = self.respawn(plan)?;
+        let started_at = self.respawn(plan)?;
         for node in &mut self.nodes {
             ensure!(node.wait_listening()?, "a node has ended");
         }
-        Ok(began)
+        Ok(started_at)
     }
 
     /// Kills a node, and keeps it in the list for a restart.
@@ -344,13 +355,13 @@ impl Nodes {
     /// Like `restart`, but does not wait for the nodes to report their addresses.
     pub(crate) fn respawn(&mut self, plan: &Plan<'_>) -> Result<Instant> {
         self.nodes.iter_mut().try_for_each(Process::kill)?;
-        let began = Instant::now();
+        let started_at = Instant::now();
         for (n, node) in self.nodes.iter_mut().enumerate() {
             let folder = plan.folder.join(format!("node-{n}"));
             let config = fs::read_to_string(folder.join("umbel.toml"))?;
             *node = plan.tuned_launcher(n, &folder, &config)?.spawn()?;
         }
-        Ok(began)
+        Ok(started_at)
     }
 
     /// Returns a node's MQTT target.
@@ -415,9 +426,8 @@ fn is_balanced(shards: &[Value], nodes: usize) -> bool {
         }
         *counts.entry(owner).or_insert(0_usize) += 1;
     }
-    let (most, least) = (counts.values().max(), counts.values().min());
-    counts.len() == nodes.min(shards.len())
-        && most
-            .zip(least)
-            .is_some_and(|(most, least)| most - least <= 1)
+
+    let max = counts.values().max();
+    let min = counts.values().min();
+    counts.len() == nodes.min(shards.len()) && max.zip(min).is_some_and(|(max, min)| max - min <= 1)
 }

@@ -116,7 +116,8 @@ struct OfflineEvents {
 pub(super) async fn run(args: ReconnectArgs) -> Result<()> {
     // The two surviving nodes take over the devices of the killed node.
     limits::check(NODES * args.devices, args.devices * 3 / 2)?;
-    let (folder, before) = (WorkDir::new(&args.common)?, load_average()?);
+    let folder = WorkDir::new(&args.common)?;
+    let load_before = load_average()?;
     let mut nodes = Nodes::start(&Plan {
         umbel: &args.common.umbel,
         folder: &folder.subdir("nodes")?,
@@ -126,10 +127,11 @@ pub(super) async fn run(args: ReconnectArgs) -> Result<()> {
         huge_pages: false,
     })
     .await?;
-    let found = measure(&mut nodes, &args).await?;
+
+    let report = measure(&mut nodes, &args).await?;
     nodes.kill_all()?;
-    print(&found);
-    write_report(&args.common, before, found)
+    print(&report);
+    write_report(&args.common, load_before, report)
 }
 
 async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<ReconnectReport> {
@@ -137,16 +139,18 @@ async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<ReconnectRep
     for n in 0..NODES {
         fleets.push(DeviceProcess::start(nodes, args, n)?);
     }
-    let patience =
+    let timeout =
         Duration::from_secs_f64(args.devices as f64 / args.connect_rate) * 4 + RESPONSE_TIMEOUT;
     for fleet in &mut fleets {
-        fleet.wait_connected(args.devices as u64, patience).await?;
+        fleet.wait_connected(args.devices as u64, timeout).await?;
     }
+
     let leavers = leavers(nodes, args.leavers).await?;
-    let (mut listeners, mut heard) = (JoinSet::new(), Vec::new());
+    let mut listeners = JoinSet::new();
+    let mut offline_events = Vec::new();
     for n in 1..NODES {
         let tally = Arc::<Mutex<OfflineEvents>>::default();
-        heard.push(Arc::clone(&tally));
+        offline_events.push(Arc::clone(&tally));
         listeners.spawn(listen(listener(nodes, n).await?, tally));
     }
     sleep(Duration::from_secs(5)).await;
@@ -156,19 +160,21 @@ async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<ReconnectRep
     drop(leavers);
     let lost_after = states(&mut fleets).await?;
     let report: Report = first(&mut fleets)?.query("report").await?;
-    if let Some(ended) = listeners.try_join_next() {
-        ended?.context("a listener was cut off")?;
+    if let Some(result) = listeners.try_join_next() {
+        result?.context("a listener was cut off")?;
     }
-    let resident = nodes.usage()?;
+
+    let usages = nodes.usage()?;
     // Copy the counts before stopping the devices, which causes more events.
-    let said = |tally: &Arc<Mutex<OfflineEvents>>| {
+    let snapshot = |tally: &Arc<Mutex<OfflineEvents>>| {
         let tally = tally.lock().expect("the lock is not poisoned");
         tally.clone()
     };
-    let heard = heard.iter().map(said).collect();
+    let offline_events = offline_events.iter().map(snapshot).collect();
     for fleet in fleets {
         fleet.end().await?;
     }
+
     let pairs = lost_before.iter().zip(&lost_after);
     let lost: Vec<u64> = pairs
         .map(|(before, after)| after.lost - before.lost)
@@ -183,11 +189,11 @@ async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<ReconnectRep
         lost_elsewhere: lost.iter().skip(1).sum(),
         failures: report.failures,
         leavers: args.leavers,
-        heard,
+        heard: offline_events,
         leases_lost: cost.leases_lost,
         elections: cost.elections,
         cpu_seconds: cost.cpu_seconds,
-        resident_mib: resident
+        resident_mib: usages
             .iter()
             .map(|usage| usage.resident as f64 / MIB)
             .collect(),
@@ -212,29 +218,30 @@ async fn kill(
     fleets: &mut [DeviceProcess],
 ) -> Result<Cost> {
     let _: State = first(fleets)?.query("mark").await?;
-    let began = Instant::now();
+    let killed_at = Instant::now();
     nodes.kill(0)?;
     let before = nodes.usage()?;
-    let (leases, elections) = (
-        nodes.counter(LEASES_LOST).await?,
-        nodes.counter(ELECTIONS).await?,
-    );
+    let leases = nodes.counter(LEASES_LOST).await?;
+    let elections = nodes.counter(ELECTIONS).await?;
     println!("killed a node with {} devices", args.devices);
-    let within = Duration::from_secs(args.back_within);
+
+    let timeout = Duration::from_secs(args.back_within);
     // Devices that miss this timeout count as missing.
-    let all = first(fleets)?
-        .wait_reconnected(args.devices as u64, within)
+    let all_reconnected = first(fleets)?
+        .wait_reconnected(args.devices as u64, timeout)
         .await?;
     let after = nodes.usage()?;
     let leases_lost = nodes.counter(LEASES_LOST).await? - leases;
     let elections = nodes.counter(ELECTIONS).await? - elections;
-    println!("all back: {all}; listening for what should not come");
-    let quiet = Duration::from_secs(args.grace + args.listen_seconds);
-    sleep(quiet.saturating_sub(began.elapsed())).await;
+
+    println!("all back: {all_reconnected}; listening for what should not come");
+    let quiet_period = Duration::from_secs(args.grace + args.listen_seconds);
+    sleep(quiet_period.saturating_sub(killed_at.elapsed())).await;
     sleep(Duration::from_secs(args.listen_seconds)).await;
-    let used = before.iter().zip(&after);
+
+    let usages = before.iter().zip(&after);
     Ok(Cost {
-        cpu_seconds: used
+        cpu_seconds: usages
             .map(|(before, after)| after.cpu.saturating_sub(before.cpu).as_secs_f64())
             .collect(),
         leases_lost,
@@ -244,15 +251,15 @@ async fn kill(
 
 /// Milliseconds from the kill until this share of all devices was back.
 fn reconnect_percentile(report: &Report, devices: usize, share: f64) -> Option<u64> {
-    let mut back = report.back.clone();
-    back.sort_unstable();
+    let mut reconnect_ms = report.back.clone();
+    reconnect_ms.sort_unstable();
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "a share of a small count"
     )]
-    let due = (devices as f64 * share).ceil() as usize;
-    back.get(due.checked_sub(1)?).copied()
+    let rank = (devices as f64 * share).ceil() as usize;
+    reconnect_ms.get(rank.checked_sub(1)?).copied()
 }
 
 pub(super) async fn states(fleets: &mut [DeviceProcess]) -> Result<Vec<State>> {
@@ -263,47 +270,50 @@ pub(super) async fn states(fleets: &mut [DeviceProcess]) -> Result<Vec<State>> {
     Ok(states)
 }
 
-fn print(found: &ReconnectReport) {
+fn print(report: &ReconnectReport) {
     let seconds = |millis: Option<u64>| {
         millis.map_or_else(
             || "never".to_owned(),
             |millis| format!("{:.2} s", millis as f64 / 1000.0),
         )
     };
+
     println!(
         "{} of {} devices of the dead node back (lost: {}): 50 % after {}, 99 % after {}, 100 % after {}",
-        found.back,
-        found.devices_per_node,
-        found.lost,
-        seconds(found.back_50_percent_ms),
-        seconds(found.back_99_percent_ms),
-        seconds(found.back_100_percent_ms),
+        report.back,
+        report.devices_per_node,
+        report.lost,
+        seconds(report.back_50_percent_ms),
+        seconds(report.back_99_percent_ms),
+        seconds(report.back_100_percent_ms),
     );
     println!(
         "devices of other nodes that lost their connection: {}",
-        found.lost_elsewhere
+        report.lost_elsewhere
     );
-    for (n, heard) in found.heard.iter().enumerate() {
+
+    for (n, events) in report.heard.iter().enumerate() {
         println!(
             "node {}: {} false offline, {} false wills; of {} that stayed away {} offline, {} wills {:?}",
             n + 1,
-            heard.false_offline,
-            heard.false_wills,
-            found.leavers,
-            heard.leavers_offline,
-            heard.leavers_wills,
-            heard.examples,
+            events.false_offline,
+            events.false_wills,
+            report.leavers,
+            events.leavers_offline,
+            events.leavers_wills,
+            events.examples,
         );
     }
+
     println!(
         "other nodes until all were back: {} leases lost, {} elections",
-        found.leases_lost, found.elections
+        report.leases_lost, report.elections
     );
     println!(
         "other nodes: CPU until all were back {:.1?} s, resident after it {:.0?} MiB",
-        found.cpu_seconds, found.resident_mib
+        report.cpu_seconds, report.resident_mib
     );
-    for (text, count) in &found.failures {
+    for (text, count) in &report.failures {
         println!("{count} × {text}");
     }
 }
@@ -337,7 +347,7 @@ async fn listener(nodes: &Nodes, n: usize) -> Result<Client> {
 }
 
 /// Counts events. Returns only if the connection fails.
-async fn listen(mut client: Client, heard: Arc<Mutex<OfflineEvents>>) -> Result<()> {
+async fn listen(mut client: Client, events: Arc<Mutex<OfflineEvents>>) -> Result<()> {
     loop {
         let Packet::Publish(message) = client.next().await? else {
             continue;
@@ -345,18 +355,20 @@ async fn listen(mut client: Client, heard: Arc<Mutex<OfflineEvents>>) -> Result<
         if message.qos == QoS::AtLeastOnce {
             client.acknowledge(message.pkid).await?;
         }
+
         let is_offline = message.topic.starts_with(PRESENCE);
         let is_leaver = message.topic.contains("/leaver-");
-        let mut heard = heard.lock().expect("the lock is not poisoned");
+        let mut events = events.lock().expect("the lock is not poisoned");
         *match (is_offline, is_leaver) {
-            (true, true) => &mut heard.leavers_offline,
-            (true, false) => &mut heard.false_offline,
-            (false, true) => &mut heard.leavers_wills,
-            (false, false) => &mut heard.false_wills,
+            (true, true) => &mut events.leavers_offline,
+            (true, false) => &mut events.false_offline,
+            (false, true) => &mut events.leavers_wills,
+            (false, false) => &mut events.false_wills,
         } += 1;
-        if !is_leaver && heard.examples.len() < 5 {
+
+        if !is_leaver && events.examples.len() < 5 {
             let text = String::from_utf8_lossy(&message.payload);
-            heard.examples.push(format!("{} {text}", message.topic));
+            events.examples.push(format!("{} {text}", message.topic));
         }
     }
 }
@@ -400,44 +412,45 @@ impl DeviceProcess {
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()?;
-        let questions = child.stdin.take().context("its input")?;
-        let answers = child.stdout.take().context("its output")?;
+
+        let stdin = child.stdin.take().context("its input")?;
+        let stdout = child.stdout.take().context("its output")?;
         Ok(Self {
             child,
-            questions,
-            answers: BufReader::new(answers).lines(),
+            questions: stdin,
+            answers: BufReader::new(stdout).lines(),
         })
     }
 
-    async fn query<T: DeserializeOwned>(&mut self, question: &str) -> Result<T> {
-        let question = format!("{question}\n");
-        self.questions.write_all(question.as_bytes()).await?;
-        let answer = timeout(RESPONSE_TIMEOUT, self.answers.next_line())
+    async fn query<T: DeserializeOwned>(&mut self, command: &str) -> Result<T> {
+        let command = format!("{command}\n");
+        self.questions.write_all(command.as_bytes()).await?;
+        let response = timeout(RESPONSE_TIMEOUT, self.answers.next_line())
             .await
             .context("no answer from a process of devices")??;
-        Ok(serde_json::from_str(&answer.context("it has ended")?)?)
+        Ok(serde_json::from_str(&response.context("it has ended")?)?)
     }
 
     /// Waits until `open` devices are connected.
-    pub(super) async fn wait_connected(&mut self, open: u64, within: Duration) -> Result<()> {
-        let began = Instant::now();
+    pub(super) async fn wait_connected(&mut self, devices: u64, timeout: Duration) -> Result<()> {
+        let started_at = Instant::now();
         loop {
             let state: State = self.query("state").await?;
-            if state.open >= open {
+            if state.open >= devices {
                 return Ok(());
             }
-            if began.elapsed() > within {
+            if started_at.elapsed() > timeout {
                 let report: Report = self.query("report").await?;
-                bail!("{state:?} after {within:?}: {:?}", report.failures);
+                bail!("{state:?} after {timeout:?}: {:?}", report.failures);
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until `devices` devices have disconnected and reconnected. Returns `false` on timeout.
-    async fn wait_reconnected(&mut self, devices: u64, within: Duration) -> Result<bool> {
-        let began = Instant::now();
-        while began.elapsed() < within {
+    async fn wait_reconnected(&mut self, devices: u64, timeout: Duration) -> Result<bool> {
+        let started_at = Instant::now();
+        while started_at.elapsed() < timeout {
             let state: State = self.query("state").await?;
             if state.lost >= devices && state.open >= devices {
                 return Ok(true);

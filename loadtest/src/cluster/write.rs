@@ -90,8 +90,9 @@ struct Setup {
 /// Measures and prints the table.
 pub(super) async fn run(args: WriteArgs) -> Result<()> {
     limits::check(args.devices, args.devices)?;
-    let (folder, before) = (WorkDir::new(&args.common)?, load_average()?);
-    let mut parts = Vec::new();
+    let folder = WorkDir::new(&args.common)?;
+    let load_before = load_average()?;
+    let mut results = Vec::new();
     println!(
         "{:<6} {:>9} {:>10} {:>9} {:>9} {:>9} {:>14} {:>13} {:>9} {:>4} {:>11}",
         "nodes",
@@ -106,6 +107,7 @@ pub(super) async fn run(args: WriteArgs) -> Result<()> {
         "log",
         "connects/s"
     );
+
     let runs = args
         .nodes
         .iter()
@@ -126,42 +128,44 @@ pub(super) async fn run(args: WriteArgs) -> Result<()> {
         };
         let nodes = Nodes::start_with(&plan, settings).await?;
 
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut devices = connect(&nodes, args.devices).await?;
         let setup = Setup {
             change_log,
-            connects_per_second: args.devices as f64 / began.elapsed().as_secs_f64(),
+            connects_per_second: args.devices as f64 / started_at.elapsed().as_secs_f64(),
         };
 
-        let warm = Workload::new(&args, None, args.warm_seconds);
-        devices = warm.run(devices).await?;
-        for offered in [None, Some(args.rate)] {
-            let part;
-            (devices, part) = measure(&nodes, devices, &args, setup, offered).await?;
-            print(&part);
-            parts.push(part);
+        let warm_up = Workload::new(&args, None, args.warm_seconds);
+        devices = warm_up.run(devices).await?;
+        for offered_rate in [None, Some(args.rate)] {
+            let result;
+            (devices, result) = measure(&nodes, devices, &args, setup, offered_rate).await?;
+            print(&result);
+            results.push(result);
         }
         drop(devices);
         nodes.kill_all()?;
     }
-    write_report(&args.common, before, parts)
+
+    write_report(&args.common, load_before, results)
 }
 
-fn print(part: &WriteResult) {
+fn print(result: &WriteResult) {
     println!(
         "{:<6} {:>9} {:>10.0} {:>9.1} {:>9.1} {:>9.1} {:>14.0} {:>13.0} {:>9} {:>4} {:>11.0}",
-        part.nodes,
-        part.offered
+        result.nodes,
+        result
+            .offered
             .map_or_else(|| "flat out".to_owned(), |rate| rate.to_string()),
-        part.updates_per_second,
-        part.latency.p50_ms,
-        part.latency.p99_ms,
-        part.latency.max_ms,
-        part.cpu_micros_per_update,
-        part.syncs_per_second_and_node,
-        part.rejected,
-        if part.setup.change_log { "on" } else { "off" },
-        part.setup.connects_per_second,
+        result.updates_per_second,
+        result.latency.p50_ms,
+        result.latency.p99_ms,
+        result.latency.max_ms,
+        result.cpu_micros_per_update,
+        result.syncs_per_second_and_node,
+        result.rejected,
+        if result.setup.change_log { "on" } else { "off" },
+        result.setup.connects_per_second,
     );
 }
 
@@ -183,8 +187,8 @@ async fn connect(nodes: &Nodes, count: usize) -> Result<Vec<Device>> {
             let id = format!("writer-{n:05}");
             let source = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
             let mut client = Client::connect(&target, source, &id, KEEP_ALIVE).await?;
-            let results = format!("$aws/things/{id}/shadow/update/+");
-            client.subscribe(&results).await?;
+            let filter = format!("$aws/things/{id}/shadow/update/+");
+            client.subscribe(&filter).await?;
             anyhow::Ok(Device {
                 client,
                 id,
@@ -192,6 +196,7 @@ async fn connect(nodes: &Nodes, count: usize) -> Result<Vec<Device>> {
             })
         });
     }
+
     let mut devices = Vec::with_capacity(count);
     while let Some(device) = tasks.join_next().await {
         devices.push(device??);
@@ -204,28 +209,31 @@ async fn measure(
     devices: Vec<Device>,
     args: &WriteArgs,
     setup: Setup,
-    offered: Option<u32>,
+    offered_rate: Option<u32>,
 ) -> Result<(Vec<Device>, WriteResult)> {
-    let work = Workload::new(args, offered, args.seconds);
-    let (cpu, flushes) = (nodes.cpu()?, nodes.counter(FLUSHES).await?);
-    let began = Instant::now();
-    let devices = work.run(devices).await?;
-    let took = began.elapsed().as_secs_f64();
+    let workload = Workload::new(args, offered_rate, args.seconds);
+    let cpu = nodes.cpu()?;
+    let flushes = nodes.counter(FLUSHES).await?;
+    let started_at = Instant::now();
+    let devices = workload.run(devices).await?;
+
+    let seconds = started_at.elapsed().as_secs_f64();
     let cpu = nodes.cpu()?.saturating_sub(cpu);
     let flushes = nodes.counter(FLUSHES).await? - flushes;
-    let latency = work.latencies.summary();
+    let latency = workload.latencies.summary();
     let updates = latency.count.max(1) as f64;
-    let part = WriteResult {
+
+    let result = WriteResult {
         nodes: nodes.count(),
         setup,
-        offered,
-        updates_per_second: latency.count as f64 / took,
-        rejected: work.rejected.load(Ordering::Relaxed),
+        offered: offered_rate,
+        updates_per_second: latency.count as f64 / seconds,
+        rejected: workload.rejected.load(Ordering::Relaxed),
         latency,
         cpu_micros_per_update: cpu.as_secs_f64() * 1e6 / updates,
-        syncs_per_second_and_node: flushes / took / nodes.count().max(1) as f64,
+        syncs_per_second_and_node: flushes / seconds / nodes.count().max(1) as f64,
     };
-    Ok((devices, part))
+    Ok((devices, result))
 }
 
 /// One measurement phase.
@@ -239,11 +247,11 @@ struct Workload {
 }
 
 impl Workload {
-    fn new(args: &WriteArgs, offered: Option<u32>, seconds: u64) -> Arc<Self> {
-        let pause = |rate: u32| args.devices as f64 / f64::from(rate.max(1));
+    fn new(args: &WriteArgs, offered_rate: Option<u32>, seconds: u64) -> Arc<Self> {
+        let interval_secs = |rate: u32| args.devices as f64 / f64::from(rate.max(1));
         Arc::new(Self {
             span: Duration::from_secs(seconds),
-            pause: offered.map(|rate| Duration::from_secs_f64(pause(rate))),
+            pause: offered_rate.map(|rate| Duration::from_secs_f64(interval_secs(rate))),
             filling: "x".repeat(args.report_bytes),
             latencies: Latencies::new(),
             rejected: AtomicU64::new(0),
@@ -255,13 +263,15 @@ impl Workload {
         let count = devices.len();
         let mut tasks = JoinSet::new();
         for (n, mut device) in devices.into_iter().enumerate() {
-            let work = Arc::clone(self);
+            let workload = Arc::clone(self);
             tasks.spawn(async move {
-                work.run_device(&mut device, n as f64 / count.max(1) as f64)
+                workload
+                    .run_device(&mut device, n as f64 / count.max(1) as f64)
                     .await?;
                 anyhow::Ok(device)
             });
         }
+
         let mut devices = Vec::with_capacity(count);
         while let Some(device) = tasks.join_next().await {
             devices.push(device??);
@@ -271,9 +281,9 @@ impl Workload {
 
     /// Measures latency from the scheduled time, so that it includes waiting for the previous
     /// update.
-    async fn run_device(&self, device: &mut Device, turn: f64) -> Result<()> {
+    async fn run_device(&self, device: &mut Device, phase: f64) -> Result<()> {
         let end = Instant::now() + self.span;
-        let mut due = Instant::now() + self.pause.unwrap_or_default().mul_f64(turn);
+        let mut due = Instant::now() + self.pause.unwrap_or_default().mul_f64(phase);
         while due < end {
             sleep_until(due.into()).await;
             if self.update(device).await? {
@@ -281,7 +291,9 @@ impl Workload {
             } else {
                 self.rejected.fetch_add(1, Ordering::Relaxed);
             }
-            due = self.pause.map_or_else(Instant::now, |pause| due + pause);
+            due = self
+                .pause
+                .map_or_else(Instant::now, |interval| due + interval);
         }
         Ok(())
     }
@@ -290,13 +302,15 @@ impl Workload {
     async fn update(&self, device: &mut Device) -> Result<bool> {
         device.count += 1;
         let topic = format!("$aws/things/{}/shadow/update", device.id);
-        let (count, filling) = (device.count, &self.filling);
+        let count = device.count;
+        let padding = &self.filling;
         let body =
-            format!(r#"{{"state":{{"reported":{{"count":{count},"filling":"{filling}"}}}}}}"#);
+            format!(r#"{{"state":{{"reported":{{"count":{count},"filling":"{padding}"}}}}}}"#);
         let client = &mut device.client;
         client
             .publish(&topic, QoS::AtLeastOnce, body.as_bytes())
             .await?;
+
         loop {
             let packet = timeout(RESPONSE_TIMEOUT, client.next())
                 .await
@@ -307,6 +321,7 @@ impl Workload {
             if message.qos == QoS::AtLeastOnce {
                 client.acknowledge(message.pkid).await?;
             }
+
             if message.topic.ends_with("/accepted") {
                 return Ok(true);
             } else if message.topic.ends_with("/rejected") {

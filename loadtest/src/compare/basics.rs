@@ -75,16 +75,16 @@ impl Wave {
 
     /// Returns the source address of client `n`: 127.run.wave.n.
     fn source(self, run: u8, n: usize) -> SocketAddr {
-        let nth = u8::try_from(n / CONNECTIONS_PER_ADDRESS).unwrap_or(u8::MAX - 1) + 1;
-        SocketAddr::from((Ipv4Addr::new(127, run, self as u8, nth), 0))
+        let host = u8::try_from(n / CONNECTIONS_PER_ADDRESS).unwrap_or(u8::MAX - 1) + 1;
+        SocketAddr::from((Ipv4Addr::new(127, run, self as u8, host), 0))
     }
 }
 
 impl Basics {
     /// Checks the machine's limits.
     pub(super) fn check(&self) -> Result<()> {
-        let most = self.connections.max(self.publishers);
-        limits::check(most, most)
+        let connections = self.connections.max(self.publishers);
+        limits::check(connections, connections)
     }
 
     /// Starts a broker and measures it.
@@ -95,9 +95,9 @@ impl Basics {
         tls: Option<&Certificates>,
     ) -> Result<Measures> {
         let broker = Broker::start(peer, program, tls).await?;
-        let measured = self.measure_running(&broker, tls).await;
+        let result = self.measure_running(&broker, tls).await;
         broker.stop().await?;
-        measured
+        result
     }
 
     async fn measure_running(
@@ -111,38 +111,41 @@ impl Basics {
         // Let the broker release its startup memory, which would otherwise offset the cost of the
         // connections.
         sleep(Duration::from_secs(self.rest_seconds.max(2))).await;
-        let fresh = broker.usage()?;
+
+        let baseline = broker.usage()?;
         let idle = connect_all(&target, Wave::Idle, self.connections).await?;
         let connected = broker.usage()?;
         sleep(Duration::from_secs(self.rest_seconds)).await;
-        let rested = broker.usage()?;
+        let settled = broker.usage()?;
+
         drop(idle);
         sleep(Duration::from_secs(3)).await;
-        let left = broker.usage()?;
+        let disconnected = broker.usage()?;
         sleep(Duration::from_secs(self.rest_seconds)).await;
-        let kept = broker.usage()?.resident.saturating_sub(fresh.resident) as f64;
+        let retained_bytes = broker.usage()?.resident.saturating_sub(baseline.resident) as f64;
 
         let publishers = connect_all(&target, Wave::Publishers, self.publishers).await?;
-        let (before, after, took) = self.publish_all(publishers, broker).await?;
+        let (before, after, elapsed) = self.publish_all(publishers, broker).await?;
+
         let connections = self.connections.max(1) as f64;
         let published = self.publishes as f64;
-        let resident = rested.resident.saturating_sub(fresh.resident) as f64;
+        let resident = settled.resident.saturating_sub(baseline.resident) as f64;
         let measures = [
             ("memory a connection, bytes", resident / connections),
             (
                 "CPU a connect, µs",
-                spent(fresh, connected).as_micros() as f64 / connections,
+                spent(baseline, connected).as_micros() as f64 / connections,
             ),
             (
                 "CPU a disconnect, all at once, µs",
-                spent(rested, left).as_micros() as f64 / connections,
+                spent(settled, disconnected).as_micros() as f64 / connections,
             ),
-            ("memory kept after it, bytes", kept / connections),
+            ("memory kept after it, bytes", retained_bytes / connections),
             (
                 "CPU a million QoS 1 publishes, s",
                 spent(before, after).as_secs_f64() / published * 1e6,
             ),
-            ("publishes a second", published / took.as_secs_f64()),
+            ("publishes a second", published / elapsed.as_secs_f64()),
         ];
         let measures = measures.map(|(name, value)| (name.to_owned(), value));
         Ok(measures.into())
@@ -156,32 +159,34 @@ impl Basics {
         broker: &Broker,
     ) -> Result<(Usage, Usage, Duration)> {
         let count = publishers.len().max(1);
-        let each = self.publishes / count;
-        let pause = self.rate.map_or(Duration::ZERO, |rate| {
+        let per_client = self.publishes / count;
+        let interval = self.rate.map_or(Duration::ZERO, |rate| {
             Duration::from_secs_f64(count as f64 / f64::from(rate.max(1)))
         });
         let payload = Arc::new(vec![b'x'; PAYLOAD]);
+
         let before = broker.usage()?;
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut tasks = JoinSet::new();
         for (n, mut client) in publishers.into_iter().enumerate() {
             let payload = Arc::clone(&payload);
             // Stagger the clients to avoid bursts.
-            let first = tokio::time::Instant::now() + pause.mul_f64(n as f64 / count as f64);
+            let first_due = tokio::time::Instant::now() + interval.mul_f64(n as f64 / count as f64);
             tasks.spawn(async move {
                 let topic = format!("bench/{n}/data");
-                for nth in 0..u32::try_from(each)? {
-                    if !pause.is_zero() {
-                        sleep_until(first + pause * nth).await;
+                for index in 0..u32::try_from(per_client)? {
+                    if !interval.is_zero() {
+                        sleep_until(first_due + interval * index).await;
                     }
                     client.publish_acknowledged(&topic, &payload).await?;
                 }
                 anyhow::Ok(client)
             });
         }
+
         // The clients stay connected, so that their disconnects do not count as publishes.
         let _clients: Vec<_> = tasks.join_all().await.into_iter().collect::<Result<_>>()?;
-        Ok((before, broker.usage()?, began.elapsed()))
+        Ok((before, broker.usage()?, started_at.elapsed()))
     }
 }
 
@@ -212,16 +217,15 @@ pub(super) async fn connect_all(target: &Target, wave: Wave, count: usize) -> Re
     let permits = Arc::new(Semaphore::new(CONNECTING_MAX));
     let mut tasks = JoinSet::new();
     for n in 0..count {
-        let (target, permits, id) = (
-            target.clone(),
-            Arc::clone(&permits),
-            format!("{}{n}", wave.prefix()),
-        );
+        let target = target.clone();
+        let permits = Arc::clone(&permits);
+        let id = format!("{}{n}", wave.prefix());
         tasks.spawn(async move {
             let _permit = permits.acquire().await?;
             Client::connect(&target, wave.source(run, n), &id, KEEP_ALIVE).await
         });
     }
+
     let mut clients = Vec::with_capacity(count);
     while let Some(client) = tasks.join_next().await {
         clients.push(client??);

@@ -66,17 +66,17 @@ impl Programs {
 
     /// The program of a broker; `None` if it is not installed.
     pub(super) fn find(&self, peer: Peer) -> Result<Option<PathBuf>> {
-        let named = |path: &Option<PathBuf>, name| programs::find_installed(name, path.as_deref());
+        let locate = |path: &Option<PathBuf>, name| programs::find_installed(name, path.as_deref());
         match peer {
             Peer::Umbel => self.umbel().map(Some),
-            Peer::Mosquitto => named(&self.mosquitto, "mosquitto"),
-            Peer::Flashmq => named(&self.flashmq, "flashmq"),
-            Peer::Nats => named(&self.nats, "nats-server"),
-            Peer::Rumqttd => named(&self.rumqttd, "rumqttd"),
+            Peer::Mosquitto => locate(&self.mosquitto, "mosquitto"),
+            Peer::Flashmq => locate(&self.flashmq, "flashmq"),
+            Peer::Nats => locate(&self.nats, "nats-server"),
+            Peer::Rumqttd => locate(&self.rumqttd, "rumqttd"),
             Peer::Rabbitmq => {
                 let path = self.rabbitmq.clone();
-                let usual = Path::new(RABBITMQ);
-                Ok(path.or_else(|| usual.exists().then(|| usual.to_owned())))
+                let default = Path::new(RABBITMQ);
+                Ok(path.or_else(|| default.exists().then(|| default.to_owned())))
             },
         }
     }
@@ -121,7 +121,7 @@ impl Peer {
         self,
         program: &Path,
         folder: &Path,
-        [address, other, third]: [SocketAddr; 3],
+        [address, epmd_address, dist_address]: [SocketAddr; 3],
         tls: Option<&Certificates>,
     ) -> Result<LaunchPlan> {
         let write = |name: &str, text: String| -> Result<PathBuf> {
@@ -129,7 +129,9 @@ impl Peer {
             fs::write(&path, text).with_context(|| path.display().to_string())?;
             Ok(path)
         };
-        let (data, port) = (folder.join("data"), address.port());
+
+        let data = folder.join("data");
+        let port = address.port();
         let mut server = Command::new(program);
         let mut helper = None;
         match self {
@@ -163,33 +165,35 @@ impl Peer {
                 server.arg("-q").arg("-c").arg(write("rumqttd.toml", text)?);
             },
             Self::Rabbitmq => {
-                let ports = [other.port(), third.port()];
+                let ports = [epmd_address.port(), dist_address.port()];
                 helper = Some(rabbitmq(&mut server, folder, address, ports, tls, write)?);
             },
         }
+
         Ok(LaunchPlan { server, helper })
     }
 }
 
 fn umbel(data: &Path, address: SocketAddr, tls: Option<&Certificates>) -> Result<String> {
-    let quiet = "[log]\nlevel = \"warn\"\n";
+    let log_config = "[log]\nlevel = \"warn\"\n";
     let Some(tls) = tls else {
         let config = single_node_config(data);
         // The last listener of the file is the one for MQTT.
         let (before, after) = config
             .rsplit_once("127.0.0.1:0")
             .context("a configuration with a port to choose")?;
-        return Ok(format!("{before}{address}{after}{quiet}"));
+        return Ok(format!("{before}{address}{after}{log_config}"));
     };
+
     Ok(format!(
-        "[node]\ndata_dir = \"{}\"\n[http]\nbind = \"127.0.0.1:0\"\n{quiet}{}",
+        "[node]\ndata_dir = \"{}\"\n[http]\nbind = \"127.0.0.1:0\"\n{log_config}{}",
         data.display(),
         tls.umbel_listener(address)?
     ))
 }
 
 fn mosquitto(port: u16, tls: Option<&Certificates>) -> String {
-    let secured = match tls.map(Certificates::server_files) {
+    let tls_config = match tls.map(Certificates::server_files) {
         // Started as root, mosquitto would switch to a user that cannot read the key. Otherwise
         // `user` has no effect.
         Some([ca, certificate, key]) => format!(
@@ -198,12 +202,12 @@ fn mosquitto(port: u16, tls: Option<&Certificates>) -> String {
         None => String::new(),
     };
     format!(
-        "listener {port} 127.0.0.1\nallow_anonymous true\nmax_connections -1\nset_tcp_nodelay true\n{secured}"
+        "listener {port} 127.0.0.1\nallow_anonymous true\nmax_connections -1\nset_tcp_nodelay true\n{tls_config}"
     )
 }
 
 fn flashmq(port: u16, tls: Option<&Certificates>) -> String {
-    let secured =
+    let tls_config =
         tls.map(Certificates::server_files)
             .map_or_else(String::new, |[ca, certificate, key]| {
                 format!(
@@ -212,12 +216,12 @@ fn flashmq(port: u16, tls: Option<&Certificates>) -> String {
             });
     format!(
         "allow_anonymous true\nlog_level warning\nlisten {{\nprotocol mqtt\ninet_protocol ip4\n\
-         inet4_bind_address 127.0.0.1\nport {port}\ntcp_nodelay true\n{secured}}}\n"
+         inet4_bind_address 127.0.0.1\nport {port}\ntcp_nodelay true\n{tls_config}}}\n"
     )
 }
 
 fn nats(data: &Path, port: u16, tls: Option<&Certificates>) -> String {
-    let secured = match tls.map(Certificates::server_files) {
+    let tls_config = match tls.map(Certificates::server_files) {
         Some([ca, certificate, key]) => format!(
             ", tls {{ ca_file: \"{ca}\", cert_file: \"{certificate}\", key_file: \"{key}\", verify: true }}"
         ),
@@ -225,7 +229,7 @@ fn nats(data: &Path, port: u16, tls: Option<&Certificates>) -> String {
     };
     format!(
         "server_name: loadtest\nlisten: \"127.0.0.1:-1\"\njetstream {{ store_dir: \"{}\" }}\n\
-         mqtt {{ host: \"127.0.0.1\", port: {port}{secured} }}\n",
+         mqtt {{ host: \"127.0.0.1\", port: {port}{tls_config} }}\n",
         data.display()
     )
 }
@@ -236,7 +240,7 @@ fn rabbitmq(
     server: &mut Command,
     folder: &Path,
     address: SocketAddr,
-    [names, nodes]: [u16; 2],
+    [epmd_port, dist_port]: [u16; 2],
     tls: Option<&Certificates>,
     write: impl Fn(&str, String) -> Result<PathBuf>,
 ) -> Result<Command> {
@@ -248,17 +252,22 @@ fn rabbitmq(
         ),
         None => format!("mqtt.listeners.tcp.1 = {address}\n"),
     };
+
     let config = write(
         "rabbitmq.conf",
         format!("listeners.tcp = none\nmqtt.allow_anonymous = true\n{listener}"),
     )?;
     let plugins = write("enabled_plugins", "[rabbitmq_mqtt].\n".to_owned())?;
+
     server
         .env("HOME", folder)
         .env("ERL_EPMD_ADDRESS", "127.0.0.1")
-        .env("ERL_EPMD_PORT", names.to_string())
-        .env("RABBITMQ_NODENAME", format!("loadtest-{nodes}@localhost"))
-        .env("RABBITMQ_DIST_PORT", nodes.to_string())
+        .env("ERL_EPMD_PORT", epmd_port.to_string())
+        .env(
+            "RABBITMQ_NODENAME",
+            format!("loadtest-{dist_port}@localhost"),
+        )
+        .env("RABBITMQ_DIST_PORT", dist_port.to_string())
         .env(
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
             "-kernel inet_dist_use_interface {127,0,0,1}",
@@ -268,7 +277,8 @@ fn rabbitmq(
         .env("RABBITMQ_LOG_BASE", folder.join("log"))
         .env("RABBITMQ_CONFIG_FILE", config)
         .env("RABBITMQ_ENABLED_PLUGINS_FILE", plugins);
+
     let mut helper = Command::new("epmd");
-    helper.args(["-address", "127.0.0.1", "-port", &names.to_string()]);
+    helper.args(["-address", "127.0.0.1", "-port", &epmd_port.to_string()]);
     Ok(helper)
 }

@@ -30,21 +30,26 @@ impl Certificates {
     }
 
     pub(crate) fn generate_in(umbel: &Path, folder: WorkDir) -> Result<Self> {
-        let at = folder.path().display().to_string();
+        let dir = folder.path().display().to_string();
         let steps: [&[&str]; 3] = [
             &["init"],
             &["server", SERVER_NAME],
-            &["issue", FLEET, "--out", at.as_str()],
+            &["issue", FLEET, "--out", dir.as_str()],
         ];
+
         for step in steps {
-            let done = Command::new(umbel)
-                .args(["ca", "--dir", at.as_str()])
+            let output = Command::new(umbel)
+                .args(["ca", "--dir", dir.as_str()])
                 .args(step)
                 .args(["--key-type", "p-256"])
                 .output()
                 .with_context(|| umbel.display().to_string())?;
-            let told = String::from_utf8_lossy(&done.stderr);
-            ensure!(done.status.success(), "umbel ca {step:?}: {}", told.trim());
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            ensure!(
+                output.status.success(),
+                "umbel ca {step:?}: {}",
+                stderr.trim()
+            );
         }
         Ok(Self { folder })
     }
@@ -76,10 +81,13 @@ impl Certificates {
 
     /// Returns the TLS settings of the devices.
     pub(crate) fn device_tls(&self) -> Tls {
-        let own = self.file(FLEET);
+        let base_path = self.file(FLEET);
         Tls {
             ca: self.file("ca.pem"),
-            identity: Some((own.with_extension("pem"), own.with_extension("key"))),
+            identity: Some((
+                base_path.with_extension("pem"),
+                base_path.with_extension("key"),
+            )),
             server_name: SERVER_NAME.to_owned(),
         }
     }

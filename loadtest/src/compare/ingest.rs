@@ -107,6 +107,7 @@ pub(crate) async fn run(args: IngestArgs) -> Result<()> {
         limits::check(4 * args.devices as usize, 4 * args.devices as usize)?;
         return args.print(&super::rules::measure(&args).await?, args.rate.into());
     }
+
     limits::check(args.devices as usize, args.devices as usize)?;
     let mut rounds = Vec::new();
     for round in 0..args.rounds {
@@ -119,6 +120,7 @@ pub(crate) async fn run(args: IngestArgs) -> Result<()> {
             },
             None => ([0.0; 3], 0.0),
         };
+
         rounds.push(Round {
             umbel,
             rate,
@@ -129,41 +131,47 @@ pub(crate) async fn run(args: IngestArgs) -> Result<()> {
             insert: block_in_place(|| args.measure_inserts())?,
         });
     }
-    let middle = |of: &dyn Fn(Round) -> f64| {
-        let mut values: Vec<_> = rounds.iter().copied().map(of).collect();
+
+    let median = |metric: &dyn Fn(Round) -> f64| {
+        let mut values: Vec<_> = rounds.iter().copied().map(metric).collect();
         values.sort_by(f64::total_cmp);
         values.get(values.len() / 2).copied().unwrap_or_default()
     };
     let mut rows = vec![
-        ("mqtt", middle(&|one| one.umbel[0])),
-        ("decode", middle(&|one| one.decode)),
+        ("mqtt", median(&|one| one.umbel[0])),
+        ("decode", median(&|one| one.decode)),
         (
             "latest",
-            middle(&|one| one.umbel[1] - one.umbel[0] - one.decode),
+            median(&|one| one.umbel[1] - one.umbel[0] - one.decode),
         ),
-        ("history", middle(&|one| one.umbel[2] - one.umbel[1])),
-        ("umbel", middle(&|one| one.umbel[2])),
-        ("mosquitto", middle(&|one| one.mosquitto)),
-        ("insert", middle(&|one| one.insert)),
-        ("baseline", middle(&|one| one.mosquitto + one.insert)),
+        ("history", median(&|one| one.umbel[2] - one.umbel[1])),
+        ("umbel", median(&|one| one.umbel[2])),
+        ("mosquitto", median(&|one| one.mosquitto)),
+        ("insert", median(&|one| one.insert)),
+        ("baseline", median(&|one| one.mosquitto + one.insert)),
         (
             "ratio",
-            middle(&|one| one.umbel[2] / (one.mosquitto + one.insert)),
+            median(&|one| one.umbel[2] / (one.mosquitto + one.insert)),
         ),
     ];
+
     if args.clickhouse.is_some() {
         rows.extend([
-            ("clickhouse", middle(&|one| one.clickhouse)),
-            ("ch_ratio", middle(&|one| one.clickhouse / one.umbel[2])),
-            ("ch_rate", middle(&|one| one.clickhouse_rate)),
+            ("clickhouse", median(&|round| round.clickhouse)),
+            (
+                "ch_ratio",
+                median(&|round| round.clickhouse / round.umbel[2]),
+            ),
+            ("ch_rate", median(&|round| round.clickhouse_rate)),
         ]);
     }
-    args.print(&rows, middle(&|one| one.rate))
+    args.print(&rows, median(&|round| round.rate))
 }
 
 /// Creates the resource at `path`, such as `rules/hot`.
 pub(super) async fn create(api: SocketAddr, path: &str, spec: &Value) -> Result<()> {
-    let (url, body) = (format!("/api/v1/{path}"), json!({"spec": spec}).to_string());
+    let url = format!("/api/v1/{path}");
+    let body = json!({"spec": spec}).to_string();
     let headers = [("content-type", "application/json")];
     let response = http::request_async(api, "PUT", &url, &headers, body.as_bytes()).await?;
     ensure!(
@@ -183,8 +191,8 @@ impl IngestArgs {
             println!("{name:<10}{value:>8.2}");
         }
         if let Some(path) = &self.json {
-            let all = rows.iter().copied().chain([("a_second", rate)]);
-            fs::write(path, all.collect::<Value>().to_string())
+            let entries = rows.iter().copied().chain([("a_second", rate)]);
+            fs::write(path, entries.collect::<Value>().to_string())
                 .with_context(|| path.display().to_string())?;
         }
         Ok(())
@@ -211,23 +219,27 @@ impl IngestArgs {
         let folder = tempfile::tempdir()?;
         let node = block_in_place(|| self.start_node(folder.path(), more_config))?;
         let api = node.at("http")?;
+
         // This query also waits for the tables in ClickHouse.
         http::get(api, "/api/v1/history/outages").await?;
         let spec = json!({"topics": ["umbel/devices/{device}/no-record"], "history": false});
         create(api, "streams/no-record", &spec).await?;
+
         let mut clients = self.connect(node.at("mqtt")?).await?;
-        let (mut costs, mut rate) = ([0.0; 3], 0.0);
+        let mut costs = [0.0; 3];
+        let mut rate = 0.0;
         let mut stages: Vec<_> = LEVELS.into_iter().zip(&mut costs).collect();
         stages.rotate_left(round % LEVELS.len());
         for (level, cost) in stages {
             let before = usage(node.id())?.cpu;
-            let took = self.publish(&mut clients, level).await?;
+            let elapsed = self.publish(&mut clients, level).await?;
             sleep(SETTLE).await;
             *cost = self.seconds_per_million(usage(node.id())?.cpu.saturating_sub(before));
             if level == TELEMETRY {
-                rate = self.reports() as f64 / took.as_secs_f64();
+                rate = self.reports() as f64 / elapsed.as_secs_f64();
             }
         }
+
         self.check(api).await?;
         Ok((costs, rate))
     }
@@ -255,9 +267,9 @@ impl IngestArgs {
         let before = broker.usage()?.cpu;
         self.publish(&mut clients, TELEMETRY).await?;
         sleep(SETTLE).await;
-        let spent = broker.usage()?.cpu.saturating_sub(before);
+        let cpu = broker.usage()?.cpu.saturating_sub(before);
         broker.stop().await?;
-        Ok(self.seconds_per_million(spent))
+        Ok(self.seconds_per_million(cpu))
     }
 
     pub(super) async fn connect(&self, address: SocketAddr) -> Result<Vec<Client>> {
@@ -273,20 +285,21 @@ impl IngestArgs {
         clients: &mut Vec<Client>,
         level: &'static str,
     ) -> Result<Duration> {
-        let pause = Duration::from_secs_f64(f64::from(self.devices) / f64::from(self.rate));
-        let (payloads, each) = (
-            std::sync::Arc::new(payloads::reports(self.metrics)),
-            self.each,
-        );
-        let began = Instant::now();
+        let interval = Duration::from_secs_f64(f64::from(self.devices) / f64::from(self.rate));
+        let payloads = std::sync::Arc::new(payloads::reports(self.metrics));
+        let per_client = self.each;
+
+        let started_at = Instant::now();
         let mut tasks = JoinSet::new();
         for (n, mut client) in clients.drain(..).enumerate() {
             let payloads = std::sync::Arc::clone(&payloads);
-            let first = began + pause.mul_f64(n as f64 / f64::from(self.devices));
+            let first_due = started_at + interval.mul_f64(n as f64 / f64::from(self.devices));
             tasks.spawn(async move {
                 let topic = format!("umbel/devices/{}{n}/{level}", Wave::Publishers.prefix());
-                for (nth, payload) in (0..each).zip(payloads.iter().cycle().skip(n % VARIANTS)) {
-                    sleep_until((first + pause * nth).into()).await;
+                for (index, payload) in
+                    (0..per_client).zip(payloads.iter().cycle().skip(n % VARIANTS))
+                {
+                    sleep_until((first_due + interval * index).into()).await;
                     client
                         .publish_acknowledged(&topic, payload.as_bytes())
                         .await?;
@@ -294,15 +307,16 @@ impl IngestArgs {
                 anyhow::Ok((n, client))
             });
         }
-        let mut back = tasks
+
+        let mut finished = tasks
             .join_all()
             .await
             .into_iter()
             .collect::<Result<Vec<_>>>()?;
-        let took = began.elapsed();
-        back.sort_by_key(|(n, _)| *n);
-        clients.extend(back.into_iter().map(|(_, client)| client));
-        Ok(took)
+        let elapsed = started_at.elapsed();
+        finished.sort_by_key(|(n, _)| *n);
+        clients.extend(finished.into_iter().map(|(_, client)| client));
+        Ok(elapsed)
     }
 
     fn measure_decoding(&self) -> Result<f64> {
@@ -323,6 +337,7 @@ impl IngestArgs {
             .into_iter()
             .map(message)
             .collect();
+
         let before = thread_cpu()?;
         for (_, message) in (0..self.reports()).zip(messages.iter().cycle()) {
             let decoded = black_box(stream.decode_message(message, Author::Unverified))
@@ -336,21 +351,22 @@ impl IngestArgs {
     /// second.
     fn measure_inserts(&self) -> Result<f64> {
         let folder = tempfile::tempdir()?;
-        let store = rusqlite::Connection::open(folder.path().join("reports.db"))?;
-        store.execute_batch(
+        let db = rusqlite::Connection::open(folder.path().join("reports.db"))?;
+        db.execute_batch(
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
              CREATE TABLE reports(device INTEGER, at INTEGER, payload TEXT); BEGIN",
         )?;
-        let mut insert = store.prepare("INSERT INTO reports VALUES (?1, ?2, ?3)")?;
+        let mut insert = db.prepare("INSERT INTO reports VALUES (?1, ?2, ?3)")?;
         let payloads = payloads::reports(self.metrics);
+
         let before = thread_cpu()?;
         for (n, payload) in (1..=self.reports().cast_signed()).zip(payloads.iter().cycle()) {
             insert.execute((n % i64::from(self.devices), n, payload))?;
             if n % i64::from(self.rate) == 0 {
-                store.execute_batch("COMMIT; BEGIN")?;
+                db.execute_batch("COMMIT; BEGIN")?;
             }
         }
-        store.execute_batch("COMMIT")?;
+        db.execute_batch("COMMIT")?;
         Ok(self.seconds_per_million(thread_cpu()?.saturating_sub(before)))
     }
 }

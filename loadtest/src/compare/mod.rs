@@ -61,41 +61,46 @@ enum Workload<'a> {
 pub(crate) async fn run(args: CompareArgs) -> Result<ExitCode> {
     let brokers = args.brokers()?;
     ensure!(args.rounds > 0, "--rounds 0: nothing would be measured");
-    let all = args.work()?;
-    let certificates = if all.iter().any(Workload::needs_tls) {
+    let workloads = args.work()?;
+    let certificates = if workloads.iter().any(Workload::needs_tls) {
         Some(Certificates::generate(&args.programs.umbel()?)?)
     } else {
         None
     };
+
     let mut comparisons = Vec::new();
-    for work in all {
-        let tls = certificates.as_ref().filter(|_| work.needs_tls());
-        let brokers = work.supported_brokers(&brokers);
+    for workload in workloads {
+        let tls = certificates.as_ref().filter(|_| workload.needs_tls());
+        let brokers = workload.supported_brokers(&brokers);
         if brokers.is_empty() {
             continue;
         }
+
         let peers: Vec<Peer> = brokers.iter().map(|(peer, _)| *peer).collect();
-        let mut comparison = Comparison::new(work.name());
+        let mut comparison = Comparison::new(workload.name());
         for round in 0..args.rounds {
             let mut order = brokers.clone();
             order.rotate_left(round % brokers.len());
             for (peer, program) in &order {
-                let (work_name, name) = (work.name(), peer.name());
+                let workload_name = workload.name();
+                let name = peer.name();
                 eprintln!(
-                    "{work_name}, round {} of {}: {name}",
+                    "{workload_name}, round {} of {}: {name}",
                     round + 1,
                     args.rounds
                 );
-                match work.run_on(*peer, program, tls).await {
+                match workload.run_on(*peer, program, tls).await {
                     Ok(measures) => comparison.add(*peer, measures),
                     // Continue with the other brokers.
                     Err(error) => eprintln!("{name} could not do it: {error:#}"),
                 }
             }
         }
+
         println!("{}", comparison.text(&peers));
         comparisons.push(comparison);
     }
+
     if let Some(path) = &args.json {
         fs::write(path, serde_json::to_vec_pretty(&comparisons)?)
             .with_context(|| path.display().to_string())?;
@@ -153,7 +158,7 @@ impl Workload<'_> {
 
     /// Returns the brokers that support this workload, and reports the others.
     fn supported_brokers(&self, brokers: &[(Peer, PathBuf)]) -> Vec<(Peer, PathBuf)> {
-        let mut able = Vec::new();
+        let mut supported = Vec::new();
         for (peer, program) in brokers {
             if self.needs_tls() && !peer.has_tls() {
                 eprintln!(
@@ -162,10 +167,10 @@ impl Workload<'_> {
                     peer.name()
                 );
             } else {
-                able.push((*peer, program.clone()));
+                supported.push((*peer, program.clone()));
             }
         }
-        able
+        supported
     }
 
     async fn run_on(

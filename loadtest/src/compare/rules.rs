@@ -31,6 +31,7 @@ pub(super) async fn measure(args: &IngestArgs) -> Result<Vec<(&'static str, f64)
             true,
         ),
     ];
+
     let mut rows = setups.each_ref().map(|(name, ..)| (*name, 0.0));
     let passes = setups.len();
     for _ in 0..passes {
@@ -53,6 +54,7 @@ async fn take_turns(args: &IngestArgs, setups: &[Setup]) -> Result<Vec<f64>> {
         }
         nodes.push((args.connect(node.at("mqtt")?).await?, node));
     }
+
     let cpu = |(_, node): &(_, Process)| Ok(usage(node.id())?.cpu);
     let before = nodes.iter().map(cpu).collect::<Result<Vec<_>>>()?;
     for _ in 0..args.rounds {
@@ -60,10 +62,12 @@ async fn take_turns(args: &IngestArgs, setups: &[Setup]) -> Result<Vec<f64>> {
             args.publish(clients, "unclaimed").await?;
         }
     }
+
     let mut costs = Vec::new();
     for (((name, _, is_matching), (_, node)), before) in setups.iter().zip(nodes).zip(before) {
-        let spent = usage(node.id())?.cpu.saturating_sub(before);
-        costs.push(args.seconds_per_million(spent / args.rounds));
+        let cpu_used = usage(node.id())?.cpu.saturating_sub(before);
+        costs.push(args.seconds_per_million(cpu_used / args.rounds));
+
         let page = http::get(node.at("http")?, "/metrics").await?.text();
         let matches = http::metric(&page, "umbel_rule_matches_total", "");
         let expected = args.reports() * u64::from(args.rounds) * u64::from(*is_matching);

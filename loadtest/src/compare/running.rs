@@ -49,12 +49,14 @@ impl Broker {
         // The broker runs in its temporary directory, so the path must be absolute.
         let program = &std::path::absolute(program)?;
         let plan = peer.plan(program, folder.path(), addresses, tls)?;
+
         let helper = plan.helper.map(|mut helper| {
             let program = helper.as_std().get_program().to_owned();
-            let started = silent(&mut helper).kill_on_drop(true).spawn();
-            started.with_context(|| program.display().to_string())
+            let spawned = silent(&mut helper).kill_on_drop(true).spawn();
+            spawned.with_context(|| program.display().to_string())
         });
         let helper = helper.transpose()?;
+
         let log = fs::File::create(folder.path().join("output"))?;
         let mut server = plan.server;
         let child = silent(&mut server)
@@ -66,6 +68,7 @@ impl Broker {
             .kill_on_drop(true)
             .spawn()
             .with_context(|| program.display().to_string())?;
+
         let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         let mut this = Self {
             child,
@@ -74,7 +77,8 @@ impl Broker {
             _helper: helper,
             folder,
         };
-        let began = Instant::now();
+
+        let started_at = Instant::now();
         while TcpStream::connect(address).await.is_err() {
             if let Some(status) = this.child.try_wait()? {
                 bail!(
@@ -84,7 +88,7 @@ impl Broker {
                 );
             }
             ensure!(
-                began.elapsed() < START_TIMEOUT,
+                started_at.elapsed() < START_TIMEOUT,
                 "{} did not open its port\n{}",
                 program.display(),
                 this.output_tail()
@@ -95,9 +99,9 @@ impl Broker {
     }
 
     fn output_tail(&self) -> String {
-        let said = fs::read(self.folder.path().join("output")).unwrap_or_default();
-        let from = said.len().saturating_sub(OUTPUT_TAIL_BYTES);
-        String::from_utf8_lossy(said.get(from..).unwrap_or_default()).into_owned()
+        let output = fs::read(self.folder.path().join("output")).unwrap_or_default();
+        let start = output.len().saturating_sub(OUTPUT_TAIL_BYTES);
+        String::from_utf8_lossy(output.get(start..).unwrap_or_default()).into_owned()
     }
 
     /// All processes of the broker.
@@ -107,18 +111,18 @@ impl Broker {
 
     /// Returns the total resource usage of the broker's processes.
     pub(super) fn usage(&self) -> Result<Usage> {
-        let mut all = Usage {
+        let mut total = Usage {
             resident: 0,
             cpu: Duration::ZERO,
         };
         for pid in self.pids()? {
             // Ignore processes that have exited. Their cost is negligible.
-            if let Ok(one) = usage(pid) {
-                all.resident += one.resident;
-                all.cpu += one.cpu;
+            if let Ok(process) = usage(pid) {
+                total.resident += process.resident;
+                total.cpu += process.cpu;
             }
         }
-        Ok(all)
+        Ok(total)
     }
 
     /// Stops the broker and waits for it to exit.
@@ -135,7 +139,7 @@ impl Broker {
 impl Drop for Broker {
     fn drop(&mut self) {
         // Fails after `stop`, because the group is empty.
-        let _gone = kill_process_group(self.group, Signal::KILL);
+        let _result = kill_process_group(self.group, Signal::KILL);
     }
 }
 
@@ -147,25 +151,27 @@ fn silent(command: &mut Command) -> &mut Command {
 }
 
 /// Returns a process and all its descendants.
-fn descendants(first: u32) -> Result<Vec<u32>> {
+fn descendants(root: u32) -> Result<Vec<u32>> {
     let mut children: HashMap<u32, Vec<u32>> = HashMap::new();
     for entry in fs::read_dir("/proc")? {
         let name = entry?.file_name();
         let Some(pid) = name.to_str().and_then(|name| name.parse::<u32>().ok()) else {
             continue;
         };
+
         // The process may exit during the scan.
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        let behind = stat.rsplit_once(") ").map(|(_, rest)| rest);
-        if let Some(parent) = behind.and_then(|rest| rest.split(' ').nth(1)?.parse().ok()) {
+        let after_name = stat.rsplit_once(") ").map(|(_, rest)| rest);
+        if let Some(parent) = after_name.and_then(|rest| rest.split(' ').nth(1)?.parse().ok()) {
             children.entry(parent).or_default().push(pid);
         }
     }
-    let mut all = vec![first];
-    let mut at = 0;
-    while let Some(pid) = all.get(at) {
-        all.extend(children.remove(pid).unwrap_or_default());
-        at += 1;
+
+    let mut pids = vec![root];
+    let mut index = 0;
+    while let Some(pid) = pids.get(index) {
+        pids.extend(children.remove(pid).unwrap_or_default());
+        index += 1;
     }
-    Ok(all)
+    Ok(pids)
 }

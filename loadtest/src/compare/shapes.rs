@@ -37,7 +37,7 @@ pub(super) async fn run_shape(
     tls: Option<&Certificates>,
 ) -> Result<Measures> {
     let broker = Broker::start(peer, program, tls).await?;
-    let play = LoadTest {
+    let load_test = LoadTest {
         shape: shape.clone(),
         server: Server {
             addresses: vec![broker.address],
@@ -52,9 +52,10 @@ pub(super) async fn run_shape(
         connect_within: None,
         directed: None,
     };
-    let played = play.run(&mut None).await;
+
+    let result = load_test.run(&mut None).await;
     broker.stop().await?;
-    let (report, _) = played?;
+    let (report, _) = result?;
     if let Some(reason) = report.invalid_reason() {
         eprintln!("{reason}");
     }
@@ -65,8 +66,14 @@ pub(super) async fn run_shape(
 fn measures(report: &Report) -> Measures {
     let mut measures = Vec::new();
     let count = |count| report.counts.get(&count).copied().unwrap_or_default() as f64;
-    let timed = |latency| report.latencies.get(&latency).map_or(0, |one| one.count) as f64;
-    if let (Some(all), Some(connecting)) = (&report.server, &report.server_connecting) {
+    let sample_count = |latency| {
+        report
+            .latencies
+            .get(&latency)
+            .map_or(0, |summary| summary.count) as f64
+    };
+
+    if let (Some(total), Some(connecting)) = (&report.server, &report.server_connecting) {
         let devices = f64::from(report.devices);
         let micros = |seconds: f64, operations: f64| seconds * 1e6 / operations.max(1.0);
         measures.push((
@@ -76,35 +83,41 @@ fn measures(report: &Report) -> Measures {
         if report.devices >= MEMORY_DEVICES_MIN {
             measures.push((
                 "memory a device, bytes".to_owned(),
-                all.resident_bytes as f64 / devices,
+                total.resident_bytes as f64 / devices,
             ));
         }
+
         // Attribute the CPU time to the dominant operation.
         let operations = [
             ("message delivered", count(Count::Received)),
             ("change followed", count(Count::Followed)),
-            ("reconnect", timed(Latency::Reconnect)),
-            ("heartbeat", timed(Latency::Ping)),
+            ("reconnect", sample_count(Latency::Reconnect)),
+            ("heartbeat", sample_count(Latency::Ping)),
         ];
         let operation = operations.iter().find(|(_, operations)| *operations > 0.0);
         if let Some((operation, operations)) = operation {
-            let spent = all.cpu_seconds - connecting.cpu_seconds;
-            measures.push((format!("CPU a {operation}, µs"), micros(spent, *operations)));
+            let cpu_seconds = total.cpu_seconds - connecting.cpu_seconds;
+            measures.push((
+                format!("CPU a {operation}, µs"),
+                micros(cpu_seconds, *operations),
+            ));
         }
     }
+
     // A broker without resumption pays for full handshakes, which its CPU cost alone would not
     // reveal.
     if report.shape.tls.required && report.shape.tls.resume {
         measures.push(("sessions resumed".to_owned(), count(Count::Resumed)));
     }
-    for (latency, spread) in &report.latencies {
+    for (latency, summary) in &report.latencies {
         if *latency != Latency::Send {
             let name = name(latency);
-            measures.push((format!("{name}, 50 %, ms"), spread.p50_ms));
-            measures.push((format!("{name}, 99 %, ms"), spread.p99_ms));
+            measures.push((format!("{name}, 50 %, ms"), summary.p50_ms));
+            measures.push((format!("{name}, 99 %, ms"), summary.p99_ms));
         }
     }
-    for wrong in [
+
+    for failure in [
         Count::Lost,
         Count::Dropped,
         Count::Unanswered,
@@ -114,8 +127,8 @@ fn measures(report: &Report) -> Measures {
         Count::StillOnline,
         Count::LeftBehind,
     ] {
-        if count(wrong) > 0.0 {
-            measures.push((name(&wrong).replace('_', " "), count(wrong)));
+        if count(failure) > 0.0 {
+            measures.push((name(&failure).replace('_', " "), count(failure)));
         }
     }
     measures

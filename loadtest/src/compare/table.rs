@@ -28,9 +28,9 @@ struct Row {
 }
 
 impl Comparison {
-    pub(super) fn new(work: &str) -> Self {
+    pub(super) fn new(workload: &str) -> Self {
         Self {
-            work: work.to_owned(),
+            work: workload.to_owned(),
             rows: Vec::new(),
         }
     }
@@ -38,15 +38,15 @@ impl Comparison {
     /// Adds a broker's results for one round.
     pub(super) fn add(&mut self, peer: Peer, measures: Measures) {
         for (measure, value) in measures {
-            let known = self.rows.iter().position(|row| row.measure == measure);
-            let at = known.unwrap_or_else(|| {
+            let existing = self.rows.iter().position(|row| row.measure == measure);
+            let index = existing.unwrap_or_else(|| {
                 self.rows.push(Row {
                     measure,
                     values: BTreeMap::new(),
                 });
                 self.rows.len() - 1
             });
-            if let Some(row) = self.rows.get_mut(at) {
+            if let Some(row) = self.rows.get_mut(index) {
                 row.values.entry(peer).or_default().push(value);
             }
         }
@@ -59,13 +59,14 @@ impl Comparison {
         for peer in peers {
             put(&mut text, format_args!("{:>32}", peer.name()));
         }
+
         for row in &self.rows {
             put(&mut text, format_args!("\n{:<34}", row.measure));
-            let first = peers.first().and_then(|first| row.values.get(first));
-            for (nth, peer) in peers.iter().enumerate() {
+            let baseline = peers.first().and_then(|baseline| row.values.get(baseline));
+            for (index, peer) in peers.iter().enumerate() {
                 let cell = row.values.get(peer).map_or_else(
                     || "–".to_owned(),
-                    |own| cell(own, first.filter(|_| nth > 0)),
+                    |values| cell(values, baseline.filter(|_| index > 0)),
                 );
                 put(&mut text, format_args!("  {cell:>30}"));
             }
@@ -79,27 +80,33 @@ fn put(text: &mut String, part: std::fmt::Arguments<'_>) {
         .expect("writing to a String cannot fail");
 }
 
-fn cell(own: &[f64], first: Option<&Vec<f64>>) -> String {
-    let middle = spread(own).map_or(0.0, |(_, middle, _)| middle);
-    let digits = if middle >= 100.0 { 0 } else { 2 };
+fn cell(values: &[f64], baseline: Option<&Vec<f64>>) -> String {
+    let median = spread(values).map_or(0.0, |(_, median, _)| median);
+    let digits = if median >= 100.0 { 0 } else { 2 };
+
     // Compute ratios per round, in which both brokers saw the same machine load.
-    let ratios = first.map(|first| {
-        let pairs = own.iter().zip(first).filter(|(_, first)| **first > 0.0);
-        pairs.map(|(own, first)| own / first).collect::<Vec<_>>()
+    let ratios = baseline.map(|baseline| {
+        let pairs = values
+            .iter()
+            .zip(baseline)
+            .filter(|(_, baseline)| **baseline > 0.0);
+        pairs
+            .map(|(values, baseline)| values / baseline)
+            .collect::<Vec<_>>()
     });
     let ratio = ratios.and_then(|ratios| spread(&ratios));
-    let ratio = ratio.map_or_else(String::new, |(low, middle, high)| {
-        format!(" ×{middle:.2} ({low:.2}–{high:.2})")
+    let ratio = ratio.map_or_else(String::new, |(low, median, high)| {
+        format!(" ×{median:.2} ({low:.2}–{high:.2})")
     });
-    format!("{middle:.digits$}{ratio}")
+    format!("{median:.digits$}{ratio}")
 }
 
 /// Returns the minimum, median and maximum.
 fn spread(values: &[f64]) -> Option<(f64, f64, f64)> {
     let mut values = values.to_vec();
     values.sort_by(f64::total_cmp);
-    let middle = *values.get(values.len() / 2)?;
-    Some((*values.first()?, middle, *values.last()?))
+    let median = *values.get(values.len() / 2)?;
+    Some((*values.first()?, median, *values.last()?))
 }
 
 #[cfg(test)]

@@ -70,18 +70,18 @@ impl Controller {
     }
 
     async fn session(&mut self, target: &Target) -> Result<()> {
-        let (id, any) = (
-            format!("f2-{}", super::mac(self.number)),
-            SocketAddr::from(([0, 0, 0, 0], 0)),
-        );
-        let mut client = Client::connect(target, any, &id, KEEP_ALIVE).await?;
+        let id = format!("f2-{}", super::mac(self.number));
+        let source = SocketAddr::from(([0, 0, 0, 0], 0));
+        let mut client = Client::connect(target, source, &id, KEEP_ALIVE).await?;
         self.fleet.connects.fetch_add(1, Relaxed);
+
         client
             .subscribe(&format!("cmnd/{}/+/+/+", self.name))
             .await?;
         client
             .subscribe(&format!("cmnd/{}/+/+/+/success", self.name))
             .await?;
+
         let ip = format!("192.0.2.{}", self.number % 250 + 1);
         let network = json!({ "interface": "eth0", "status": "UP", "ip": ip, "speed": "100Mb/s" });
         let topic = format!("stat/{}/network", self.name);
@@ -91,18 +91,19 @@ impl Controller {
         for switch in [format!("{DOOR}/strike-1"), format!("{ALARM}/siren-1")] {
             self.publish_state(&mut client, &switch).await?;
         }
+
         let mut steps = interval(self.fleet.every);
         steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut pings = interval_at(Instant::now() + KEEP_ALIVE / 2, KEEP_ALIVE / 2);
         loop {
-            let due = self.on.values().flatten().min().copied();
+            let next_switch_off = self.on.values().flatten().min().copied();
             tokio::select! {
                 packet = client.next() => if let Packet::Publish(command) = packet? {
                     self.handle_command(&mut client, &command).await?;
                 },
                 _ = steps.tick() => self.step(&mut client).await?,
                 _ = pings.tick() => client.ping().await?,
-                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.release(&mut client).await?,
+                () = sleep_until(next_switch_off.unwrap_or_else(Instant::now)), if next_switch_off.is_some() => self.release(&mut client).await?,
             }
         }
     }
@@ -116,6 +117,7 @@ impl Controller {
             random_range(600..720),
         ]);
         let power = frame(&[random_range(2280..2330), random_range(900..1600)]);
+
         // Simulate both generations. The older one publishes frames under `stat`.
         let kind = if self.number.is_multiple_of(2) {
             "tele"
@@ -136,9 +138,10 @@ impl Controller {
             json!({ "data": power }),
         )
         .await?;
+
         self.step += 1;
         let is_on = self.step % 8 < 4;
-        let (kind, place, payload) = match self.step % 4 {
+        let (kind, component, payload) = match self.step % 4 {
             0 => (
                 "tele",
                 format!("{DOOR}/reader-1"),
@@ -160,60 +163,62 @@ impl Controller {
                 json!({ "exit-button-1": is_on, "exit-button-2": false }),
             ),
         };
-        self.send(client, kind, &place, payload).await
+        self.send(client, kind, &component, payload).await
     }
 
     async fn handle_command(&mut self, client: &mut Client, command: &Publish) -> Result<()> {
         if command.qos == QoS::AtLeastOnce {
             client.acknowledge(command.pkid).await?;
         }
-        let place = command.topic.splitn(3, '/').nth(2).unwrap_or_default();
-        let said: Value = serde_json::from_slice(&command.payload).unwrap_or_default();
+
+        let component = command.topic.splitn(3, '/').nth(2).unwrap_or_default();
+        let payload: Value = serde_json::from_slice(&command.payload).unwrap_or_default();
         self.fleet.obeyed.fetch_add(1, Relaxed);
         if self.fleet.is_talkative {
-            let words = if command.payload.is_empty() {
+            let description = if command.payload.is_empty() {
                 "its state?".to_owned()
             } else {
-                said.to_string()
+                payload.to_string()
             };
-            println!("{} {place}: {words}", self.name);
+            println!("{} {component}: {description}", self.name);
         }
+
         // A reader only beeps.
-        if !place.contains("/strike-") && !place.contains("/siren-") {
+        if !component.contains("/strike-") && !component.contains("/siren-") {
             return Ok(());
         }
-        let number = |member| said.get(member).and_then(Value::as_u64);
+        let number = |field| payload.get(field).and_then(Value::as_u64);
         let period = Duration::from_secs(number("period").unwrap_or_default().min(255));
-        match said.as_u64().or_else(|| number("power-flag")) {
-            Some(0) => self.on.remove(place),
-            Some(1) => self.on.insert(place.to_owned(), None),
+        match payload.as_u64().or_else(|| number("power-flag")) {
+            Some(0) => self.on.remove(component),
+            Some(1) => self.on.insert(component.to_owned(), None),
             Some(2) => self
                 .on
-                .insert(place.to_owned(), Some(Instant::now() + period)),
+                .insert(component.to_owned(), Some(Instant::now() + period)),
             // An empty payload asks for the state.
             _ => None,
         };
-        self.publish_state(client, place).await
+        self.publish_state(client, component).await
     }
 
     /// Switches off the outputs whose timer has expired.
     async fn release(&mut self, client: &mut Client) -> Result<()> {
         let now = Instant::now();
-        let over = self
+        let expired = self
             .on
-            .extract_if(.., |_, until| until.is_some_and(|until| until <= now));
-        for (place, _) in over.collect::<Vec<_>>() {
-            self.publish_state(client, &place).await?;
+            .extract_if(.., |_, off_at| off_at.is_some_and(|off_at| off_at <= now));
+        for (component, _) in expired.collect::<Vec<_>>() {
+            self.publish_state(client, &component).await?;
         }
         Ok(())
     }
 
-    async fn publish_state(&self, client: &mut Client, place: &str) -> Result<()> {
+    async fn publish_state(&self, client: &mut Client, component: &str) -> Result<()> {
         self.send(
             client,
             "stat",
-            place,
-            json!({ "status": self.on.contains_key(place) }),
+            component,
+            json!({ "status": self.on.contains_key(component) }),
         )
         .await
     }
@@ -222,13 +227,13 @@ impl Controller {
         &self,
         client: &mut Client,
         kind: &str,
-        place: &str,
+        component: &str,
         mut payload: Value,
     ) -> Result<()> {
-        if let Some(members) = payload.as_object_mut() {
-            members.insert("timestamp".to_owned(), local_time().into());
+        if let Some(fields) = payload.as_object_mut() {
+            fields.insert("timestamp".to_owned(), local_time().into());
         }
-        let topic = format!("{kind}/{}/{place}", self.name);
+        let topic = format!("{kind}/{}/{component}", self.name);
         client
             .publish(&topic, QoS::AtMostOnce, payload.to_string().as_bytes())
             .await?;

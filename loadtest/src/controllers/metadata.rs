@@ -24,6 +24,7 @@ pub(super) fn templates() -> Value {
             "offset": offset, "length": 2, "decimals": decimals, "append": unit,
         })
     });
+
     json!({
         "devicetypes": [
             {"devicetypeid": FIRST, "typename": "Controller", "iscontroller": true},
@@ -41,7 +42,9 @@ pub(super) fn templates() -> Value {
 /// Builds each controller's wiring: a climate sensor at `J1/sensor-1`, a door at `J2`, an alarm at
 /// `J3`, and a power meter at `J4/sensor-3`.
 pub(super) fn wiring(numbers: &[u32]) -> Value {
-    let (mut devices, mut connectors, mut pins) = (Vec::new(), Vec::new(), Vec::new());
+    let mut devices = Vec::new();
+    let mut connectors = Vec::new();
+    let mut pins = Vec::new();
     for number in numbers {
         let id = FIRST + number * 10;
         let place = PLACES.get(*number as usize);
@@ -50,16 +53,20 @@ pub(super) fn wiring(numbers: &[u32]) -> Value {
             |place| (*place).to_owned(),
         );
         devices.push(json!({"deviceid": id, "devicename": place, "devicetemplateid": CONTROLLER, "macaddress": super::mac(*number)}));
+
         connectors.extend(
             (1..=4).map(
-                |at| json!({"connectorid": id + at, "controllerid": id, "connectornumber": at}),
+                |connector| json!({"connectorid": id + connector, "controllerid": id, "connectornumber": connector}),
             ),
         );
-        for (at, position, template, what) in [(1, 1, CLIMATE, "climate"), (4, 3, POWER, "power")] {
-            devices.push(json!({"deviceid": id + at, "devicename": format!("{place} {what}"), "devicetemplateid": template}));
-            pins.push(json!({"pinid": id + at, "connectorid": id + at, "position": position, "deviceid": id + at}));
+        for (connector, position, template, label) in
+            [(1, 1, CLIMATE, "climate"), (4, 3, POWER, "power")]
+        {
+            devices.push(json!({"deviceid": id + connector, "devicename": format!("{place} {label}"), "devicetemplateid": template}));
+            pins.push(json!({"pinid": id + connector, "connectorid": id + connector, "position": position, "deviceid": id + connector}));
         }
     }
+
     json!({ "devices": devices, "connectors": connectors, "pins": pins })
 }
 

@@ -56,8 +56,8 @@ pub(crate) struct ControllersArgs {
 }
 
 fn span(text: &str) -> Result<Duration, &'static str> {
-    let read = parse_span(text).filter(|span| !span.is_zero());
-    read.ok_or("write it like 500ms, 30s or 3m")
+    let parsed = parse_span(text).filter(|span| !span.is_zero());
+    parsed.ok_or("write it like 500ms, 30s or 3m")
 }
 
 /// A node's listener addresses.
@@ -74,11 +74,11 @@ struct Ports {
 impl Ports {
     fn read(file: Option<&Path>) -> Result<Self> {
         let Some(file) = file else {
-            let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
+            let localhost = |port| SocketAddr::from(([127, 0, 0, 1], port));
             return Ok(Self {
-                http: at(8080),
-                mqtts: at(8883),
-                f2_certificates: Some(at(8081)),
+                http: localhost(8080),
+                mqtts: localhost(8883),
+                f2_certificates: Some(localhost(8081)),
                 nodes: Vec::new(),
             });
         };
@@ -106,9 +106,9 @@ struct Fleet {
 
 impl Fleet {
     fn print_progress(&self) {
-        let [connects, sent, obeyed] =
+        let [connects, sent, commands] =
             [&self.connects, &self.sent, &self.obeyed].map(|count| count.load(Relaxed));
-        println!("{connects} connects, {sent} messages sent, {obeyed} commands obeyed");
+        println!("{connects} connects, {sent} messages sent, {commands} commands obeyed");
     }
 }
 
@@ -124,10 +124,12 @@ pub(crate) async fn run(args: ControllersArgs) -> Result<()> {
     let hint = "there is no certificate service: start `umbel dev --profile f2` first";
     let service = ports.f2_certificates.context(hint)?;
     TcpStream::connect(service).await.context(hint)?;
+
     import(ports.http, args.controllers).await?;
     if args.import_only {
         return Ok(());
     }
+
     let fleet = Arc::new(Fleet {
         every: args.every,
         is_talkative: args.controllers <= VERBOSE_FLEET_MAX,
@@ -139,12 +141,14 @@ pub(crate) async fn run(args: ControllersArgs) -> Result<()> {
     if brokers.is_empty() {
         brokers.push(ports.mqtts);
     }
-    let (mut service, mut playing) = (Api::new(service), JoinSet::new());
+
+    let mut service = Api::new(service);
+    let mut tasks = JoinSet::new();
     for number in 0..args.controllers {
-        let answer = service
+        let response = service
             .send_to("POST", "/issue", &json!({ "mac": mac(number) }).to_string())
             .await?;
-        let issued: CertificateResponse = serde_json::from_slice(&answer)?;
+        let issued: CertificateResponse = serde_json::from_slice(&response)?;
         let config =
             tls::client_config_from_pem(&issued.ca_cert, &issued.client_cert, &issued.private_key)?;
         let tls = Some((config, "localhost".try_into()?));
@@ -152,8 +156,9 @@ pub(crate) async fn run(args: ControllersArgs) -> Result<()> {
             address: *address,
             tls: tls.clone(),
         });
-        playing.spawn(Controller::new(number, Arc::clone(&fleet)).run(targets.collect()));
+        tasks.spawn(Controller::new(number, Arc::clone(&fleet)).run(targets.collect()));
     }
+
     println!(
         "{} controllers have their certificates: see http://{}/controllers",
         args.controllers, ports.http
@@ -166,6 +171,7 @@ pub(crate) async fn run(args: ControllersArgs) -> Result<()> {
         .await;
         fleet.print_progress();
     }
+
     anyhow::ensure!(
         fleet.sent.load(Relaxed) > 0,
         "no controller could send anything"
@@ -174,7 +180,8 @@ pub(crate) async fn run(args: ControllersArgs) -> Result<()> {
 }
 
 async fn import(api: SocketAddr, controllers: u32) -> Result<()> {
-    let (mut api, began) = (Api::new(api), Instant::now());
+    let mut api = Api::new(api);
+    let started_at = Instant::now();
     let numbers: Vec<_> = (0..controllers).collect();
     api.send(
         "POST",
@@ -182,15 +189,16 @@ async fn import(api: SocketAddr, controllers: u32) -> Result<()> {
         &metadata::templates().to_string(),
     )
     .await?;
-    for some in numbers.chunks(IMPORT_BATCH_SIZE) {
+    for batch in numbers.chunks(IMPORT_BATCH_SIZE) {
         api.send(
             "POST",
             "controller-metadata",
-            &metadata::wiring(some).to_string(),
+            &metadata::wiring(batch).to_string(),
         )
         .await?;
     }
-    let seconds = began.elapsed().as_secs_f64();
+
+    let seconds = started_at.elapsed().as_secs_f64();
     println!(
         "the metadata of {controllers} controllers and their sensors is imported: {seconds:.1} s"
     );

@@ -70,10 +70,10 @@ impl FacesArgs {
         let ports: Value = serde_json::from_slice(&bytes)?;
         let nodes = ports.get("nodes").and_then(Value::as_array);
         let nodes = nodes.map_or_else(|| std::slice::from_ref(&ports), Vec::as_slice);
-        let all = nodes
+        let addresses = nodes
             .iter()
             .filter_map(|node| node.get("http")?.as_str()?.parse().ok());
-        Ok(all.collect())
+        Ok(addresses.collect())
     }
 }
 
@@ -93,8 +93,8 @@ struct FaceBox {
 }
 
 fn now() -> Timestamp {
-    let since = UNIX_EPOCH.elapsed().unwrap_or_default();
-    Timestamp::from_millis(u64::try_from(since.as_millis()).unwrap_or_default())
+    let elapsed = UNIX_EPOCH.elapsed().unwrap_or_default();
+    Timestamp::from_millis(u64::try_from(elapsed.as_millis()).unwrap_or_default())
 }
 
 impl FaceBox {
@@ -110,29 +110,31 @@ impl FaceBox {
             ("X-Device-ID", &self.id),
         ];
         let body = body.map(Value::to_string).unwrap_or_default();
-        let mut pauses = RETRY_DELAYS.into_iter();
+
+        let mut delays = RETRY_DELAYS.into_iter();
         loop {
-            let asked = request_async(self.server, method, path, &headers, body.as_bytes());
-            let (why, wanted) = match timeout(REQUEST_TIMEOUT, asked).await {
-                Ok(Ok(answer)) if answer.status < 300 => return Ok(answer),
-                Ok(Ok(answer)) => {
-                    let why = format!("{} {}", answer.status, answer.text());
-                    let is_transient = [429, 500, 502, 503, 504].contains(&answer.status);
-                    ensure!(is_transient, "{path}: {why}");
+            let request = request_async(self.server, method, path, &headers, body.as_bytes());
+            let (reason, retry_after) = match timeout(REQUEST_TIMEOUT, request).await {
+                Ok(Ok(response)) if response.status < 300 => return Ok(response),
+                Ok(Ok(response)) => {
+                    let reason = format!("{} {}", response.status, response.text());
+                    let is_transient = [429, 500, 502, 503, 504].contains(&response.status);
+                    ensure!(is_transient, "{path}: {reason}");
                     (
-                        why,
-                        answer
+                        reason,
+                        response
                             .header("retry-after")
                             .and_then(|text| text.parse().ok()),
                     )
                 },
                 Ok(Err(error)) => (error.to_string(), None),
-                Err(late) => (late.to_string(), None),
+                Err(elapsed) => (elapsed.to_string(), None),
             };
-            let Some(pause) = pauses.next() else {
-                bail!("{}{path}: {why}", self.server);
+
+            let Some(delay) = delays.next() else {
+                bail!("{}{path}: {reason}", self.server);
             };
-            sleep(Duration::from_secs(wanted.unwrap_or(pause))).await;
+            sleep(Duration::from_secs(retry_after.unwrap_or(delay))).await;
         }
     }
 
@@ -145,12 +147,10 @@ impl FaceBox {
 
     async fn send_heartbeats(self) {
         loop {
-            let (path, words) = (
-                self.generation.heartbeat_path(&self.id),
-                wire::heartbeat(now()),
-            );
-            if let Err(why) = self.request("POST", &path, Some(&words)).await {
-                eprintln!("{}: {why}", self.id);
+            let path = self.generation.heartbeat_path(&self.id);
+            let body = wire::heartbeat(now());
+            if let Err(error) = self.request("POST", &path, Some(&body)).await {
+                eprintln!("{}: {error}", self.id);
             }
             sleep(HEARTBEAT_INTERVAL).await;
         }
@@ -159,49 +159,53 @@ impl FaceBox {
     async fn sync(self) {
         let mut version = 0;
         loop {
-            let (path, id) = (self.generation.sync_path(), &self.id);
+            let path = self.generation.sync_path();
+            let id = &self.id;
             let path = format!("{path}?device_id={id}&since_version={version}&model=ArcFace");
             match self.request("GET", &path, None).await {
-                Ok(answer) => {
-                    let told = answer.json().get("sync_version").and_then(Value::as_u64);
-                    version = told.unwrap_or(version);
+                Ok(response) => {
+                    let latest = response.json().get("sync_version").and_then(Value::as_u64);
+                    version = latest.unwrap_or(version);
                 },
-                Err(why) => eprintln!("{id}: {why}"),
+                Err(error) => eprintln!("{id}: {error}"),
             }
             sleep(SYNC_INTERVAL).await;
         }
     }
 
-    async fn send_events(self, every: Duration, batch: u16) {
+    async fn send_events(self, interval: Duration, batch: u16) {
         for round in 1_u64.. {
             let (path, body) = self.generation.events(&self.id, batch, now());
-            let answer = self.request("POST", path, Some(&body)).await;
-            let answer = answer
-                .inspect_err(|why| eprintln!("{}: {why}", self.id))
+            let response = self.request("POST", path, Some(&body)).await;
+            let response = response
+                .inspect_err(|error| eprintln!("{}: {error}", self.id))
                 .ok();
-            let accepted = answer.and_then(|answer| answer.json().get("accepted")?.as_u64());
+
+            let accepted = response.and_then(|response| response.json().get("accepted")?.as_u64());
             let accepted = accepted.unwrap_or_default();
             self.counts.accepted.fetch_add(accepted, Relaxed);
             self.counts
                 .lost
                 .fetch_add(u64::from(batch).saturating_sub(accepted), Relaxed);
+
             // Simulate a retry after a lost response.
             if round % 10 == 0 && self.request("POST", path, Some(&body)).await.is_ok() {
                 self.counts.repeated.fetch_add(batch.into(), Relaxed);
             }
-            sleep(every.mul_f64(rand::random_range(0.5..1.5))).await;
+            sleep(interval.mul_f64(rand::random_range(0.5..1.5))).await;
         }
     }
 }
 
 pub(crate) async fn run(args: FacesArgs) -> Result<()> {
-    let (counts, servers) = (Arc::<Counts>::default(), args.servers()?);
-    let ways = Generation::ALL
+    let counts = Arc::<Counts>::default();
+    let servers = args.servers()?;
+    let assignments = Generation::ALL
         .into_iter()
         .cycle()
         .zip(servers.into_iter().cycle());
     let boxes = (1..=args.boxes)
-        .zip(ways)
+        .zip(assignments)
         .map(|(number, (generation, server))| FaceBox {
             id: format!("face-box-{number}"),
             generation,
@@ -209,35 +213,41 @@ pub(crate) async fn run(args: FacesArgs) -> Result<()> {
             counts: Arc::clone(&counts),
         });
     let boxes: Vec<_> = boxes.collect();
+
     let first = boxes.first().context("the ports file names no `http`")?;
     let people = json!({"additions": PEOPLE.map(wire::enrollment).collect::<Vec<_>>()});
     let enrollments = format!("/api/v1/sites/{SITE}/enrollments");
-    let enrolled = first.request("POST", &enrollments, Some(&people)).await;
-    enrolled.context("no node takes the enrolments; is `umbel dev` running?")?;
-    for one in &boxes {
-        one.install().await?;
+    let result = first.request("POST", &enrollments, Some(&people)).await;
+    result.context("no node takes the enrolments; is `umbel dev` running?")?;
+
+    for face_box in &boxes {
+        face_box.install().await?;
     }
-    let (server, known) = (first.server, PEOPLE.len());
+    let server = first.server;
+    let people_count = PEOPLE.len();
     println!(
-        "{} boxes at {SITE} know {known} people. Look at http://{server}/events",
+        "{} boxes at {SITE} know {people_count} people. Look at http://{server}/events",
         args.boxes
     );
-    let (mut tasks, began) = (JoinSet::new(), Instant::now());
-    for one in boxes {
-        tasks.spawn(one.clone().send_heartbeats());
-        tasks.spawn(one.clone().sync());
-        tasks.spawn(one.send_events(args.every, args.batch));
+
+    let mut tasks = JoinSet::new();
+    let started_at = Instant::now();
+    for face_box in boxes {
+        tasks.spawn(face_box.clone().send_heartbeats());
+        tasks.spawn(face_box.clone().sync());
+        tasks.spawn(face_box.send_events(args.every, args.batch));
     }
-    let played = async {
+    let timer = async {
         sleep(args.duration.unwrap_or(Duration::MAX)).await;
         Ok(())
     };
     // Ctrl-C is the normal way to stop.
-    drop(until_interrupted(played).await);
+    drop(until_interrupted(timer).await);
     tasks.shutdown().await;
+
     let [accepted, repeated, lost] =
         [&counts.accepted, &counts.repeated, &counts.lost].map(|count| count.load(Relaxed));
-    let rate = accepted as f64 / began.elapsed().as_secs_f64();
+    let rate = accepted as f64 / started_at.elapsed().as_secs_f64();
     println!("{accepted} events accepted ({rate:.1} a second), {repeated} sent twice, {lost} lost");
     ensure!(lost == 0, "events were lost");
     Ok(())

@@ -23,7 +23,7 @@ pub(super) fn user_id(person: u16) -> String {
 
 /// The entry of a person in the list of a site.
 pub(super) fn enrollment(person: u16) -> Value {
-    let numbers = (0..512_u16).map(|at| f32::from(person.wrapping_mul(at) % 200) / 1e3 - 0.1);
+    let numbers = (0..512_u16).map(|index| f32::from(person.wrapping_mul(index) % 200) / 1e3 - 0.1);
     let bytes: Vec<_> = numbers.flat_map(f32::to_le_bytes).collect();
     json!({"user_id": user_id(person), "embedding": BASE64.encode(bytes), "model": "ArcFace"})
 }
@@ -83,20 +83,24 @@ impl Generation {
             (_, Self::A) => ("facial_id", "EV1", Some(person)),
             _ => ("face_recognition", "EV1", Some(person)),
         };
+
         let id = format!("{code}-{}-{:08x}", now.millis(), rand::random::<u32>());
         let percent = f64::from(rand::random_range(66..99_u8));
-        let (confidence, distance) = (percent / 100.0, (100.0 - percent) / 100.0);
+        let confidence = percent / 100.0;
+        let distance = (100.0 - percent) / 100.0;
         let image = BASE64.encode(portrait::jpeg(person.unwrap_or_else(rand::random)));
-        let (user, at) = (person.map(user_id), now.rfc3339());
+        let user = person.map(user_id);
+        let timestamp = now.rfc3339();
+
         if self == Self::A {
             return json!({
-                "event_id": id, "device_id": device, "user_id": user, "event_type": kind, "timestamp": at, "image": image,
+                "event_id": id, "device_id": device, "user_id": user, "event_type": kind, "timestamp": timestamp, "image": image,
                 "confidence": confidence, "emotion_code": (kind == "emotion").then_some(code),
                 "metadata": {"distance": distance, "frames_tracked": 5},
             });
         }
         json!([
-            {"header": {"to": "gateway", "from": device, "source_type": "device", "command_id": "event.log", "timestamp": at}},
+            {"header": {"to": "gateway", "from": device, "source_type": "device", "command_id": "event.log", "timestamp": timestamp}},
             {"data": {
                 "event_id": id, "event_type": kind, "person_id": user, "person_name": user, "debug": [], "image": image,
                 "metadata": {"confidence": confidence, "distance": distance, "frames_tracked": 5},

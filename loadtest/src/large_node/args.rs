@@ -154,6 +154,7 @@ impl LargeNodeArgs {
         let sample = 1.0 / f64::from(ONE_IN);
         let keep_alive = Span::seconds(self.keep_alive.into());
         let filters = (0..self.filters).map(|nth| format!("devices/{{device}}/commands/{nth}"));
+
         let mut shape = Shape {
             about: format!("{} Nodes: {nodes}.", super::SCOPE),
             devices,
@@ -201,6 +202,7 @@ impl LargeNodeArgs {
             storm: Some(Storm { after: never }),
             ..Shape::default()
         };
+
         shape.tls.required = self.tls;
         shape.check()?;
         Ok(shape)
@@ -214,6 +216,7 @@ impl LargeNodeArgs {
                 "[[listener]]\nname = \"{LISTENER}\"\nkind = \"tcp\"\nbind = \"{address}\"\nidentity = \"client-id\"\n"
             ),
         };
+
         // The base configuration of a cluster already has this table.
         let cluster = if self.nodes == 1 {
             format!("[cluster]\nshards = {}\n", self.shards)
@@ -225,10 +228,12 @@ impl LargeNodeArgs {
         } else {
             "device_topics = [\"devices/{client}/#\"]\n"
         };
+
         // A closing connection still counts while its device reconnects.
         let connections = self.devices + self.devices / 4 + 1000;
         // As the manual recommends for a large node.
         let cache = (u64::from(self.devices) * 512).max(64 << 20);
+
         format!(
             "{cluster}{listener}[storage]\ncache = {cache}\n[mqtt]\nmax_connections = {connections}\n{topics}"
         )

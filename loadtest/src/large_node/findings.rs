@@ -60,6 +60,7 @@ impl PhaseResult<'_> {
     fn specific(&self) -> Vec<Finding> {
         let args = self.args;
         let sample = u64::from(args.devices / ONE_IN);
+
         match self.kind {
             PhaseKind::Connect => self.connects(Latency::Connect),
             PhaseKind::Drop | PhaseKind::Restart => self.connects(Latency::Reconnect),
@@ -138,6 +139,7 @@ impl PhaseResult<'_> {
             cores(cost.tunnel_cpu),
             cores(cost.generator_cpu),
         );
+
         let memory = format!(
             "{} MiB at the end, peak {} MiB ({} MiB above the start)",
             cost.end_bytes >> 20,
@@ -148,6 +150,7 @@ impl PhaseResult<'_> {
             || "unknown".to_owned(),
             |pause| format!("{} ms", pause.as_millis()),
         );
+
         vec![
             Finding::informational("CPU cores", cpu),
             Finding::informational("memory of nodes", memory),
@@ -159,19 +162,19 @@ impl PhaseResult<'_> {
         ]
     }
 
-    fn count(&self, what: &str, count: Count, expected: u64) -> Finding {
-        check(what, self.phase.count(count), expected)
+    fn count(&self, title: &str, count: Count, expected: u64) -> Finding {
+        check(title, self.phase.count(count), expected)
     }
 
-    fn latency(&self, what: &str, latency: Latency) -> Finding {
+    fn latency(&self, title: &str, latency: Latency) -> Finding {
         let percentiles = self.phase.latencies.get(&latency);
-        Finding::informational(what, percentiles.map_or_else(|| "none".to_owned(), times))
+        Finding::informational(title, percentiles.map_or_else(|| "none".to_owned(), times))
     }
 }
 
-fn check(what: &str, actual: u64, expected: u64) -> Finding {
+fn check(title: &str, actual: u64, expected: u64) -> Finding {
     Finding::with_target(
-        what,
+        title,
         expected.to_string(),
         actual.to_string(),
         actual == expected,

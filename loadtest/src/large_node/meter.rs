@@ -60,6 +60,7 @@ impl Meter {
             longest_pause: Some(Duration::ZERO),
             ..Cost::default()
         };
+
         for (pid, end) in read_children()? {
             let start = self.readings.get(&pid).copied().unwrap_or_default();
             let cpu = end.cpu.saturating_sub(start.cpu);

@@ -63,6 +63,7 @@ pub(crate) async fn run(mut args: LargeNodeArgs) -> Result<ExitCode> {
             .map(|n| nodes.listener(n, name))
             .collect::<Result<_>>()
     };
+
     let (controller, commands) = control_channel();
     let test = LoadTest {
         shape,
@@ -77,6 +78,7 @@ pub(crate) async fn run(mut args: LargeNodeArgs) -> Result<ExitCode> {
         connect_within: Some(args.time_limit()),
         directed: Some(commands),
     };
+
     let monitor = CauseMonitor::new(&nodes.apis()?);
     let scenario = Scenario {
         args: &args,

@@ -14,6 +14,7 @@ pub(super) async fn apply(nodes: &Nodes, denied: Option<u32>) -> Result<()> {
     let mut policy: Value = serde_json::from_str(BUILT_IN)?;
     let statements = policy.get_mut("Statement").and_then(Value::as_array_mut);
     let statements = statements.context("the built-in device policy has no statements")?;
+
     for (action, kind, shared) in [
         ("iot:Publish", "topic", "loadtest/gone/*"),
         ("iot:Subscribe", "topicfilter", BROADCAST_TOPIC),

@@ -66,8 +66,8 @@ impl Scenario<'_> {
             let name: &str = kind.into();
             self.controller.phase(name).await?;
             let meter = Meter::start(&self.nodes.pids())?;
-            let limit = args.phase_limit(kind);
-            let outcome = timeout(limit, Box::pin(self.execute(kind))).await;
+            let time_limit = args.phase_limit(kind);
+            let outcome = timeout(time_limit, Box::pin(self.execute(kind))).await;
 
             let cost = meter.finish(&self.nodes.pids())?;
             let causes = self.monitor.current().await;
@@ -89,9 +89,9 @@ impl Scenario<'_> {
             eprintln!("{}", findings::text(&rows));
             results.findings.extend(rows);
             results.causes = causes;
-            outcome
-                .ok()
-                .with_context(|| format!("the phase `{name}` did not end within {limit:.0?}"))??;
+            outcome.ok().with_context(|| {
+                format!("the phase `{name}` did not end within {time_limit:.0?}")
+            })??;
         }
         Ok(())
     }
@@ -100,6 +100,7 @@ impl Scenario<'_> {
         let args = self.args;
         let devices = u64::from(args.devices);
         let sample = devices / u64::from(ONE_IN);
+
         match kind {
             PhaseKind::Connect => {
                 self.wait_for(Count::Connected, devices).await;
@@ -124,6 +125,7 @@ impl Scenario<'_> {
             PhaseKind::Kill => self.kill().await?,
             PhaseKind::Restart => self.restart().await?,
         }
+
         self.wait_for(Count::Connected, devices).await;
         Ok(())
     }
@@ -137,10 +139,10 @@ impl Scenario<'_> {
     }
 
     async fn wait_for(&self, count: Count, target: u64) {
-        let mut shown = Instant::now();
+        let mut last_progress = Instant::now();
         while self.controller.count(count) < target {
-            if shown.elapsed() >= PROGRESS_INTERVAL && !stderr().is_terminal() {
-                shown = Instant::now();
+            if last_progress.elapsed() >= PROGRESS_INTERVAL && !stderr().is_terminal() {
+                last_progress = Instant::now();
                 eprintln!(
                     "         {}: {} of {target}; so far {} failed connects, {} lost connections",
                     name(&count),

@@ -21,7 +21,9 @@ pub(super) fn files_left(servers: &[SocketAddr]) -> Option<u64> {
             .is_some_and(|name| name.parse::<u32>().is_ok())
     });
     let holders = processes.filter(|process| holds(&process.path(), &sockets));
-    let left: Vec<u64> = holders.filter_map(|one| left(&one.path())).collect();
+    let left: Vec<u64> = holders
+        .filter_map(|process| left(&process.path()))
+        .collect();
     (!left.is_empty()).then(|| left.iter().sum())
 }
 
@@ -32,10 +34,12 @@ fn listening(servers: &[SocketAddr]) -> BTreeSet<PathBuf> {
     let rows = tables.iter().flat_map(|table| table.lines());
     rows.filter_map(|row| {
         let fields: Vec<&str> = row.split_whitespace().collect();
-        let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
+        let local = fields.get(1)?;
+        let state = fields.get(3)?;
+        let inode = fields.get(9)?;
         let port = u16::from_str_radix(local.rsplit_once(':')?.1, 16).ok()?;
-        let is_meant = *state == LISTEN && servers.iter().any(|server| server.port() == port);
-        is_meant.then(|| PathBuf::from(format!("socket:[{inode}]")))
+        let is_server = *state == LISTEN && servers.iter().any(|server| server.port() == port);
+        is_server.then(|| PathBuf::from(format!("socket:[{inode}]")))
     })
     .collect()
 }
@@ -54,9 +58,9 @@ fn left(process: &Path) -> Option<u64> {
         .lines()
         .find_map(|row| row.strip_prefix("Max open files"))?;
     // `unlimited` does not parse as a number.
-    let most = row.split_whitespace().next()?.parse().unwrap_or(u64::MAX);
+    let limit = row.split_whitespace().next()?.parse().unwrap_or(u64::MAX);
     let open = fs::read_dir(process.join("fd")).ok()?.count() as u64;
-    Some(most.saturating_sub(open))
+    Some(limit.saturating_sub(open))
 }
 
 #[cfg(test)]

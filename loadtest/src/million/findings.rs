@@ -28,13 +28,13 @@ struct Figures<'a> {
 pub(super) fn all(
     report: &Report,
     seconds: &[SecondStats],
-    seen: &Observations,
+    observations: &Observations,
     plan: &Plan,
 ) -> Vec<Finding> {
     let figures = Figures {
         report,
         seconds,
-        seen,
+        seen: observations,
         devices: plan.devices.into(),
     };
     let parts = [
@@ -72,8 +72,8 @@ impl Figures<'_> {
 
     fn latency(&self, phase: &str, latency: Latency) -> Percentiles {
         let phase = self.phase(phase);
-        let spread = phase.and_then(|phase| phase.latencies.get(&latency));
-        spread.copied().unwrap_or_default()
+        let percentiles = phase.and_then(|phase| phase.latencies.get(&latency));
+        percentiles.copied().unwrap_or_default()
     }
 
     fn held(&self) -> Vec<Finding> {
@@ -81,12 +81,13 @@ impl Figures<'_> {
         let measuring = self
             .seconds
             .iter()
-            .find(|one| one.stage == Stage::Measuring);
+            .find(|second| second.stage == Stage::Measuring);
         let ramp = measuring.map_or(0.0, |first| first.elapsed_seconds);
         let rate = connected as f64 / ramp.max(1.0);
-        let held = self.phase(HOLD).map_or(0.0, |phase| phase.seconds);
+        let hold_seconds = self.phase(HOLD).map_or(0.0, |phase| phase.seconds);
         let lost = self.count(HOLD, Count::ConnectionsLost);
         let ping = self.latency(HOLD, Latency::Ping);
+
         vec![
             Finding::with_target(
                 "devices connected",
@@ -95,7 +96,7 @@ impl Figures<'_> {
                 connected == self.devices,
             ),
             Finding::with_target(
-                format!("connections lost in {held:.0} s"),
+                format!("connections lost in {hold_seconds:.0} s"),
                 "0",
                 lost.to_string(),
                 lost == 0,
@@ -104,7 +105,7 @@ impl Figures<'_> {
                 "heartbeats meanwhile",
                 format!(
                     "{:.0} a second, answered after {}",
-                    ping.count as f64 / held.max(1.0),
+                    ping.count as f64 / hold_seconds.max(1.0),
                     times(&ping)
                 ),
             ),
@@ -126,18 +127,20 @@ impl Figures<'_> {
     }
 
     fn gateway(&self) -> Vec<Finding> {
-        let back = self.latency(GATEWAY, Latency::Reconnect);
+        let reconnects = self.latency(GATEWAY, Latency::Reconnect);
         let lost = self.phase(GATEWAY).map(|phase| &phase.lost_from);
         let lost = lost.into_iter().flatten();
         // The first gateway was killed.
         let (own, others): (Vec<_>, Vec<_>) = lost.partition(|(gateway, _)| **gateway == 0);
         let count = |lost: Vec<(&u16, &u64)>| lost.iter().map(|(_, count)| **count).sum::<u64>();
-        let (own, others) = (count(own), count(others));
+        let own = count(own);
+        let others = count(others);
+
         vec![
             Finding::with_target(
                 "devices of a killed gateway back",
                 format!("all {own}"),
-                format!("{} devices after {}", back.count, times(&back)),
+                format!("{} devices after {}", reconnects.count, times(&reconnects)),
                 self.seen.are_back,
             ),
             Finding::with_target(
@@ -151,13 +154,13 @@ impl Figures<'_> {
 
     fn owner(&self) -> Vec<Finding> {
         let lost = self.count(OWNER, Count::ConnectionsLost);
-        let after = self.seen.owned_after;
+        let failover_time = self.seen.owned_after;
         vec![
             Finding::with_target(
                 "shards of a killed owner have another",
                 format!("within {} s", FAILOVER_TIME_MAX.as_secs()),
-                when(after),
-                after.is_some_and(|after| after <= FAILOVER_TIME_MAX),
+                when(failover_time),
+                failover_time.is_some_and(|failover_time| failover_time <= FAILOVER_TIME_MAX),
             ),
             Finding::informational(
                 "their devices are served again",
@@ -172,52 +175,55 @@ impl Figures<'_> {
     }
 
     fn silence(&self) -> Vec<Finding> {
-        let chosen = self.devices / u64::from(ONE_IN);
-        let declared = self.count(SILENCE, Count::DeclaredOffline);
-        let late = self.latency(SILENCE, Latency::Offline);
-        let falsely = self.seen.falsely_offline;
+        let expected = self.devices / u64::from(ONE_IN);
+        let wills = self.count(SILENCE, Count::DeclaredOffline);
+        let lateness = self.latency(SILENCE, Latency::Offline);
+        let falsely_offline = self.seen.falsely_offline;
         let offline = self.seen.offline;
+
         vec![
             Finding::with_target(
                 "silent devices declared offline",
-                chosen.to_string(),
+                expected.to_string(),
                 offline.to_string(),
-                offline == chosen,
+                offline == expected,
             ),
             Finding::with_target(
                 "their wills published",
-                chosen.to_string(),
-                declared.to_string(),
-                declared == chosen,
+                expected.to_string(),
+                wills.to_string(),
+                wills == expected,
             ),
             Finding::with_target(
                 "how late, by their keep-alive",
                 format!("{LATE_MAX_MS:.0} ms at 99.9 %"),
-                times(&late),
-                late.count > 0 && late.p999_ms <= LATE_MAX_MS,
+                times(&lateness),
+                lateness.count > 0 && lateness.p999_ms <= LATE_MAX_MS,
             ),
             Finding::with_target(
                 "others declared offline",
                 "0",
                 match self.seen.offline_in_storm {
-                    0 => falsely.to_string(),
+                    0 => falsely_offline.to_string(),
                     storm => {
-                        format!("{falsely}; {storm} while the killed gateway's devices were away")
+                        format!(
+                            "{falsely_offline}; {storm} while the killed gateway's devices were away"
+                        )
                     },
                 },
-                falsely == 0,
+                falsely_offline == 0,
             ),
         ]
     }
 
     fn change(&self) -> Vec<Finding> {
-        let chosen = self.devices / u64::from(ONE_IN);
-        let follow = self.latency(CHANGE, Latency::Follow);
+        let expected = self.devices / u64::from(ONE_IN);
+        let latency = self.latency(CHANGE, Latency::Follow);
         vec![Finding::with_target(
             "devices that follow a changed value",
-            chosen.to_string(),
-            format!("{} after {}", follow.count, times(&follow)),
-            follow.count == chosen,
+            expected.to_string(),
+            format!("{} after {}", latency.count, times(&latency)),
+            latency.count == expected,
         )]
     }
 
@@ -233,6 +239,7 @@ impl Figures<'_> {
         } else {
             format!("; {TOO_SLOW}")
         };
+
         vec![
             Finding::with_target(
                 "early or unexpected wills",
@@ -260,9 +267,11 @@ impl Figures<'_> {
             .phase(HOLD)
             .and_then(|phase| Some((phase.seconds, phase.server?)));
         let (seconds, server) = hold.unwrap_or_default();
-        let (before, after) = (self.seen.idle_bytes, self.seen.held_bytes);
+        let before = self.seen.idle_bytes;
+        let after = self.seen.held_bytes;
         let devices = self.devices as f64;
         let connecting = self.report.server_connecting.unwrap_or_default();
+
         vec![
             Finding::informational(
                 "all nodes while devices connect",
@@ -296,21 +305,21 @@ impl Figures<'_> {
     }
 }
 
-fn when(after: Option<Duration>) -> String {
-    after.map_or_else(
+fn when(elapsed: Option<Duration>) -> String {
+    elapsed.map_or_else(
         || "never".to_owned(),
-        |after| format!("after {:.1} s", after.as_secs_f64()),
+        |elapsed| format!("after {:.1} s", elapsed.as_secs_f64()),
     )
 }
 
 /// Formats the percentiles and maximum of a distribution.
-pub(crate) fn times(spread: &Percentiles) -> String {
+pub(crate) fn times(percentiles: &Percentiles) -> String {
     let Percentiles {
         p50_ms,
         p99_ms,
         p999_ms,
         max_ms,
         ..
-    } = spread;
+    } = percentiles;
     format!("{p50_ms:.0} ms (50 %), {p99_ms:.0} (99 %), {p999_ms:.0} (99.9 %), {max_ms:.0} (last)")
 }

@@ -70,9 +70,11 @@ pub(crate) async fn run(args: FleetArgs) -> Result<ExitCode> {
     let umbel = programs::sibling_program("umbel", args.umbel.as_deref())?;
     let plan = Plan::new(f64::from(args.devices) / MILLION, limits::raise_files()?)?;
     let shape = args.shape()?;
+
     limits::check_local_tls(args.devices.into())?;
     let _settings = SysctlGuard::raise(args.devices.into())?;
     let _namespace = Namespace::enter_for(args.devices.into());
+
     let folder = WorkDir::at(args.folder.as_deref())?;
     let cluster = nodes::Plan {
         umbel: &umbel,
@@ -86,8 +88,9 @@ pub(crate) async fn run(args: FleetArgs) -> Result<ExitCode> {
     let certificates = Certificates::generate(&umbel)?;
     let settings = certificates.umbel_listener((Ipv4Addr::LOCALHOST, 0).into())?;
     let nodes = until_interrupted(Nodes::start_with(&cluster, &settings)).await?;
+
     let addresses = (cluster.nodes..nodes.count()).map(|n| nodes.listener(n, "mqtts"));
-    let (director, directed) = control_channel();
+    let (controller, commands) = control_channel();
     let test = LoadTest {
         server: Server {
             addresses: addresses.collect::<Result<_>>()?,
@@ -100,14 +103,16 @@ pub(crate) async fn run(args: FleetArgs) -> Result<ExitCode> {
         prefix: PREFIX.to_owned(),
         pids: nodes.pids(),
         connect_within: Some(plan.connect_timeout(args.connect_rate)),
-        directed: Some(directed),
+        directed: Some(commands),
         shape,
     };
+
     let mut lines = args.outputs.lines()?;
     let monitor = CauseMonitor::new(&nodes.apis()?);
-    let measuring = until_interrupted(args.measure(&nodes, director));
-    let (ran, costs) = tokio::join!(monitor.run(test, &mut lines), measuring);
-    let (mut report, seconds) = ran?;
+    let measuring = until_interrupted(args.measure(&nodes, controller));
+    let (result, costs) = tokio::join!(monitor.run(test, &mut lines), measuring);
+
+    let (mut report, seconds) = result?;
     report.findings = [check(&report, &nodes).await?, costs?].concat();
     args.outputs
         .write_report(&report, &seconds, &format!("{} devices", args.devices))
@@ -138,29 +143,34 @@ impl FleetArgs {
             }),
             ..Shape::default()
         };
+
         shape.check()?;
         Ok(shape)
     }
 
     /// Returns the costs per device. The run ends when this returns.
-    async fn measure(&self, nodes: &Nodes, mut director: RunController) -> Result<Vec<Finding>> {
+    async fn measure(&self, nodes: &Nodes, mut controller: RunController) -> Result<Vec<Finding>> {
         let idle = nodes.usage()?;
-        director
+        controller
             .wait_until(Duration::MAX, |second| second.stage == Stage::Measuring)
             .await?;
         let connected = nodes.usage()?;
-        director.wait_until(self.hold.duration(), |_| false).await?;
-        let held = nodes.usage()?;
-        let (owners, devices) = (usize::from(self.owners), f64::from(self.devices));
+        controller
+            .wait_until(self.hold.duration(), |_| false)
+            .await?;
+        let after_hold = nodes.usage()?;
+
+        let owners = usize::from(self.owners);
+        let devices = f64::from(self.devices);
         let reports = devices * self.hold.duration().div_duration_f64(self.every.duration());
         let roles = [
             ("shard nodes", 0..owners),
             ("gateways", owners..nodes.count()),
         ];
         let costs = roles.map(|(role, range)| {
-            let [idle, connected, held] = [&idle, &connected, &held].map(|all| {
-                let of_role = all.get(range.clone()).unwrap_or_default().iter();
-                of_role.fold((0.0, 0.0), |(micros, bytes), node| {
+            let [idle, connected, after_hold] = [&idle, &connected, &after_hold].map(|usages| {
+                let role_usages = usages.get(range.clone()).unwrap_or_default().iter();
+                role_usages.fold((0.0, 0.0), |(micros, bytes), node| {
                     (
                         micros + node.cpu.as_micros() as f64,
                         bytes + node.resident as f64,
@@ -172,8 +182,8 @@ impl FleetArgs {
                 format!(
                     "{:.0} µs per connect, {:.1} µs per report, {:.0} bytes per device",
                     (connected.0 - idle.0) / devices,
-                    (held.0 - connected.0) / reports,
-                    (held.1 - idle.1) / devices
+                    (after_hold.0 - connected.0) / reports,
+                    (after_hold.1 - idle.1) / devices
                 ),
             )
         });
@@ -184,18 +194,17 @@ impl FleetArgs {
 async fn check(report: &Report, nodes: &Nodes) -> Result<Vec<Finding>> {
     let count = |count| report.counts.get(&count).copied().unwrap_or_default();
     let zero =
-        |what: &str, count: u64| Finding::with_target(what, "0", count.to_string(), count == 0);
+        |title: &str, count: u64| Finding::with_target(title, "0", count.to_string(), count == 0);
     let latency = report
         .latencies
         .get(&Latency::Acknowledge)
         .copied()
         .unwrap_or_default();
-    let (acknowledged, stored) = (
-        count(Count::Acknowledged),
-        nodes
-            .counter_with("umbel_history_written_total", "samples")
-            .await?,
-    );
+    let acknowledged = count(Count::Acknowledged);
+    let stored = nodes
+        .counter_with("umbel_history_written_total", "samples")
+        .await?;
+
     Ok(vec![
         zero(
             "devices not connected",

@@ -44,7 +44,7 @@ impl SysctlGuard {
         Setting {
             name,
             needed,
-            is_vital,
+            is_vital: is_required,
         }: &Setting,
     ) -> Result<()> {
         // A sysctl that this kernel lacks imposes no limit.
@@ -55,12 +55,13 @@ impl SysctlGuard {
         let Some(after) = raised(&before, *needed) else {
             return Ok(());
         };
+
         match fs::write(path(name), &after) {
             Ok(()) => {
                 eprintln!("kernel: {name} = {after} ({before} again at the end)");
                 self.0.push((name, before));
             },
-            Err(error) if *is_vital => bail!(
+            Err(error) if *is_required => bail!(
                 "{name} is {before}, {needed} are needed, and it cannot be set here ({error}); set it as root, or choose a smaller --scale"
             ),
             Err(error) => {
@@ -123,6 +124,7 @@ fn raised(before: &str, needed: u64) -> Option<String> {
     if *last >= needed {
         return None;
     }
+
     let mut numbers: Vec<String> = others.iter().map(u64::to_string).collect();
     // The preceding number is the memory pressure threshold.
     if let Some(before_last) = numbers.last_mut() {

@@ -78,16 +78,17 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
     let plan = Plan::new(args.scale, limits::raise_files()?)?;
     let mut shape = plan.shape(args.connect_rate, args.hold, args.heartbeat)?;
     shape.lag_max = args.lag_max;
+
     let folder = WorkDir::at(args.folder.as_deref())?;
-    let place = folder.subdir("nodes")?;
-    let free = limits::available_memory()?;
-    eprintln!("{}", plan.check(free, plan::free_disk(&place)?)?);
+    let nodes_dir = folder.subdir("nodes")?;
+    let free_memory = limits::available_memory()?;
+    eprintln!("{}", plan.check(free_memory, plan::free_disk(&nodes_dir)?)?);
     let _settings = SysctlGuard::raise(u64::from(plan.devices))?;
     let _namespace = Namespace::enter_for(u64::from(plan.devices));
 
     let cluster = nodes::Plan {
         umbel: &umbel,
-        folder: &place,
+        folder: &nodes_dir,
         nodes: plan::OWNERS,
         gateways: plan.gateways,
         shards: args.shards,
@@ -97,10 +98,11 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
     let settings = format!("[actors]\nreconnect_grace = \"{grace}ms\"\n");
     // After startup, the run handles signals itself and reports partial results.
     let nodes = until_interrupted(Nodes::start_with(&cluster, &settings)).await?;
+
     let gateways = plan::OWNERS..nodes.count();
     let addresses = gateways.map(|n| Ok(nodes.target(n)?.address));
-    let (director, directed) = control_channel();
-    let fleet = LoadTest {
+    let (controller, commands) = control_channel();
+    let test = LoadTest {
         server: Server {
             addresses: addresses.collect::<Result<_>>()?,
             in_memory: Vec::new(),
@@ -112,27 +114,29 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
         prefix: plan::PREFIX.to_owned(),
         pids: nodes.pids(),
         connect_within: Some(plan.connect_timeout(args.connect_rate)),
-        directed: Some(directed),
+        directed: Some(commands),
         shape,
     };
+
     let monitor = CauseMonitor::new(&nodes.apis()?);
-    let mut course = Scenario::new(nodes, free, &plan, args.hold, args.heartbeat);
+    let mut scenario = Scenario::new(nodes, free_memory, &plan, args.hold, args.heartbeat);
     let mut lines = args.outputs.lines()?;
-    let mut seen = Observations::default();
-    let (played, done) = {
-        let mut playing = pin!(monitor.run(fleet, &mut lines));
+    let mut observations = Observations::default();
+    let (load_result, outcome) = {
+        let mut load = pin!(monitor.run(test, &mut lines));
         tokio::select! {
-            done = course.run(director, &mut seen) => (playing.await, done),
-            played = &mut playing => (played, Err(anyhow!("it was ended early"))),
+            done = scenario.run(controller, &mut observations) => (load.await, done),
+            played = &mut load => (played, Err(anyhow!("it was ended early"))),
         }
     };
-    let (mut report, seconds) = played?;
-    report.findings = findings::all(&report, &seconds, &seen, &plan);
-    if let Err(error) = done {
+
+    let (mut report, seconds) = load_result?;
+    report.findings = findings::all(&report, &seconds, &observations, &plan);
+    if let Err(error) = outcome {
         // Report the partial results.
-        let came = format!("{error:#}");
-        let broken = Finding::with_target("the run", "all phases", came, false);
-        report.findings.insert(0, broken);
+        let message = format!("{error:#}");
+        let failure = Finding::with_target("the run", "all phases", message, false);
+        report.findings.insert(0, failure);
     }
     let title = format!("{} devices", plan.devices);
     args.outputs.write_report(&report, &seconds, &title)

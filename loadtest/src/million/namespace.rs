@@ -29,6 +29,7 @@ impl Namespace {
         if entries >= sockets {
             return None;
         }
+
         let entered = Self::enter((sockets * 2).next_power_of_two());
         match &entered {
             Ok(_) => eprintln!("kernel: nodes and devices are in a network namespace of their own"),
@@ -40,9 +41,9 @@ impl Namespace {
     }
 
     fn enter(entries: u64) -> Result<Self> {
-        let before = File::open("/proc/thread-self/ns/net")?;
+        let previous = File::open("/proc/thread-self/ns/net")?;
         move_to(&create(entries)?)?;
-        Ok(Self { before })
+        Ok(Self { before: previous })
     }
 }
 
@@ -57,19 +58,20 @@ impl Drop for Namespace {
 /// Creates an anonymous namespace, which is destroyed with its last user.
 fn create(entries: u64) -> Result<File> {
     let _settings = SysctlGuard::for_namespaces(entries)?;
-    let mut maker = Command::new("unshare")
+    let mut child = Command::new("unshare")
         .args(["--net", "sh", "-c", "ip link set lo up && echo && cat"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .context("unshare")?;
-    let is_up = maker
+
+    let is_up = child
         .stdout
         .as_mut()
         .context("output of unshare")?
         .read_exact(&mut [0]);
-    let namespace = is_up.and_then(|()| File::open(format!("/proc/{}/ns/net", maker.id())));
-    maker.wait()?;
+    let namespace = is_up.and_then(|()| File::open(format!("/proc/{}/ns/net", child.id())));
+    child.wait()?;
     namespace.context("`unshare --net` and `ip link` have to work")
 }
 

@@ -20,13 +20,13 @@ pub(super) struct Bystanders {
 
 impl Bystanders {
     pub(super) fn now() -> Result<Self> {
-        let me = std::process::id();
+        let own_pid = std::process::id();
         let pids = fs::read_dir("/proc")?
             .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok());
         // Nodes and workers are children of this process. An unreadable process has just exited.
         let others = pids.filter_map(|pid| {
             let (cpu, parent) = cpu_and_parent(pid).ok()?;
-            (pid != me && parent != me).then_some((pid, cpu))
+            (pid != own_pid && parent != own_pid).then_some((pid, cpu))
         });
         Ok(Self {
             at: Instant::now(),
@@ -38,9 +38,11 @@ impl Bystanders {
     pub(super) fn cores_since(&self) -> Result<f64> {
         let later = Self::now()?;
         let before = |pid| self.cpu.get(pid).copied().unwrap_or_default();
-        let each = later.cpu.iter();
-        let taken: Duration = each.map(|(pid, cpu)| cpu.saturating_sub(before(pid))).sum();
-        Ok(taken.div_duration_f64(later.at.duration_since(self.at)))
+        let processes = later.cpu.iter();
+        let cpu_used: Duration = processes
+            .map(|(pid, cpu)| cpu.saturating_sub(before(pid)))
+            .sum();
+        Ok(cpu_used.div_duration_f64(later.at.duration_since(self.at)))
     }
 }
 

@@ -69,12 +69,14 @@ impl Plan {
             devices >= ONE_IN,
             "--scale: {devices} devices are too few to choose one of {ONE_IN}"
         );
-        let others = files.saturating_sub(OWN_FILES.min(files / 2));
-        let http = (others / HTTP_SHARE).min(HTTP_MAX);
-        let each = (others - 2 * http).clamp(1, PER_GATEWAY);
-        let each = each - each / SPARE;
+
+        let connection_files = files.saturating_sub(OWN_FILES.min(files / 2));
+        let http = (connection_files / HTTP_SHARE).min(HTTP_MAX);
+        let per_gateway = (connection_files - 2 * http).clamp(1, PER_GATEWAY);
+        let per_gateway = per_gateway - per_gateway / SPARE;
+
         // Add one gateway to kill. The others take over its devices.
-        let gateways = usize::try_from(u64::from(devices).div_ceil(each))? + 1;
+        let gateways = usize::try_from(u64::from(devices).div_ceil(per_gateway))? + 1;
         ensure!(
             OWNERS + gateways <= NODES_MAX,
             "open files: with {files} a process {devices} devices need {gateways} gateways, {} are the most; \
@@ -101,6 +103,7 @@ impl Plan {
             needed >> 20,
             usable >> 20
         );
+
         let space = devices * DEVICE_DISK + self.nodes() * NODE_DISK;
         ensure!(
             space <= disk,
@@ -108,6 +111,7 @@ impl Plan {
             space >> 20,
             disk >> 20
         );
+
         Ok(format!(
             "{devices} devices on {} gateways, {OWNERS} nodes with shards; {} of {} MiB of memory, {} of {} MiB of disk",
             self.gateways,
@@ -121,10 +125,11 @@ impl Plan {
     /// Builds the load shape. The silence and the change start only on their cue.
     pub(super) fn shape(self, connect_rate: f64, hold: Span, heartbeat: Span) -> Result<Shape> {
         let keep_alive = Span::from_duration(heartbeat.duration() * BEATS_PER_KEEP_ALIVE);
-        let part = 1.0 / f64::from(ONE_IN);
+        let share = 1.0 / f64::from(ONE_IN);
         // Longer than all phases together may take.
         let duration = hold.duration() + keep_alive.duration() * 3 + super::PHASE_TIMEOUT * 5;
         let never = Span::from_duration(duration * 2);
+
         let shape = Shape {
             about: "A million devices, or a part of it, while nodes of their cluster die."
                 .to_owned(),
@@ -141,17 +146,18 @@ impl Plan {
                 ..Heartbeat::default()
             },
             silence: Some(Silence {
-                share: part,
+                share,
                 after: never,
                 cut: false,
             }),
             desired: Some(Desired {
-                share: part,
+                share,
                 after: never,
                 via: Via::Shadow,
             }),
             ..Shape::default()
         };
+
         shape.check()?;
         Ok(shape)
     }

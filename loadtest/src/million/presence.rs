@@ -49,27 +49,31 @@ pub(super) struct PresenceMonitor {
 
 impl PresenceMonitor {
     pub(super) async fn listen(target: &Target) -> Result<Self> {
-        let began = Instant::now();
+        let started = Instant::now();
         let client = loop {
             match subscribe(target).await {
                 // The cluster may be busy while devices connect.
-                Err(_) if began.elapsed() < SUBSCRIBE_TIMEOUT => {
+                Err(_) if started.elapsed() < SUBSCRIBE_TIMEOUT => {
                     sleep(Duration::from_secs(1)).await;
                 },
                 subscribed => break subscribed.context("who listens for offline devices")?,
             }
         };
-        let heard = Arc::<OfflineCounters>::default();
+
+        let counters = Arc::<OfflineCounters>::default();
         let mut listener = JoinSet::new();
-        listener.spawn(count(client, Arc::clone(&heard)));
-        Ok(Self { heard, listener })
+        listener.spawn(count(client, Arc::clone(&counters)));
+        Ok(Self {
+            heard: counters,
+            listener,
+        })
     }
 
     /// Returns the counts so far.
     pub(super) fn offline(&mut self) -> Result<Offline> {
         // The task ends only if its connection fails, which invalidates the counts.
-        if let Some(ended) = self.listener.try_join_next() {
-            ended??;
+        if let Some(result) = self.listener.try_join_next() {
+            result??;
         }
         Ok(Offline {
             silent: self.heard.silent.load(Ordering::Relaxed),
@@ -92,15 +96,16 @@ async fn subscribe(target: &Target) -> Result<Client> {
     Ok(client)
 }
 
-async fn count(mut client: Client, heard: Arc<OfflineCounters>) -> Result<()> {
-    let mut beat = interval(KEEP_ALIVE / 2);
-    beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+async fn count(mut client: Client, counters: Arc<OfflineCounters>) -> Result<()> {
+    let mut ping_timer = interval(KEEP_ALIVE / 2);
+    ping_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // Deduplicate, because events are delivered at least once.
-    let mut known = HashSet::new();
+    let mut seen_events = HashSet::new();
+
     loop {
         let packet = tokio::select! {
             packet = client.next() => packet?,
-            _ = beat.tick() => {
+            _ = ping_timer.tick() => {
                 client.ping().await?;
                 continue;
             },
@@ -109,16 +114,18 @@ async fn count(mut client: Client, heard: Arc<OfflineCounters>) -> Result<()> {
             if message.qos == QoS::AtLeastOnce {
                 client.acknowledge(message.pkid).await?;
             }
+
             let event: Value = serde_json::from_slice(&message.payload).unwrap_or_default();
             let connection = event.get("versionNumber").and_then(Value::as_u64);
-            if !known.insert((message.topic.clone(), connection)) {
+            if !seen_events.insert((message.topic.clone(), connection)) {
                 continue;
             }
+
             let is_silent = is_silent(&message.topic);
             let count = if is_silent {
-                &heard.silent
+                &counters.silent
             } else {
-                &heard.others
+                &counters.others
             };
             count.fetch_add(1, Ordering::Relaxed);
         }

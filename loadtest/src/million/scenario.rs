@@ -76,11 +76,17 @@ pub(super) struct Observations {
 }
 
 impl Scenario {
-    pub(super) fn new(nodes: Nodes, free: u64, plan: &Plan, hold: Span, heartbeat: Span) -> Self {
+    pub(super) fn new(
+        nodes: Nodes,
+        free_memory: u64,
+        plan: &Plan,
+        hold: Span,
+        heartbeat: Span,
+    ) -> Self {
         Self {
             nodes,
             devices: plan.devices.into(),
-            free,
+            free: free_memory,
             hold: hold.duration(),
             heartbeat: heartbeat.duration(),
         }
@@ -93,71 +99,75 @@ impl Scenario {
     /// Runs all phases. The measurement ends when this returns.
     pub(super) async fn run(
         &mut self,
-        mut director: RunController,
-        seen: &mut Observations,
+        mut controller: RunController,
+        observations: &mut Observations,
     ) -> Result<()> {
-        seen.idle_bytes = self.used_memory()?;
+        observations.idle_bytes = self.used_memory()?;
         // The run itself bounds how long devices may take to connect.
-        let measures = |second: &SecondStats| second.stage == Stage::Measuring;
-        director.wait_until(Duration::MAX, measures).await?;
+        let is_measuring = |second: &SecondStats| second.stage == Stage::Measuring;
+        controller.wait_until(Duration::MAX, is_measuring).await?;
         // The last gateway: the first will be killed.
-        let listening = self.nodes.target(self.nodes.count() - 1)?;
-        let mut presence = PresenceMonitor::listen(&listening).await?;
+        let target = self.nodes.target(self.nodes.count() - 1)?;
+        let mut presence = PresenceMonitor::listen(&target).await?;
 
-        director.phase(HOLD).await?;
+        controller.phase(HOLD).await?;
         let others = Bystanders::now()?;
-        director.wait_until(self.hold, |_| false).await?;
-        seen.held_bytes = self.used_memory()?;
-        seen.others_cores = others.cores_since()?;
-        self.wait_for_recovery(&mut director).await?;
+        controller.wait_until(self.hold, |_| false).await?;
+        observations.held_bytes = self.used_memory()?;
+        observations.others_cores = others.cores_since()?;
+        self.wait_for_recovery(&mut controller).await?;
 
-        let calm = presence.offline()?;
-        self.kill_gateway(&mut director, seen).await?;
-        self.wait_for_recovery(&mut director).await?;
-        let back = presence.offline()?;
-        seen.offline_in_storm = back.silent + back.others - calm.silent - calm.others;
-        self.kill_owner(&director, seen).await?;
-        self.wait_for_recovery(&mut director).await?;
-        let before = presence.offline()?;
+        let before_kill = presence.offline()?;
+        self.kill_gateway(&mut controller, observations).await?;
+        self.wait_for_recovery(&mut controller).await?;
+        let after_kill = presence.offline()?;
+        observations.offline_in_storm =
+            after_kill.silent + after_kill.others - before_kill.silent - before_kill.others;
 
-        let chosen = self.devices / u64::from(ONE_IN);
-        director.phase(SILENCE).await?;
-        director.cue(Cue::Silence).await?;
-        let within = self.heartbeat * BEATS_PER_KEEP_ALIVE * 2 + PHASE_TIMEOUT;
-        director
-            .wait_until(within, |second| {
-                second.count(Count::DeclaredOffline) >= chosen
+        self.kill_owner(&controller, observations).await?;
+        self.wait_for_recovery(&mut controller).await?;
+        let before_silence = presence.offline()?;
+
+        let expected = self.devices / u64::from(ONE_IN);
+        controller.phase(SILENCE).await?;
+        controller.cue(Cue::Silence).await?;
+        let timeout = self.heartbeat * BEATS_PER_KEEP_ALIVE * 2 + PHASE_TIMEOUT;
+        controller
+            .wait_until(timeout, |second| {
+                second.count(Count::DeclaredOffline) >= expected
             })
             .await?;
-        seen.offline = presence.offline()?.silent - before.silent;
-        seen.falsely_offline = presence.offline()?.others + before.silent;
-        self.wait_for_recovery(&mut director).await?;
+        observations.offline = presence.offline()?.silent - before_silence.silent;
 
-        director.phase(CHANGE).await?;
-        director.cue(Cue::Change).await?;
-        director
+        observations.falsely_offline = presence.offline()?.others + before_silence.silent;
+        self.wait_for_recovery(&mut controller).await?;
+
+        controller.phase(CHANGE).await?;
+        controller.cue(Cue::Change).await?;
+        controller
             .wait_until(PHASE_TIMEOUT, |second| {
-                second.count(Count::Followed) >= chosen
+                second.count(Count::Followed) >= expected
             })
             .await?;
         // Include all phases since the silence began, and silent devices that were declared offline
         // before they went silent.
-        seen.falsely_offline = presence.offline()?.others + before.silent;
+        observations.falsely_offline = presence.offline()?.others + before_silence.silent;
         // The final disconnects are not part of the change.
-        director.end_phase().await.map(drop)
+        controller.end_phase().await.map(drop)
     }
 
     /// Waits until the heartbeat latency recovers, so that a fault's effects stay within its phase.
     /// Fails otherwise, because a further fault would overload the machine.
-    async fn wait_for_recovery(&self, director: &mut RunController) -> Result<()> {
-        let from = director.latest()?.elapsed_seconds + self.heartbeat.as_secs_f64() / 3.0;
-        let is_prompt = |second: &SecondStats| {
+    async fn wait_for_recovery(&self, controller: &mut RunController) -> Result<()> {
+        let earliest = controller.latest()?.elapsed_seconds + self.heartbeat.as_secs_f64() / 3.0;
+        let is_healthy = |second: &SecondStats| {
             let ping = second.latencies.get(&Latency::Ping);
-            second.elapsed_seconds >= from && ping.is_some_and(|ping| ping.p99_ms < HEALTHY_PING_MS)
+            second.elapsed_seconds >= earliest
+                && ping.is_some_and(|ping| ping.p99_ms < HEALTHY_PING_MS)
         };
         let timeout = PHASE_TIMEOUT.max(self.heartbeat * 4);
         ensure!(
-            director.wait_until(timeout, is_prompt).await?,
+            controller.wait_until(timeout, is_healthy).await?,
             "heartbeats took more than {HEALTHY_PING_MS} ms for {timeout:?}; {TOO_SLOW}"
         );
         Ok(())
@@ -165,16 +175,17 @@ impl Scenario {
 
     async fn kill_gateway(
         &mut self,
-        director: &mut RunController,
-        seen: &mut Observations,
+        controller: &mut RunController,
+        observations: &mut Observations,
     ) -> Result<()> {
-        let before = director.latest()?;
+        let before = controller.latest()?;
         let connected = before.count(Count::Connected);
         let lost_before = before.count(Count::ConnectionsLost);
         let on_gateway = self.nodes.gauge(OWNERS, CONNECTIONS).await?;
-        director.phase(GATEWAY).await?;
+
+        controller.phase(GATEWAY).await?;
         self.nodes.kill(OWNERS)?;
-        seen.are_back = director
+        observations.are_back = controller
             .wait_until(PHASE_TIMEOUT, |second| {
                 let lost = second.count(Count::ConnectionsLost) - lost_before;
                 lost as f64 >= on_gateway * LOST_SHARE_MIN
@@ -187,7 +198,7 @@ impl Scenario {
     /// Reads the devices whose records a new owner loads last, and retries until all reads succeed.
     ///
     /// It spawns no task, because only this thread is in the network namespace of the nodes.
-    async fn read_devices(&self, since: Instant) -> Result<()> {
+    async fn read_devices(&self, started: Instant) -> Result<()> {
         let api = self.nodes.api(0)?;
         let read = async |nth: u64| {
             let path = format!("/api/v1/devices/{PREFIX}{nth:07}");
@@ -197,7 +208,7 @@ impl Scenario {
                     Ok(response) => response.text(),
                     Err(error) => error.to_string(),
                 };
-                ensure!(since.elapsed() < PHASE_TIMEOUT, "GET {path}: {failure}");
+                ensure!(started.elapsed() < PHASE_TIMEOUT, "GET {path}: {failure}");
                 sleep(Duration::from_millis(100)).await;
             }
         };
@@ -207,22 +218,23 @@ impl Scenario {
 
     async fn kill_owner(
         &mut self,
-        director: &RunController,
-        seen: &mut Observations,
+        controller: &RunController,
+        observations: &mut Observations,
     ) -> Result<()> {
-        let lost = OWNERS - 1;
-        let number = self.nodes.node_id(lost).await?;
-        director.phase(OWNER).await?;
-        self.nodes.kill(lost)?;
-        let killed = Instant::now();
-        seen.owned_after = self.nodes.wait_for_failover(number, PHASE_TIMEOUT).await?;
-        self.read_devices(killed).await?;
-        seen.answered_after = Some(killed.elapsed());
+        let victim = OWNERS - 1;
+        let node_id = self.nodes.node_id(victim).await?;
+        controller.phase(OWNER).await?;
+        self.nodes.kill(victim)?;
+        let killed_at = Instant::now();
+
+        observations.owned_after = self.nodes.wait_for_failover(node_id, PHASE_TIMEOUT).await?;
+        self.read_devices(killed_at).await?;
+        observations.answered_after = Some(killed_at.elapsed());
         let is_served = self
             .nodes
             .wait_all_served(OWNERS - 1, PHASE_TIMEOUT)
             .await?;
-        seen.served_after = is_served.then(|| killed.elapsed());
+        observations.served_after = is_served.then(|| killed_at.elapsed());
         Ok(())
     }
 }

@@ -71,6 +71,7 @@ impl<'a> Bench<'a> {
         let folder = args.folder.as_ref().map(absolute).transpose()?;
         let folder = WorkDir::at(folder.as_deref())?;
         let credentials = WorkDir::Named(folder.subdir("credentials")?);
+
         Ok(Self {
             args,
             findings: Vec::new(),
@@ -99,6 +100,7 @@ impl<'a> Bench<'a> {
             shards: self.args.shards,
             huge_pages: false,
         };
+
         let (listener, settings) = if shape.tls.required {
             (
                 "mqtts",
@@ -130,6 +132,7 @@ impl<'a> Bench<'a> {
             connect_within: Some(shape.ramp().duration() + self.args.timeout.duration()),
             directed: Some(receiver),
         };
+
         let file = File::create(plan.folder.join("seconds.jsonl"))?;
         let mut lines = Some(Box::new(LineWriter::new(file)) as Box<dyn Write + Send>);
         let monitor = CauseMonitor::new(&nodes.apis()?);
@@ -139,12 +142,13 @@ impl<'a> Bench<'a> {
             plan: &plan,
             monitor: &monitor,
         };
-        let (results, scripted) = tokio::join!(
+
+        let (results, script_result) = tokio::join!(
             Box::pin(monitor.run(test, &mut lines)),
             Box::pin(script(context))
         );
         // A failed run also fails its script, so the run's error is the cause.
-        results.and_then(|results| scripted.map(|()| results))
+        results.and_then(|results| script_result.map(|()| results))
     }
 
     /// Slows the nodes from the start of `stage`, and runs until it ends or `limit` has passed.
@@ -153,7 +157,7 @@ impl<'a> Bench<'a> {
         shape: &Shape,
         cores: f64,
         stage: Stage,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<(Report, Vec<SecondStats>)> {
         let script = async |context: RunContext<'_>| {
             let mut controller = context.controller;
@@ -164,7 +168,7 @@ impl<'a> Bench<'a> {
             }
             let _throttle = Throttle::start(context.nodes, cores);
             controller
-                .wait_until(limit, |second| second.stage != stage)
+                .wait_until(timeout, |second| second.stage != stage)
                 .await?;
             Ok(())
         };
@@ -179,11 +183,12 @@ impl<'a> Bench<'a> {
         } else {
             Stage::Connecting
         };
-        let limit = Duration::from_secs((self.args.seconds / 2 + 1).into());
+        let timeout = Duration::from_secs((self.args.seconds / 2 + 1).into());
         let mut cores = f64::INFINITY;
         let mut calibrations = 1;
+
         loop {
-            let (report, seconds) = self.run_slowed(probe, cores, stage, limit).await?;
+            let (report, seconds) = self.run_slowed(probe, cores, stage, timeout).await?;
             let rate = if stage == Stage::Connecting {
                 rates::connect_rate(&seconds, probe.devices)
             } else {
@@ -191,6 +196,7 @@ impl<'a> Bench<'a> {
                 let slowed = rates::window(rates::stage(&seconds, stage), 1, u32::MAX);
                 rates::rate(slowed, Count::UpdatesAccepted)
             };
+
             let text = if cores.is_finite() {
                 format!("{rate:.0}/s with a limit of {cores:.2} cores")
             } else {
@@ -224,6 +230,7 @@ impl<'a> Bench<'a> {
                 false,
             ));
         }
+
         let failures = report
             .failures
             .iter()
@@ -237,9 +244,9 @@ impl<'a> Bench<'a> {
 }
 
 /// Checks that `count` covers the whole fleet.
-pub(super) fn all_devices(what: &str, count: u64, devices: u32, seconds: f64) -> Finding {
+pub(super) fn all_devices(title: &str, count: u64, devices: u32, seconds: f64) -> Finding {
     Finding::with_target(
-        what,
+        title,
         devices.to_string(),
         format!("{count} after {seconds:.0} s"),
         count == u64::from(devices),

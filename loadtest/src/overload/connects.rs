@@ -51,15 +51,19 @@ pub(super) async fn slow_devices(bench: &mut Bench<'_>) -> Result<()> {
         let elapsed = rates::stage(&seconds, Stage::Connecting)
             .last()
             .map_or(0.0, |second| second.elapsed_seconds);
-        let what = format!("devices connected, delay {delay}");
-        bench
-            .findings
-            .push(all_devices(&what, report.connected, shape.devices, elapsed));
+        let title = format!("devices connected, delay {delay}");
+        bench.findings.push(all_devices(
+            &title,
+            report.connected,
+            shape.devices,
+            elapsed,
+        ));
+
         let rate = rates::connect_rate(&seconds, shape.devices);
-        let what = format!("connect rate, delay {delay}");
+        let title = format!("connect rate, delay {delay}");
         bench.findings.push(match reference.replace(rate) {
-            None => Finding::informational(what, format!("{rate:.0}/s")),
-            Some(reference) => rates::goal(&what, rate, DELAYED_PERCENT, reference),
+            None => Finding::informational(title, format!("{rate:.0}/s")),
+            Some(reference) => rates::goal(&title, rate, DELAYED_PERCENT, reference),
         });
         bench.record(report);
     }
@@ -76,11 +80,11 @@ pub(super) async fn above_capacity(bench: &mut Bench<'_>) -> Result<()> {
     let capacity = bench
         .capacity(&probe(&shape), shape.connect_rate / FACTOR_MAX)
         .await?;
-    let length = bench.args.seconds;
+    let duration_secs = bench.args.seconds;
 
     for (factor, percent) in OVERLOAD_GOALS {
         shape.connect_rate = capacity.rate * factor;
-        shape.devices = (shape.connect_rate * f64::from(length)).ceil() as u32;
+        shape.devices = (shape.connect_rate * f64::from(duration_secs)).ceil() as u32;
         let (report, seconds) = bench
             .run_slowed(
                 &shape,
@@ -93,12 +97,12 @@ pub(super) async fn above_capacity(bench: &mut Bench<'_>) -> Result<()> {
         // Even a node that collapses serves clients until its queues have filled.
         let steady = rates::window(
             rates::stage(&seconds, Stage::Connecting),
-            length / 2 - 1,
-            length,
+            duration_secs / 2 - 1,
+            duration_secs,
         );
-        let what = format!("connects at {factor} times the capacity");
+        let title = format!("connects at {factor} times the capacity");
         bench.findings.push(rates::goal(
-            &what,
+            &title,
             rates::rate(steady, Count::Connects),
             percent,
             capacity.rate,

@@ -104,6 +104,7 @@ pub(crate) async fn run(args: OverloadArgs) -> Result<ExitCode> {
         &args.scenarios
     };
     let mut bench = Bench::new(&args)?;
+
     for scenario in scenarios {
         let first = bench.findings.len();
         let result = match scenario {
@@ -120,6 +121,7 @@ pub(crate) async fn run(args: OverloadArgs) -> Result<ExitCode> {
                 false,
             ));
         }
+
         let table = findings::text(bench.findings.split_at(first).1);
         println!("\n{}\n{table}", name(scenario));
     }
@@ -128,6 +130,7 @@ pub(crate) async fn run(args: OverloadArgs) -> Result<ExitCode> {
         let json = serde_json::json!({ "findings": bench.findings, "runs": bench.reports });
         fs::write(path, format!("{json:#}")).with_context(|| path.display().to_string())?;
     }
+
     let has_failed = bench
         .findings
         .iter()

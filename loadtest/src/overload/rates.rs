@@ -40,6 +40,7 @@ pub(super) fn connect_rate(seconds: &[SecondStats], devices: u32) -> f64 {
     let end = seconds.partition_point(|second| {
         connects(second) < f64::from(devices) * BULK_SHARE && second.stage != Stage::Finishing
     });
+
     match seconds.get(first..end) {
         Some(bulk @ [_, _, ..]) => rate(bulk, Count::Connects),
         // The fleet connected too quickly for two samples.
@@ -50,9 +51,9 @@ pub(super) fn connect_rate(seconds: &[SecondStats], devices: u32) -> f64 {
 }
 
 /// Checks that a rate reaches `percent` of a reference rate.
-pub(super) fn goal(what: &str, rate: f64, percent: f64, reference: f64) -> Finding {
+pub(super) fn goal(title: &str, rate: f64, percent: f64, reference: f64) -> Finding {
     Finding::with_target(
-        what,
+        title,
         format!("{percent} % of {reference:.0}/s"),
         format!("{:.0} %, {rate:.0}/s", rate / reference * 100.0),
         reference > 0.0 && rate >= reference * percent / 100.0,

@@ -22,6 +22,7 @@ pub(super) async fn restart(bench: &mut Bench<'_>) -> Result<()> {
     let mut shape = args.shape("mobile-fleet")?;
     // The change waits for its cue.
     shape.desired.get_or_insert_default().after = OPEN_ENDED;
+
     let tls = bench.certificates.device_tls();
     println!("server name: {}\nCA: {}", tls.server_name, tls.ca.display());
     if let Some((certificate, key)) = tls.identity {
@@ -38,6 +39,7 @@ pub(super) async fn restart(bench: &mut Bench<'_>) -> Result<()> {
     let result = bench.run(&shape, NODES, script).await;
     bench.findings.append(&mut findings);
     let (report, _) = result?;
+
     let rejected = report.updates_rejected.to_string();
     bench
         .findings
@@ -70,9 +72,9 @@ async fn phases(
         monitor,
     } = context;
     let timeout = args.timeout.duration();
-    let mut check = |what, count, start: Instant| {
+    let mut check = |title, count, start: Instant| {
         findings.push(all_devices(
-            what,
+            title,
             count,
             devices,
             start.elapsed().as_secs_f64(),
@@ -89,6 +91,7 @@ async fn phases(
         controller.latest()?.count(Count::Connected),
         start,
     );
+
     controller.phase("hold").await?;
     controller
         .wait_until(args.hold.duration(), |_| false)
@@ -97,6 +100,7 @@ async fn phases(
     controller.phase("restart").await?;
     let connects = controller.latest()?.count(Count::Connects);
     let start = monitor.across_restart(|| nodes.restart(plan)).await?;
+
     // A worker counts its devices as connected until it notices the kill.
     let reconnected = |second: &SecondStats| {
         second

@@ -25,35 +25,38 @@ const CONNECTING_MAX: u32 = 256;
 
 pub(super) async fn burst(bench: &mut Bench<'_>) -> Result<()> {
     let shipped = Shape::find("shadow-burst")?;
-    let every = shipped.burst.context("shadow-burst has no [burst]")?.every;
-    let shipped_rate = f64::from(shipped.devices) / every.duration().as_secs_f64();
+    let interval = shipped.burst.context("shadow-burst has no [burst]")?.every;
+    let shipped_rate = f64::from(shipped.devices) / interval.duration().as_secs_f64();
     let rate_max = bench.args.rate_max.map_or(shipped_rate, f64::from);
+
     let mut shape = bench.args.shape("shadow-burst")?;
     shape.connecting_max = Some(CONNECTING_MAX);
     let capacity = bench
         .capacity(&probe(&shape), rate_max / BURST_FACTOR)
         .await?;
 
-    let length = bench.args.seconds;
+    let burst_secs = bench.args.seconds;
     let round = Duration::from_secs(shape.devices.into()).div_f64(capacity.rate);
     shape.shadow.get_or_insert_default().every = Span::from_duration(round.div_f64(BASE_FACTOR));
     shape.burst = Some(Burst {
         after: Span::seconds(STEP_SECONDS.into()),
-        duration: Span::seconds(length.into()),
+        duration: Span::seconds(burst_secs.into()),
         every: Span::from_duration(round.div_f64(BURST_FACTOR - BASE_FACTOR)),
     });
-    let end = STEP_SECONDS + length;
-    let limit = Duration::from_secs((end + 2 * STEP_SECONDS).into());
+
+    let end = STEP_SECONDS + burst_secs;
+    let timeout = Duration::from_secs((end + 2 * STEP_SECONDS).into());
     let (report, seconds) = bench
-        .run_slowed(&shape, capacity.cores, Stage::Measuring, limit)
+        .run_slowed(&shape, capacity.cores, Stage::Measuring, timeout)
         .await?;
 
     // The second with index n ends between n and n + 1 seconds into the measurement.
     let seconds = rates::stage(&seconds, Stage::Measuring);
     let before = rates::window(seconds, 1, STEP_SECONDS - 1);
-    let steady = rates::window(seconds, end - length / 2 - 1, end - 1);
+    let steady = rates::window(seconds, end - burst_secs / 2 - 1, end - 1);
     let after = rates::window(seconds, end + STEP_SECONDS, u32::MAX);
     let lost = report.count(Count::ConnectionsLost);
+
     bench.findings.extend([
         Finding::with_target("disconnects", "0", lost.to_string(), lost == 0),
         rates::goal(

@@ -43,8 +43,10 @@ impl<'a> Throttle<'a> {
                 let _dead = kill_process(*pid, signal);
             }
         };
+
         let (stop, stopped) = sync_channel(1);
-        let sleep = move |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
+        let sleep =
+            move |duration| stopped.recv_timeout(duration) == Err(RecvTimeoutError::Timeout);
         let cycle = move || {
             meter.take();
             let mut paid_until = Instant::now();
@@ -59,6 +61,7 @@ impl<'a> Throttle<'a> {
                 paid_until = paid_until.max(now);
             }
         };
+
         Self {
             stop,
             thread: cores.is_finite().then(|| thread::spawn(cycle)),

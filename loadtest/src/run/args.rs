@@ -104,6 +104,7 @@ impl RunArgs {
             None => Shape::default(),
         };
         self.changes.apply(&mut shape)?;
+
         shape.check()?;
         ensure!(
             shape.http.is_none() || self.target.http.is_some(),
@@ -148,6 +149,7 @@ impl Changes {
         change(&mut shape.duration, self.duration);
         change(&mut shape.connection.delay, self.delay);
         change(&mut shape.lag_max, self.lag_max);
+
         match self.updates_per_hour {
             Some(rate) if rate > 0.0 => {
                 let every = Span::from_duration(Duration::try_from_secs_f64(HOUR / rate)?);
@@ -166,8 +168,8 @@ impl Changes {
     }
 }
 
-fn change<T>(value: &mut T, to: Option<T>) {
-    if let Some(to) = to {
-        *value = to;
+fn change<T>(value: &mut T, new_value: Option<T>) {
+    if let Some(new_value) = new_value {
+        *value = new_value;
     }
 }

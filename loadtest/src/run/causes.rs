@@ -39,6 +39,7 @@ impl Causes {
             counters.retain(|_, count| *count > 0);
             Some(counters)
         };
+
         Self {
             closed: increase(&self.closed, &earlier.closed),
             refused: increase(&self.refused, &earlier.refused),
@@ -59,6 +60,7 @@ impl Causes {
                 causes.collect::<Vec<_>>().join(", ")
             },
         };
+
         let mut rows = vec![
             ("close causes", list(&self.closed)),
             ("refusal causes", list(&self.refused)),
@@ -104,6 +106,7 @@ impl CauseMonitor {
             result = Box::pin(test.run(lines)) => result?,
             never = scraping => never,
         };
+
         let mut scraper = self.0.lock().await;
         scraper.scrape_required("at the end").await;
         report.causes = scraper.causes.clone();
@@ -165,6 +168,7 @@ impl Scraper {
         let Some(mut previous) = self.previous.insert(node, current.clone()) else {
             return Ok(());
         };
+
         // Any counter can reveal a restart, also if the causes have passed their old values.
         if previous
             .iter()

@@ -40,29 +40,33 @@ pub(super) fn draw(lines: &[Line<'_>], scale: Scale, end: f64, stages: &[(f64, &
     let plane = Plane::around(lines, scale, end);
     let mut svg = format!(r#"<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img">"#);
     svg += &plane.axes();
-    let (low, top) = (HEIGHT - BOTTOM, TOP + 10.0);
-    for (at, name) in stages {
-        let at = plane.x(*at);
-        let (beside, anchor) = if at < WIDTH * 0.85 {
-            (at + 4.0, "start")
+
+    let bottom = HEIGHT - BOTTOM;
+    let top = TOP + 10.0;
+    for (x, name) in stages {
+        let x = plane.x(*x);
+        let (label_x, anchor) = if x < WIDTH * 0.85 {
+            (x + 4.0, "start")
         } else {
-            (at - 4.0, "end")
+            (x - 4.0, "end")
         };
         put(
             &mut svg,
             format_args!(
-                r#"<line class="stage" x1="{at:.1}" x2="{at:.1}" y1="{TOP}" y2="{low}"/><text x="{beside:.1}" y="{top}" text-anchor="{anchor}">{name}</text>"#
+                r#"<line class="stage" x1="{x:.1}" x2="{x:.1}" y1="{TOP}" y2="{bottom}"/><text x="{label_x:.1}" y="{top}" text-anchor="{anchor}">{name}</text>"#
             ),
         );
     }
+
     for (nth, line) in lines.iter().enumerate() {
         let points = downsample(&line.points).into_iter();
-        let points = points.map(|(at, value)| format!("{:.1},{:.1}", plane.x(at), plane.y(value)));
+        let points = points.map(|(x, value)| format!("{:.1},{:.1}", plane.x(x), plane.y(value)));
         let mut points: Vec<_> = points.collect();
         if points.len() == 1 {
             // A line from a point to itself is a dot.
             points.extend_from_within(..);
         }
+
         let points = points.join(" ");
         let name = line.name;
         put(
@@ -85,6 +89,7 @@ impl Plane {
         let lowest = values()
             .filter(|value| *value > 0.0)
             .fold(f64::MAX, f64::min);
+
         Self {
             scale,
             end,
@@ -95,8 +100,8 @@ impl Plane {
         }
     }
 
-    fn x(&self, at: f64) -> f64 {
-        LEFT + at / self.end * (WIDTH - LEFT - RIGHT)
+    fn x(&self, seconds: f64) -> f64 {
+        LEFT + seconds / self.end * (WIDTH - LEFT - RIGHT)
     }
 
     fn y(&self, value: f64) -> f64 {
@@ -111,25 +116,31 @@ impl Plane {
 
     fn axes(&self) -> String {
         let mut svg = String::new();
-        let (right, beside, below) = (WIDTH - RIGHT, LEFT - 6.0, HEIGHT - 6.0);
+        let right = WIDTH - RIGHT;
+        let label_x = LEFT - 6.0;
+        let label_y = HEIGHT - 6.0;
+
         for tick in &self.ticks {
-            let (at, label) = (self.y(*tick), short(*tick));
-            let middle = at + 4.0;
+            let position = self.y(*tick);
+            let label = short(*tick);
+            let middle = position + 4.0;
             put(
                 &mut svg,
                 format_args!(
-                    r#"<line class="grid" x1="{LEFT}" x2="{right}" y1="{at:.1}" y2="{at:.1}"/><text class="y" x="{beside}" y="{middle:.1}">{label}</text>"#
+                    r#"<line class="grid" x1="{LEFT}" x2="{right}" y1="{position:.1}" y2="{position:.1}"/><text class="y" x="{label_x}" y="{middle:.1}">{label}</text>"#
                 ),
             );
         }
+
         for tick in linear(self.end)
             .into_iter()
             .filter(|tick| *tick <= self.end)
         {
-            let (at, label) = (self.x(tick), short(tick));
+            let position = self.x(tick);
+            let label = short(tick);
             put(
                 &mut svg,
-                format_args!(r#"<text class="x" x="{at:.1}" y="{below}">{label} s</text>"#),
+                format_args!(r#"<text class="x" x="{position:.1}" y="{label_y}">{label} s</text>"#),
             );
         }
         svg
@@ -143,8 +154,8 @@ fn put(svg: &mut String, part: fmt::Arguments<'_>) {
 
 /// Downsamples to the maximum of each bucket.
 fn downsample(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
-    let stretches = points.chunks(points.len().div_ceil(POINTS_MAX).max(1));
-    let highest = stretches.filter_map(|stretch| stretch.iter().max_by(|a, b| a.1.total_cmp(&b.1)));
+    let buckets = points.chunks(points.len().div_ceil(POINTS_MAX).max(1));
+    let highest = buckets.filter_map(|bucket| bucket.iter().max_by(|a, b| a.1.total_cmp(&b.1)));
     highest.copied().collect()
 }
 
@@ -157,6 +168,7 @@ fn linear(highest: f64) -> Vec<f64> {
         .into_iter()
         .find(|step| highest / step <= 5.0)
         .unwrap_or(highest);
+
     let mut ticks = vec![0.0];
     while ticks.last().is_some_and(|last| *last < highest) {
         ticks.push(step * ticks.len() as f64);
@@ -193,6 +205,7 @@ pub(super) fn short(value: f64) -> String {
     } else {
         3
     };
+
     let text = format!("{value:.digits$}");
     let text = if text.contains('.') {
         text.trim_end_matches('0').trim_end_matches('.')

@@ -46,20 +46,21 @@ pub(crate) struct ControlReceiver {
 }
 
 pub(crate) fn control_channel() -> (RunController, ControlReceiver) {
-    let (ordering, directions) = mpsc::channel(1);
-    let (showing, seconds) = watch::channel(None);
-    let (counting, counts) = watch::channel(BTreeMap::new());
-    let director = RunController {
-        directions: ordering,
+    let (commands_tx, commands) = mpsc::channel(1);
+    let (seconds_tx, seconds) = watch::channel(None);
+    let (counts_tx, counts) = watch::channel(BTreeMap::new());
+
+    let controller = RunController {
+        directions: commands_tx,
         counts,
         seconds,
     };
-    let directed = ControlReceiver {
-        directions,
-        counts: counting,
-        seconds: showing,
+    let receiver = ControlReceiver {
+        directions: commands,
+        counts: counts_tx,
+        seconds: seconds_tx,
     };
-    (director, directed)
+    (controller, receiver)
 }
 
 impl RunController {
@@ -91,29 +92,33 @@ impl RunController {
             .unwrap_or_default()
     }
 
-    async fn send(&self, what: RunCommand) -> Result<Option<Phase>> {
-        let (done, is_done) = oneshot::channel();
-        let told = self.directions.send((what, done)).await;
-        told.ok().context("the run has ended")?;
-        is_done.await.context("the run has ended")
+    async fn send(&self, command: RunCommand) -> Result<Option<Phase>> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let send_result = self.directions.send((command, reply_tx)).await;
+        send_result.ok().context("the run has ended")?;
+        reply_rx.await.context("the run has ended")
     }
 
     /// Waits for statistics that satisfy `is_there`. Returns `false` on timeout, and an error if
     /// the measurement ends first.
     pub(crate) async fn wait_until(
         &mut self,
-        within: Duration,
-        is_there: impl Fn(&SecondStats) -> bool,
+        time_limit: Duration,
+        condition: impl Fn(&SecondStats) -> bool,
     ) -> Result<bool> {
-        let is_over = |second: &SecondStats| second.stage == Stage::Finishing;
+        let is_finishing = |second: &SecondStats| second.stage == Stage::Finishing;
         let seen = |second: &Option<SecondStats>| {
             let second = second.as_ref();
-            second.is_some_and(|second| is_over(second) || is_there(second))
+            second.is_some_and(|second| is_finishing(second) || condition(second))
         };
-        match timeout(within, self.seconds.wait_for(seen)).await {
+
+        match timeout(time_limit, self.seconds.wait_for(seen)).await {
             Ok(seen) => {
                 let seen = seen.context("the run has ended")?;
-                ensure!(!seen.as_ref().is_some_and(is_over), "it was ended early");
+                ensure!(
+                    !seen.as_ref().is_some_and(is_finishing),
+                    "it was ended early"
+                );
                 Ok(true)
             },
             Err(_) => Ok(false),

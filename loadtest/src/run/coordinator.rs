@@ -72,11 +72,13 @@ impl LoadTest {
             start: now() + Span::from_duration(COMMAND_LEAD_TIME).micros(),
         };
         let workers = Workers::start(assignment).await?;
+
         let mut run = Run::new(self.shape, workers, limits.workers, &self.pids)?;
         run.directed = self.directed;
-        if let Some(within) = self.connect_within {
-            run.connect_max = within;
+        if let Some(timeout) = self.connect_within {
+            run.connect_max = timeout;
         }
+
         run.drive(lines).await?;
         let seconds = std::mem::take(&mut run.seconds);
         Ok((run.report(limits.text), seconds))
@@ -112,11 +114,12 @@ struct Run {
 }
 
 impl Run {
-    fn new(shape: Shape, workers: Workers, count: u32, pids: &[u32]) -> Result<Self> {
+    fn new(shape: Shape, workers: Workers, worker_count: u32, pids: &[u32]) -> Result<Self> {
         let started = Instant::now();
         let mut server = Processes::new(pids)?;
         let ramp =
             shape.ramp().duration() + shape.connection.delay.duration() * CONNECT_ROUND_TRIPS;
+
         Ok(Self {
             before: server.cost().unwrap_or_default(),
             connect_max: ramp + CONNECT_MAX,
@@ -124,7 +127,7 @@ impl Run {
             terminal: Terminal::new(&shape),
             shape,
             workers,
-            totals: Totals::new(count),
+            totals: Totals::new(worker_count),
             server,
             directed: None,
             phases: Phases::default(),
@@ -147,6 +150,7 @@ impl Run {
         let mut seconds = interval(Duration::from_secs(1));
         seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         seconds.tick().await;
+
         loop {
             tokio::select! {
                 sample = self.workers.next() => match sample? {
@@ -163,6 +167,7 @@ impl Run {
                 self.advance().await?;
             }
         }
+
         self.phases.end(&mut self.totals, self.server.cost());
         self.record_second(lines)?;
         self.terminal.clear();
@@ -171,25 +176,26 @@ impl Run {
 
     fn add_sample(&mut self, worker: usize, sample: Sample) {
         self.totals.add(worker, sample);
-        if let Some(directed) = &self.directed {
-            directed.counts.send_replace(self.totals.counts());
+        if let Some(control) = &self.directed {
+            control.counts.send_replace(self.totals.counts());
         }
     }
 
     /// Handles a control command. `None` ends the measurement.
-    async fn handle_command(&mut self, directions: Option<ControlMessage>) -> Result<()> {
-        let Some((direction, done)) = directions else {
+    async fn handle_command(&mut self, message: Option<ControlMessage>) -> Result<()> {
+        let Some((command, reply_tx)) = message else {
             self.directed = None;
             if self.stage == Stage::Finishing {
                 return Ok(());
             }
             return self.finish().await;
         };
-        let mut ended = None;
-        match direction {
+
+        let mut ended_phase = None;
+        match command {
             RunCommand::EndPhase => {
                 self.terminal.clear();
-                ended = self
+                ended_phase = self
                     .phases
                     .end(&mut self.totals, self.server.cost())
                     .cloned();
@@ -202,12 +208,15 @@ impl Run {
                 self.phases.begin(name, &mut self.totals, cost);
             },
             RunCommand::Cue(cue) => {
-                let at = now() + Span::from_duration(COMMAND_LEAD_TIME).micros();
-                self.workers.broadcast(WorkerCommand::Cue(cue, at)).await?;
+                let start_at = now() + Span::from_duration(COMMAND_LEAD_TIME).micros();
+                self.workers
+                    .broadcast(WorkerCommand::Cue(cue, start_at))
+                    .await?;
             },
         }
+
         // The sender may have stopped waiting.
-        let _gone = done.send(ended);
+        let _gone = reply_tx.send(ended_phase);
         Ok(())
     }
 
@@ -218,13 +227,14 @@ impl Run {
                 let is_late = self.started.elapsed() > self.connect_max;
                 // Connects stall while shards change owners. A controlled run sets its own timeout
                 // for that.
-                let goes_on =
+                let is_progressing =
                     connected > self.connected || self.directed.is_some() && connected > 0;
-                if goes_on && !self.totals.is_ready() && !is_late {
+                if is_progressing && !self.totals.is_ready() && !is_late {
                     self.connected = connected;
                     self.until += CONNECT_STALL_TIMEOUT;
                     return Ok(());
                 }
+
                 ensure!(
                     connected > 0,
                     "no device could connect: {}",
@@ -244,15 +254,15 @@ impl Run {
 
     async fn begin(&mut self) -> Result<()> {
         let duration = self.shape.duration;
-        let from = now() + Span::from_duration(COMMAND_LEAD_TIME).micros();
-        self.ends = from + duration.micros();
+        let starts_at = now() + Span::from_duration(COMMAND_LEAD_TIME).micros();
+        self.ends = starts_at + duration.micros();
         self.stage = Stage::Measuring;
         self.connecting_cost = self.spent();
         self.measured_from = Instant::now() + COMMAND_LEAD_TIME;
         self.until = self.measured_from + duration.duration();
         self.totals.begin();
         self.workers
-            .broadcast(WorkerCommand::Begin(from, self.ends))
+            .broadcast(WorkerCommand::Begin(starts_at, self.ends))
             .await
     }
 
@@ -270,8 +280,9 @@ impl Run {
             self.measured = self.measured_from.elapsed();
         }
         self.stage = Stage::Finishing;
-        let goodbyes = DISCONNECT_TIME * self.shape.devices;
-        self.until = Instant::now() + self.shape.drain.duration() + FINISH_TIMEOUT + goodbyes;
+        let disconnect_time = DISCONNECT_TIME * self.shape.devices;
+        self.until =
+            Instant::now() + self.shape.drain.duration() + FINISH_TIMEOUT + disconnect_time;
         self.connected = self.totals.count(Count::Connected);
         self.cost = self.spent();
         self.workers
@@ -288,17 +299,19 @@ impl Run {
             latencies: self.totals.recent_latencies(),
             server: self.server.cost(),
         };
+
         let measured = match self.stage {
             Stage::Measuring => self.measured_from.elapsed(),
             Stage::Connecting | Stage::Finishing => self.measured,
         };
         self.terminal.show(&second, measured);
+
         if let Some(lines) = lines {
             serde_json::to_writer(&mut *lines, &second)?;
             writeln!(lines)?;
         }
-        if let Some(directed) = &self.directed {
-            directed.publish(&second);
+        if let Some(control) = &self.directed {
+            control.publish(&second);
         }
         self.seconds.push(second);
         Ok(())
@@ -307,28 +320,29 @@ impl Run {
     /// Returns the server's resource usage since the start of the run.
     fn spent(&mut self) -> Option<ServerUsage> {
         let before = self.before;
-        self.server.cost().map(|now| ServerUsage {
-            resident_bytes: now.resident_bytes.saturating_sub(before.resident_bytes),
-            cpu_seconds: now.cpu_seconds - before.cpu_seconds,
+        self.server.cost().map(|current| ServerUsage {
+            resident_bytes: current.resident_bytes.saturating_sub(before.resident_bytes),
+            cpu_seconds: current.cpu_seconds - before.cpu_seconds,
         })
     }
 
     fn report(self, limits: String) -> Report {
         let latencies = self.totals.latencies();
-        let spread = |latency| latencies.get(&latency).copied().unwrap_or_default();
+        let percentiles = |latency| latencies.get(&latency).copied().unwrap_or_default();
         let seconds = self.measured.as_secs_f64();
         let accepted = self.totals.count(Count::UpdatesAccepted);
         // The count at the finish may be a second old, which matters if the run ended early.
         let connected = self.connected.max(self.totals.count(Count::Connected));
+
         Report {
             devices: self.shape.devices,
             connected,
             seconds,
-            connect: spread(Latency::Connect),
-            update: spread(Latency::Update),
+            connect: percentiles(Latency::Connect),
+            update: percentiles(Latency::Update),
             updates_per_second: accepted as f64 / seconds.max(1.0),
             updates_rejected: self.totals.count(Count::UpdatesRejected),
-            ping: spread(Latency::Ping),
+            ping: percentiles(Latency::Ping),
             failures: self.totals.failures(),
             counts: self.totals.counts(),
             latencies,
@@ -347,9 +361,9 @@ impl Run {
 }
 
 /// Receives the next command. Never resolves without a controller.
-async fn next(directed: &mut Option<ControlReceiver>) -> Option<ControlMessage> {
-    match directed {
-        Some(directed) => directed.next().await,
+async fn next(control: &mut Option<ControlReceiver>) -> Option<ControlMessage> {
+    match control {
+        Some(control) => control.next().await,
         None => std::future::pending().await,
     }
 }

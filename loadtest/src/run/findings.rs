@@ -20,25 +20,25 @@ pub(crate) struct Finding {
 impl Finding {
     /// Creates a result with a target.
     pub(crate) fn with_target(
-        what: impl Into<String>,
-        promised: impl Into<String>,
-        came: impl Into<String>,
-        kept: bool,
+        title: impl Into<String>,
+        target: impl Into<String>,
+        actual: impl Into<String>,
+        passed: bool,
     ) -> Self {
         Self {
-            what: what.into(),
-            promised: promised.into(),
-            came: came.into(),
-            kept: Some(kept),
+            what: title.into(),
+            promised: target.into(),
+            came: actual.into(),
+            kept: Some(passed),
         }
     }
 
     /// Creates an informational result.
-    pub(crate) fn informational(what: impl Into<String>, came: impl Into<String>) -> Self {
+    pub(crate) fn informational(title: impl Into<String>, actual: impl Into<String>) -> Self {
         Self {
-            what: what.into(),
+            what: title.into(),
             promised: String::new(),
-            came: came.into(),
+            came: actual.into(),
             kept: None,
         }
     }
@@ -56,19 +56,26 @@ impl Finding {
 /// Renders the findings as a text table.
 pub(crate) fn text(findings: &[Finding]) -> String {
     let width = |column: fn(&Finding) -> &str| {
-        let widths = findings.iter().map(|one| column(one).chars().count());
+        let widths = findings
+            .iter()
+            .map(|finding| column(finding).chars().count());
         widths.max().unwrap_or_default().max("promised".len())
     };
-    let (what, promised) = (width(|one| &one.what), width(|one| &one.promised));
-    let mut text = format!("  {:<what$}  {:<promised$}  came\n", "", "promised");
-    for one in findings {
+    let title_width = width(|finding| &finding.what);
+    let target_width = width(|finding| &finding.promised);
+
+    let mut text = format!(
+        "  {:<title_width$}  {:<target_width$}  came\n",
+        "", "promised"
+    );
+    for finding in findings {
         writeln!(
             text,
-            "{:<1} {:<what$}  {:<promised$}  {}",
-            one.mark(),
-            one.what,
-            one.promised,
-            one.came
+            "{:<1} {:<title_width$}  {:<target_width$}  {}",
+            finding.mark(),
+            finding.what,
+            finding.promised,
+            finding.came
         )
         .expect("writing to a String cannot fail");
     }

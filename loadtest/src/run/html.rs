@@ -26,21 +26,23 @@ pub(super) fn page(report: &Report, seconds: &[SecondStats], title: &str) -> Str
     page += &verdict(report);
     page += &findings(report);
     page += &tiles(report);
+
     let stages = stages(seconds);
     let end = seconds
         .last()
         .map_or(1.0, |last| last.elapsed_seconds.max(1.0));
     for chart in charts(seconds) {
-        let drawn = draw(&chart.lines, chart.scale, end, &stages);
+        let svg = draw(&chart.lines, chart.scale, end, &stages);
         put(
             &mut page,
             format_args!(
-                "<figure><figcaption>{}{}</figcaption>{drawn}</figure>",
+                "<figure><figcaption>{}{}</figcaption>{svg}</figure>",
                 chart.title,
                 legend(&chart.lines)
             ),
         );
     }
+
     page += &tables(report);
     page += "</body></html>\n";
     page
@@ -54,7 +56,7 @@ struct Chart<'a> {
 
 fn verdict(report: &Report) -> String {
     let (class, text) = match report.failure_reason() {
-        Some(complaint) => ("bad", escape(&complaint)),
+        Some(reason) => ("bad", escape(&reason)),
         None if !report.findings.is_empty() => ("good", "Everything as promised.".to_owned()),
         None if count(report, Count::Received) > 0 => {
             ("good", "Every acknowledged message arrived.".to_owned())
@@ -69,13 +71,16 @@ fn findings(report: &Report) -> String {
     if report.findings.is_empty() {
         return String::new();
     }
+
     let mut text = "<table><tr><th><th><th>promised<th>came".to_owned();
-    for one in &report.findings {
-        let (mark, what) = (one.mark(), escape(&one.what));
-        let (promised, came) = (escape(&one.promised), escape(&one.came));
+    for finding in &report.findings {
+        let mark = finding.mark();
+        let title = escape(&finding.what);
+        let target = escape(&finding.promised);
+        let actual = escape(&finding.came);
         put(
             &mut text,
-            format_args!("<tr><td>{mark}<td>{what}<td>{promised}<td>{came}"),
+            format_args!("<tr><td>{mark}<td>{title}<td>{target}<td>{actual}"),
         );
     }
     text + "</table>"
@@ -90,20 +95,21 @@ fn tiles(report: &Report) -> String {
         ),
         (format!("{:.0} s", report.seconds), "measured".to_owned()),
     ];
-    for (latency, spread) in &report.latencies {
+    for (latency, percentiles) in &report.latencies {
         if !matches!(latency, Latency::Send) {
             tiles.push((
-                format!("{} ms", short(spread.p99_ms)),
+                format!("{} ms", short(percentiles.p99_ms)),
                 format!("{}, 99 %", name(latency)),
             ));
         }
     }
+
     if let Some(server) = &report.server
         && report.findings.is_empty()
     {
-        let each = server.resident_bytes as f64 / f64::from(report.devices.max(1));
+        let bytes_per_device = server.resident_bytes as f64 / f64::from(report.devices.max(1));
         tiles.push((
-            format!("{} B", short(each.round())),
+            format!("{} B", short(bytes_per_device.round())),
             "server memory a device".to_owned(),
         ));
         tiles.push((
@@ -111,21 +117,23 @@ fn tiles(report: &Report) -> String {
             "server CPU time".to_owned(),
         ));
     }
+
     let tiles = tiles
         .iter()
-        .map(|(value, what)| format!("<div><b>{value}</b>{what}</div>"));
+        .map(|(value, label)| format!("<div><b>{value}</b>{label}</div>"));
     let tiles = tiles.collect::<Vec<_>>().concat();
     format!("<section class=\"tiles\">{tiles}</section>")
 }
 
 /// Returns the start time of each stage or phase.
 fn stages(seconds: &[SecondStats]) -> Vec<(f64, &'static str)> {
-    let begins = |stage, name| {
+    let stage_start = |stage, name| {
         let first = seconds.iter().find(|second| second.stage == stage);
         first.map(|second| (second.elapsed_seconds, name))
     };
-    let mut stages = vec![begins(Stage::Measuring, "measuring")];
-    let phases = seconds.chunk_by(|one, next| one.phase == next.phase);
+    let mut stages = vec![stage_start(Stage::Measuring, "measuring")];
+
+    let phases = seconds.chunk_by(|second, next| second.phase == next.phase);
     let phases: Vec<_> = phases
         .filter_map(|phase| phase.first())
         .filter_map(|first| Some((first.elapsed_seconds, first.phase?)))
@@ -133,7 +141,8 @@ fn stages(seconds: &[SecondStats]) -> Vec<(f64, &'static str)> {
     if !phases.is_empty() {
         stages = phases.into_iter().map(Some).collect();
     }
-    stages.push(begins(Stage::Finishing, "finishing"));
+
+    stages.push(stage_start(Stage::Finishing, "finishing"));
     stages.into_iter().flatten().collect()
 }
 
@@ -156,6 +165,7 @@ fn charts(seconds: &[SecondStats]) -> Vec<Chart<'static>> {
             ],
         },
     ];
+
     let kinds = [
         (Latency::Connect, "Latency of connecting, ms"),
         (Latency::Ping, "Latency of heartbeats, ms"),
@@ -164,15 +174,15 @@ fn charts(seconds: &[SecondStats]) -> Vec<Chart<'static>> {
         (Latency::Update, "Latency of shadow updates, ms"),
     ];
     for (latency, title) in kinds {
-        let of = |name, value: fn(&Percentiles) -> f64| {
+        let latency_line = |name, value: fn(&Percentiles) -> f64| {
             line(name, seconds, |second| {
                 second.latencies.get(&latency).map(value)
             })
         };
         let lines = vec![
-            of("50 %", |one| one.p50_ms),
-            of("99 %", |one| one.p99_ms),
-            of("largest", |one| one.max_ms),
+            latency_line("50 %", |one| one.p50_ms),
+            latency_line("99 %", |one| one.p99_ms),
+            latency_line("largest", |one| one.max_ms),
         ];
         charts.push(Chart {
             title,
@@ -181,6 +191,7 @@ fn charts(seconds: &[SecondStats]) -> Vec<Chart<'static>> {
         });
     }
     charts.extend(server_charts(seconds));
+
     // Omit empty charts.
     for chart in &mut charts {
         chart
@@ -195,10 +206,11 @@ fn charts(seconds: &[SecondStats]) -> Vec<Chart<'static>> {
 fn server_charts(seconds: &[SecondStats]) -> [Chart<'static>; 2] {
     let cpu = seconds.windows(2).filter_map(|pair| {
         let [before, after] = pair else { return None };
-        let spent = after.server?.cpu_seconds - before.server?.cpu_seconds;
+        let cpu_seconds = after.server?.cpu_seconds - before.server?.cpu_seconds;
         let span = span(before, after)?;
-        Some((after.elapsed_seconds, spent / span * 100.0))
+        Some((after.elapsed_seconds, cpu_seconds / span * 100.0))
     });
+
     let cpu = Chart {
         title: "Server: CPU, % of a core",
         scale: Scale::Linear,
@@ -207,6 +219,7 @@ fn server_charts(seconds: &[SecondStats]) -> [Chart<'static>; 2] {
             points: cpu.collect(),
         }],
     };
+
     let memory = Chart {
         title: "Server: resident memory, MB",
         scale: Scale::Linear,
@@ -245,9 +258,9 @@ fn line<'a>(
 fn rate<'a>(name: &'a str, seconds: &[SecondStats], count: Count) -> Line<'a> {
     let points = seconds.windows(2).filter_map(|pair| {
         let [before, after] = pair else { return None };
-        let more = number(after, count) - number(before, count);
+        let increase = number(after, count) - number(before, count);
         let span = span(before, after)?;
-        Some((after.elapsed_seconds, more / span))
+        Some((after.elapsed_seconds, increase / span))
     });
     Line {
         name,
@@ -266,14 +279,21 @@ fn legend(lines: &[Line<'_>]) -> String {
 
 fn tables(report: &Report) -> String {
     let mut text = "<h2>Latencies</h2><table><tr><th>from when it was due<th>count<th>50 %<th>90 %<th>99 %<th>99.9 %<th>largest".to_owned();
-    for (latency, one) in &report.latencies {
-        let values = [one.p50_ms, one.p90_ms, one.p99_ms, one.p999_ms, one.max_ms];
+    for (latency, percentiles) in &report.latencies {
+        let values = [
+            percentiles.p50_ms,
+            percentiles.p90_ms,
+            percentiles.p99_ms,
+            percentiles.p999_ms,
+            percentiles.max_ms,
+        ];
         let values = values.map(|ms| format!("<td>{ms:.2} ms")).concat();
         put(
             &mut text,
-            format_args!("<tr><td>{}<td>{}{values}", name(latency), one.count),
+            format_args!("<tr><td>{}<td>{}{values}", name(latency), percentiles.count),
         );
     }
+
     text += "</table><h2>Counts</h2><table>";
     for (count, number) in &report.counts {
         put(
@@ -287,6 +307,7 @@ fn tables(report: &Report) -> String {
             format_args!("<tr><td>{}<td>{number}", escape(failure)),
         );
     }
+
     text += "</table><h2>Close and refusal causes</h2><table>";
     for (title, causes) in report.causes.rows() {
         put(
@@ -295,6 +316,7 @@ fn tables(report: &Report) -> String {
         );
     }
     text += "</table>";
+
     let shape = toml::to_string(&report.shape).unwrap_or_default();
     put(
         &mut text,

@@ -36,7 +36,7 @@ pub(crate) use self::{
 
 /// Runs the load test and writes its report.
 pub(crate) async fn run(args: RunArgs) -> Result<ExitCode> {
-    let play = LoadTest {
+    let test = LoadTest {
         shape: args.shape()?,
         server: args.server(),
         prefix: args.prefix().to_owned(),
@@ -46,7 +46,8 @@ pub(crate) async fn run(args: RunArgs) -> Result<ExitCode> {
     };
     let mut lines = args.outputs.lines()?;
     let monitor = CauseMonitor::new(&args.metrics);
-    let (report, seconds) = monitor.run(play, &mut lines).await?;
+    let (report, seconds) = monitor.run(test, &mut lines).await?;
+
     let shape = args.shape.as_deref().map(Path::new);
     let title = shape.and_then(Path::file_stem);
     let title = title.map_or_else(|| "load test".into(), |title| title.to_string_lossy());

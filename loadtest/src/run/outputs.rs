@@ -64,10 +64,11 @@ impl Outputs {
             fs::write(path, serde_json::to_vec_pretty(report)?)
                 .with_context(|| path.display().to_string())?;
         }
+
         Ok(match report.failure_reason() {
             None => ExitCode::SUCCESS,
-            Some(complaint) => {
-                eprintln!("{complaint}");
+            Some(reason) => {
+                eprintln!("{reason}");
                 ExitCode::FAILURE
             },
         })

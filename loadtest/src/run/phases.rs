@@ -80,31 +80,35 @@ impl Phases {
         let latencies = totals.phase_latencies();
         let ActivePhase {
             name,
-            at,
+            at: started,
             counts: before,
             lost_from,
-            server: cost,
+            server: server_before,
         } = self.current.take()?;
-        let lost = totals.lost_from().into_iter().map(|(from, now)| {
-            let before = lost_from.get(&from).copied();
-            (from, now - before.unwrap_or_default())
+
+        let lost = totals.lost_from().into_iter().map(|(gateway, current)| {
+            let before = lost_from.get(&gateway).copied();
+            (gateway, current - before.unwrap_or_default())
         });
-        let rose = totals.counts().into_iter().map(|(count, now)| {
+        let increases = totals.counts().into_iter().map(|(count, current)| {
             let before = before.get(&count).filter(|_| count != Count::Connected);
             (
                 count,
-                now.saturating_sub(before.copied().unwrap_or_default()),
+                current.saturating_sub(before.copied().unwrap_or_default()),
             )
         });
-        let server = server.zip(cost).map(|(now, before)| ServerUsage {
-            resident_bytes: now.resident_bytes,
-            cpu_seconds: now.cpu_seconds - before.cpu_seconds,
-        });
+        let server = server
+            .zip(server_before)
+            .map(|(current, before)| ServerUsage {
+                resident_bytes: current.resident_bytes,
+                cpu_seconds: current.cpu_seconds - before.cpu_seconds,
+            });
+
         self.done.push(Phase {
             name,
-            seconds: at.elapsed().as_secs_f64(),
-            counts: rose.filter(|(_, more)| *more > 0).collect(),
-            lost_from: lost.filter(|(_, more)| *more > 0).collect(),
+            seconds: started.elapsed().as_secs_f64(),
+            counts: increases.filter(|(_, increase)| *increase > 0).collect(),
+            lost_from: lost.filter(|(_, increase)| *increase > 0).collect(),
             latencies,
             server,
         });

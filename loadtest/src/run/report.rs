@@ -119,7 +119,8 @@ impl Report {
             "p99.9 ms",
             "max ms",
         );
-        for (latency, spread) in &self.latencies {
+
+        for (latency, percentiles) in &self.latencies {
             let Percentiles {
                 count,
                 p50_ms,
@@ -127,7 +128,7 @@ impl Report {
                 p99_ms,
                 p999_ms,
                 max_ms,
-            } = spread;
+            } = percentiles;
             writeln!(
                 text,
                 "{:<12} {count:>10} {p50_ms:>9.2} {p90_ms:>9.2} {p99_ms:>9.2} {p999_ms:>9.2} {max_ms:>9.2}",
@@ -135,6 +136,7 @@ impl Report {
             )
             .expect("writing to a String cannot fail");
         }
+
         text += "\n";
         for (count, number) in &self.counts {
             if *count != Count::Connected {
@@ -148,6 +150,7 @@ impl Report {
         for (title, causes) in self.causes.rows() {
             writeln!(text, "{title}: {causes}").expect("writing to a String cannot fail");
         }
+
         // Runs that kill nodes report the server usage as a finding.
         if let Some(server) = &self.server
             && self.findings.is_empty()
@@ -188,10 +191,14 @@ impl Report {
             return self.invalid_reason();
         }
         if !self.findings.is_empty() {
-            let broken = self.findings.iter().filter(|one| one.kept == Some(false));
-            let broken: Vec<_> = broken.map(|one| one.what.as_str()).collect();
-            return (!broken.is_empty()).then(|| format!("not as promised: {}", broken.join("; ")));
+            let failed = self
+                .findings
+                .iter()
+                .filter(|finding| finding.kept == Some(false));
+            let failed: Vec<_> = failed.map(|finding| finding.what.as_str()).collect();
+            return (!failed.is_empty()).then(|| format!("not as promised: {}", failed.join("; ")));
         }
+
         let count = |count| self.count(count);
         if count(Count::CheckersLost) > 0 {
             return Some(
@@ -204,6 +211,7 @@ impl Report {
                 "{behind} devices had not followed the change at the end"
             ));
         }
+
         let online = count(Count::StillOnline);
         if online > 0 {
             return Some(format!("{online} silent devices were not declared offline"));
@@ -214,8 +222,8 @@ impl Report {
 }
 
 /// The name that reports use.
-pub(crate) fn name(what: &impl Serialize) -> String {
-    match serde_json::to_value(what) {
+pub(crate) fn name(value: &impl Serialize) -> String {
+    match serde_json::to_value(value) {
         Ok(serde_json::Value::String(name)) => name,
         _ => String::new(),
     }

@@ -36,14 +36,14 @@ impl Processes {
     /// Returns the total usage since the processes started, or `None` without PIDs. Exited
     /// processes count with zero memory.
     pub(super) fn cost(&mut self) -> Option<ServerUsage> {
-        let mut all = ServerUsage::default();
+        let mut total = ServerUsage::default();
         for process in &mut self.0 {
             if let Ok(usage) = usage(process.pid) {
                 process.cpu = usage.cpu;
-                all.resident_bytes += usage.resident;
+                total.resident_bytes += usage.resident;
             }
-            all.cpu_seconds += process.cpu.as_secs_f64();
+            total.cpu_seconds += process.cpu.as_secs_f64();
         }
-        (!self.0.is_empty()).then_some(all)
+        (!self.0.is_empty()).then_some(total)
     }
 }

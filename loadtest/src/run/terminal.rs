@@ -75,13 +75,14 @@ impl Terminal {
 
     fn text(&mut self, second: &SecondStats, measured: Duration) -> String {
         let count = |count| second.counts.get(&count).copied().unwrap_or_default();
-        let rate = |which| {
+        let rate = |counter| {
             let last = self.last.as_ref();
-            let before = last.and_then(|last| last.counts.get(&which)).copied();
-            count(which).saturating_sub(before.unwrap_or_default())
+            let before = last.and_then(|last| last.counts.get(&counter)).copied();
+            count(counter).saturating_sub(before.unwrap_or_default())
         };
+
         let connected = count(Count::Connected);
-        let (title, done) = match second.stage {
+        let (title, progress) = match second.stage {
             Stage::Connecting => ("connecting", connected as f64 / f64::from(self.devices)),
             Stage::Measuring => (
                 second.phase.unwrap_or("measuring"),
@@ -89,19 +90,23 @@ impl Terminal {
             ),
             Stage::Finishing => ("finishing", 1.0),
         };
-        let (sent, received) = (rate(Count::Sent), rate(Count::Received));
+
+        let sent = rate(Count::Sent);
+        let received = rate(Count::Received);
         self.recent.push_back(sent.max(received));
         if self.recent.len() > RECENT {
             self.recent.pop_front();
         }
+
         let mut text = format!(
             "{title:<10} {} {:>4.0} s\n{connected:>10} of {} devices connected\n\
              {sent:>10} messages/s sent, {received} received  {}\n",
-            bar(done),
+            bar(progress),
             second.elapsed_seconds,
             self.devices,
             levels(&self.recent)
         );
+
         if !second.latencies.is_empty() {
             put(
                 &mut text,
@@ -111,21 +116,28 @@ impl Terminal {
                 ),
             );
         }
-        for (latency, one) in &second.latencies {
+        for (latency, percentiles) in &second.latencies {
             put(
                 &mut text,
                 format_args!(
                     "{:>11} {:>10.2} {:>10.2} {:>10.2}\n",
                     name(latency),
-                    one.p50_ms,
-                    one.p99_ms,
-                    one.max_ms
+                    percentiles.p50_ms,
+                    percentiles.p99_ms,
+                    percentiles.max_ms
                 ),
             );
         }
-        for wrong in ERROR_COUNTS.into_iter().filter(|wrong| count(*wrong) > 0) {
-            let name = name(&wrong).replace('_', " ");
-            put(&mut text, format_args!("{:>10} {name}\n", count(wrong)));
+
+        for error_counter in ERROR_COUNTS
+            .into_iter()
+            .filter(|error_counter| count(*error_counter) > 0)
+        {
+            let name = name(&error_counter).replace('_', " ");
+            put(
+                &mut text,
+                format_args!("{:>10} {name}\n", count(error_counter)),
+            );
         }
         text
     }
@@ -136,10 +148,16 @@ fn put(text: &mut String, part: std::fmt::Arguments<'_>) {
         .expect("writing to a String cannot fail");
 }
 
-fn bar(done: f64) -> String {
-    let full = (done.clamp(0.0, 1.0) * BAR as f64).round();
+fn bar(progress: f64) -> String {
+    let filled = (progress.clamp(0.0, 1.0) * BAR as f64).round();
     (0..BAR)
-        .map(|at| if (at as f64) < full { '━' } else { '┄' })
+        .map(|index| {
+            if (index as f64) < filled {
+                '━'
+            } else {
+                '┄'
+            }
+        })
         .collect()
 }
 

@@ -66,6 +66,7 @@ impl Totals {
                 }
             }
         }
+
         if let Some(worker) = self.workers.get_mut(worker) {
             *worker = Worker {
                 is_ready: sample.is_ready,
@@ -113,8 +114,8 @@ impl Totals {
     /// The most frequent failure.
     pub(super) fn top_failure(&self) -> String {
         let failures = self.failures().into_iter();
-        let most = failures.max_by_key(|(_, count)| *count);
-        most.map_or_else(|| "no answer".to_owned(), |(text, _)| text)
+        let most_common = failures.max_by_key(|(_, count)| *count);
+        most_common.map_or_else(|| "no answer".to_owned(), |(text, _)| text)
     }
 
     /// Memory that the workers took for their clients.
@@ -147,17 +148,17 @@ impl Totals {
 fn sum<'a, T: Clone + Ord + 'a>(
     parts: impl Iterator<Item = &'a BTreeMap<T, u64>>,
 ) -> BTreeMap<T, u64> {
-    let mut all = BTreeMap::new();
-    for (what, count) in parts.flatten() {
-        *all.entry(what.clone()).or_default() += count;
+    let mut totals = BTreeMap::new();
+    for (key, count) in parts.flatten() {
+        *totals.entry(key.clone()).or_default() += count;
     }
-    all
+    totals
 }
 
 fn take(histograms: &mut BTreeMap<Latency, Histogram<u64>>) -> BTreeMap<Latency, Percentiles> {
-    let spreads = spreads(histograms);
+    let percentiles = spreads(histograms);
     histograms.values_mut().for_each(Histogram::reset);
-    spreads
+    percentiles
 }
 
 fn histogram() -> Histogram<u64> {
@@ -166,9 +167,11 @@ fn histogram() -> Histogram<u64> {
 }
 
 fn spreads(histograms: &BTreeMap<Latency, Histogram<u64>>) -> BTreeMap<Latency, Percentiles> {
-    let measured = histograms.iter().filter(|(_, one)| !one.is_empty());
+    let measured = histograms
+        .iter()
+        .filter(|(_, histogram)| !histogram.is_empty());
     measured
-        .map(|(latency, one)| (*latency, Percentiles::from_histogram(one)))
+        .map(|(latency, histogram)| (*latency, Percentiles::from_histogram(histogram)))
         .collect()
 }
 

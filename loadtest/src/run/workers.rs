@@ -32,8 +32,10 @@ impl Workers {
     pub(super) async fn start(mut assignment: Assignment) -> Result<Self> {
         let program = env::current_exe().context("this program's own file")?;
         let (sender, samples) = mpsc::channel(SAMPLES_MAX);
-        let (mut processes, mut inputs) = (Vec::new(), Vec::new());
+        let mut processes = Vec::new();
+        let mut inputs = Vec::new();
         let mut readers = JoinSet::new();
+
         for worker in 0..assignment.workers {
             let mut process = Command::new(&program)
                 .arg("worker")
@@ -49,6 +51,7 @@ impl Workers {
                 .context("worker process")?;
             let mut input = process.stdin.take().context("input of a worker")?;
             let output = process.stdout.take().context("output of a worker")?;
+
             assignment.worker = worker;
             send_line(&mut input, &assignment).await?;
             let nth = worker as usize;
@@ -56,6 +59,7 @@ impl Workers {
             processes.push(process);
             inputs.push(input);
         }
+
         Ok(Self {
             _processes: processes,
             inputs,
@@ -65,9 +69,9 @@ impl Workers {
     }
 
     /// Sends a command to all workers.
-    pub(super) async fn broadcast(&mut self, order: WorkerCommand) -> Result<()> {
+    pub(super) async fn broadcast(&mut self, command: WorkerCommand) -> Result<()> {
         for input in &mut self.inputs {
-            send_line(input, &order).await?;
+            send_line(input, &command).await?;
         }
         Ok(())
     }
@@ -76,16 +80,16 @@ impl Workers {
     pub(super) async fn next(&mut self) -> Result<Option<(usize, Sample)>> {
         let sample = self.samples.recv().await;
         if sample.is_none() {
-            while let Some(read) = self.readers.join_next().await {
-                read??;
+            while let Some(result) = self.readers.join_next().await {
+                result??;
             }
         }
         Ok(sample)
     }
 }
 
-async fn send_line(input: &mut ChildStdin, what: &impl serde::Serialize) -> Result<()> {
-    let mut line = serde_json::to_vec(what)?;
+async fn send_line(input: &mut ChildStdin, message: &impl serde::Serialize) -> Result<()> {
+    let mut line = serde_json::to_vec(message)?;
     line.push(b'\n');
     input.write_all(&line).await.context("a worker has ended")
 }
@@ -104,6 +108,7 @@ async fn read_samples(
             return Ok(());
         }
     }
+
     ensure!(has_ended, "worker {worker} died; its figures are missing");
     Ok(())
 }

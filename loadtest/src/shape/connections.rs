@@ -21,11 +21,11 @@ pub(crate) struct Heartbeat {
 impl Heartbeat {
     pub(super) fn check(&self, keep_alive: Span) -> Result<()> {
         let connecting = self.while_connecting.unwrap_or(self.every);
-        for (key, beat) in [("every", self.every), ("while_connecting", connecting)] {
-            ensure!(beat >= Span::seconds(1), "heartbeat.{key}: at least 1s");
+        for (key, interval) in [("every", self.every), ("while_connecting", connecting)] {
+            ensure!(interval >= Span::seconds(1), "heartbeat.{key}: at least 1s");
             ensure!(
-                keep_alive == Span::default() || beat <= keep_alive,
-                "heartbeat.{key} ({beat}) is longer than keep_alive ({keep_alive}): the server would close the connections"
+                keep_alive == Span::default() || interval <= keep_alive,
+                "heartbeat.{key} ({interval}) is longer than keep_alive ({keep_alive}): the server would close the connections"
             );
         }
         Ok(())

@@ -122,11 +122,12 @@ impl Shape {
         let is_path = name.contains('/')
             || Path::new(name)
                 .extension()
-                .is_some_and(|ending| ending == "toml");
+                .is_some_and(|extension| extension == "toml");
         if is_path {
             let text = fs::read_to_string(name).with_context(|| name.to_owned())?;
             return Self::parse(&text).with_context(|| name.to_owned());
         }
+
         let Some((_, text)) = SHIPPED.iter().find(|(shipped, _)| *shipped == name) else {
             let names: Vec<_> = SHIPPED.iter().map(|(name, _)| *name).collect();
             bail!(
@@ -177,6 +178,7 @@ impl Shape {
             self.telemetry.is_none() || self.http.as_ref().is_none_or(Http::has_subscribers),
             "http.path: without {{topic}} no subscriber receives the messages of [telemetry]"
         );
+
         if let Some(telemetry) = &self.telemetry {
             telemetry.check().context("telemetry")?;
             ensure!(
@@ -191,6 +193,7 @@ impl Shape {
             );
             ensure!(self.http.is_none(), "[reports] needs MQTT");
         }
+
         if let Some(broadcast) = &self.broadcast {
             broadcast.check().context("broadcast")?;
         }
@@ -207,12 +210,14 @@ impl Shape {
                 "[burst] adds to the updates of [shadow]: add that table"
             );
         }
+
         if let Some(flapping) = &self.flapping {
             flapping.check().context("flapping")?;
         }
         if let Some(desired) = &self.desired {
             connections::check_share(desired.share).context("desired")?;
         }
+
         if let Some(silence) = &self.silence {
             silence.check().context("silence")?;
             ensure!(

@@ -32,8 +32,8 @@ impl FromStr for Span {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let digits = text.find(|c: char| !c.is_ascii_digit());
-        let (number, unit) = text.split_at(digits.unwrap_or(text.len()));
+        let unit_start = text.find(|c: char| !c.is_ascii_digit());
+        let (number, unit) = text.split_at(unit_start.unwrap_or(text.len()));
         let factor = match unit {
             "ms" => 1,
             "s" => 1000,
@@ -41,6 +41,7 @@ impl FromStr for Span {
             "h" => 3_600_000,
             _ => return Err(format!("`{text}`: write 500ms, 30s, 5m or 1h")),
         };
+
         let number: Option<u64> = number.parse().ok();
         let millis = number.and_then(|number| number.checked_mul(factor));
         millis

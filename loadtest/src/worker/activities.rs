@@ -20,24 +20,28 @@ use crate::{
 pub(super) fn activities(assignment: &Assignment) -> Vec<Box<dyn Activity>> {
     let shape = &assignment.shape;
     let mut activities: Vec<Box<dyn Activity>> = Vec::new();
-    let beat = shape.heartbeat.by;
-    let is_heard = shape.http.as_ref().is_none_or(shape::Http::has_subscribers);
-    if !is_heard {
-        let every = shape.heartbeat.every.micros();
-        activities.push(Box::new(Reports::http_heartbeats(every, 0, assignment)));
+
+    let heartbeat_kind = shape.heartbeat.by;
+    let has_subscribers = shape.http.as_ref().is_none_or(shape::Http::has_subscribers);
+    if !has_subscribers {
+        let interval = shape.heartbeat.every.micros();
+        activities.push(Box::new(Reports::http_heartbeats(interval, 0, assignment)));
     }
-    let beats = (beat != HeartbeatKind::Ping && is_heard).then(|| shape::Telemetry {
-        every: shape.heartbeat.every,
-        jitter: 0.0,
-        bytes: shape::STAMP_BYTES,
-        qos: u8::from(beat != HeartbeatKind::Qos0),
-        topic: "loadtest/{device}/heartbeat".to_owned(),
-        pairs: false,
-    });
-    for settings in beats.into_iter().chain(shape.telemetry.clone()) {
+
+    let heartbeats =
+        (heartbeat_kind != HeartbeatKind::Ping && has_subscribers).then(|| shape::Telemetry {
+            every: shape.heartbeat.every,
+            jitter: 0.0,
+            bytes: shape::STAMP_BYTES,
+            qos: u8::from(heartbeat_kind != HeartbeatKind::Qos0),
+            topic: "loadtest/{device}/heartbeat".to_owned(),
+            pairs: false,
+        });
+    for settings in heartbeats.into_iter().chain(shape.telemetry.clone()) {
         let index = activities.len() as u8;
         activities.push(Box::new(Telemetry::new(settings, index, assignment)));
     }
+
     if let Some(reports) = &shape.reports {
         let index = activities.len() as u8;
         activities.push(Box::new(Reports::telemetry(
@@ -46,6 +50,7 @@ pub(super) fn activities(assignment: &Assignment) -> Vec<Box<dyn Activity>> {
             assignment,
         )));
     }
+
     // Must precede the shadow activity, which consumes every shadow response.
     if let Some(settings) = shape.desired.clone() {
         let index = activities.len() as u8;
@@ -59,11 +64,13 @@ pub(super) fn activities(assignment: &Assignment) -> Vec<Box<dyn Activity>> {
         let index = activities.len() as u8;
         activities.push(Box::new(Silence::new(settings, index, assignment)));
     }
+
     let flapping = shape.flapping.clone().map(ChurnKind::Flapping);
     let storm = shape.storm.clone().map(ChurnKind::Storm);
-    for reason in flapping.into_iter().chain(storm) {
-        activities.push(Box::new(Churn::new(reason, assignment)));
+    for kind in flapping.into_iter().chain(storm) {
+        activities.push(Box::new(Churn::new(kind, assignment)));
     }
+
     // Must precede the shadow activity too.
     if let Some(settings) = shape.burst.clone() {
         let index = activities.len() as u8;

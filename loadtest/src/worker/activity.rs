@@ -41,13 +41,13 @@ pub(super) trait Activity {
     fn due(&self, client: u32) -> Micros;
 
     /// Performs one due action.
-    fn act(&mut self, turn: &mut ClientContext<'_>);
+    fn act(&mut self, context: &mut ClientContext<'_>);
 
     /// Appends the client's topic filters.
     fn filters(&self, client: u32, names: &Names, filters: &mut Vec<String>);
 
     /// Handles a message. Returns whether it belongs to this activity.
-    fn on_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool;
+    fn on_message(&mut self, message: &Message<'_>, context: &mut ClientContext<'_>) -> bool;
 
     /// Called when a message of this activity is acknowledged.
     fn on_ack(&mut self) {}
@@ -57,7 +57,7 @@ pub(super) trait Activity {
 
     /// Called for a message that will never be acknowledged, because its connection or the run
     /// ended.
-    fn on_unacknowledged(&mut self, client: u32, promise: PendingAck);
+    fn on_unacknowledged(&mut self, client: u32, pending_ack: PendingAck);
 
     /// Returns whether nothing is due or in flight.
     fn is_drained(&self) -> bool;
@@ -106,12 +106,19 @@ pub(super) struct Will {
 
 impl ClientContext<'_> {
     /// Publishes a message. With QoS 1, `promise` is pending until the PUBACK.
-    pub(super) fn publish(&mut self, topic: &str, qos: u8, payload: &[u8], promise: PendingAck) {
-        let is_answered = qos > 0 || self.post.is_some();
-        let id = is_answered.then(|| take_id(self.next_id));
+    pub(super) fn publish(
+        &mut self,
+        topic: &str,
+        qos: u8,
+        payload: &[u8],
+        pending_ack: PendingAck,
+    ) {
+        let expects_ack = qos > 0 || self.post.is_some();
+        let id = expects_ack.then(|| take_id(self.next_id));
         if let Some(id) = id {
-            self.pending.add(self.client, id, promise);
+            self.pending.add(self.client, id, pending_ack);
         }
+
         match self.post {
             Some(shape::Http { host, path }) => {
                 http::write_post(self.out, host, path, topic, payload);
@@ -119,7 +126,7 @@ impl ClientContext<'_> {
             None => packet::write_publish(self.out, topic, id, payload),
         }
         self.stats.count(Count::Sent);
-        self.stats.time(Latency::Send, promise.due, self.now);
+        self.stats.time(Latency::Send, pending_ack.due, self.now);
     }
 }
 

@@ -55,6 +55,7 @@ impl Broadcast {
                 ReceiveState::Unsubscribed
             }
         };
+
         Self {
             index,
             run: assignment.run,
@@ -76,7 +77,7 @@ impl Broadcast {
 
     /// Counts the published messages that connected devices have not received.
     fn missing(&self) -> u64 {
-        let missing = self.heard.iter().map(|heard| match heard {
+        let missing = self.heard.iter().map(|state| match state {
             ReceiveState::All(sequence) => sequence.missing(self.highest).into(),
             ReceiveState::Reconnected | ReceiveState::Unchecked | ReceiveState::Unsubscribed => 0,
         });
@@ -86,10 +87,10 @@ impl Broadcast {
 
 impl Activity for Broadcast {
     fn begin(&mut self, at: Micros, assignment: &Assignment) {
-        for (device, heard) in self.heard.iter_mut().enumerate() {
+        for (device, state) in self.heard.iter_mut().enumerate() {
             if !assignment.is_steady(device as u32) && assignment.receives_broadcast(device as u32)
             {
-                *heard = ReceiveState::Unchecked;
+                *state = ReceiveState::Unchecked;
             }
         }
         self.due = (at + self.settings.every.micros()).next_multiple_of(TICK);
@@ -99,9 +100,9 @@ impl Activity for Broadcast {
         match cue {
             Cue::Broadcast => self.due = at.next_multiple_of(TICK),
             Cue::EndSilence => {
-                for (device, heard) in (0..).zip(&mut self.heard) {
+                for (device, state) in (0..).zip(&mut self.heard) {
                     if assignment.is_silenced(device) && assignment.receives_broadcast(device) {
-                        *heard = ReceiveState::Reconnected;
+                        *state = ReceiveState::Reconnected;
                     }
                 }
             },
@@ -125,7 +126,7 @@ impl Activity for Broadcast {
         }
     }
 
-    fn act(&mut self, turn: &mut ClientContext<'_>) {
+    fn act(&mut self, context: &mut ClientContext<'_>) {
         self.highest += 1;
         let stamp = Stamp {
             run: self.run,
@@ -136,13 +137,14 @@ impl Activity for Broadcast {
         };
         stamp.write(&mut self.payload);
         self.due += self.settings.every.micros();
-        let promise = PendingAck {
+
+        let pending_ack = PendingAck {
             activity: self.index,
             number: stamp.number,
             due: stamp.due,
         };
         let qos = self.settings.qos;
-        turn.publish(&self.settings.topic, qos, &self.payload, promise);
+        context.publish(&self.settings.topic, qos, &self.payload, pending_ack);
     }
 
     fn filters(&self, client: u32, names: &Names, filters: &mut Vec<String>) {
@@ -153,53 +155,57 @@ impl Activity for Broadcast {
         }
     }
 
-    fn on_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {
+    fn on_message(&mut self, message: &Message<'_>, context: &mut ClientContext<'_>) -> bool {
         let Some(stamp) = Stamp::read(message.payload) else {
             return false;
         };
         if (stamp.run, stamp.stream) != (self.run, self.stream()) {
             return false;
         }
-        let Some(heard) = self.heard.get_mut(turn.client as usize) else {
+        let Some(state) = self.heard.get_mut(context.client as usize) else {
             return true;
         };
         if message.payload.len() != self.payload.len() {
             return true;
         }
+
         self.highest = self.highest.max(stamp.number);
-        if let ReceiveState::Reconnected = heard {
-            *heard = ReceiveState::All(Sequence::joined_after(stamp.number.saturating_sub(1)));
+        if let ReceiveState::Reconnected = state {
+            *state = ReceiveState::All(Sequence::joined_after(stamp.number.saturating_sub(1)));
         }
-        let ReceiveState::All(sequence) = heard else {
+        let ReceiveState::All(sequence) = state else {
             return true;
         };
+
         match sequence.observe(stamp.number) {
             Arrival::Duplicate => {
-                turn.stats.count(Count::Doubled);
+                context.stats.count(Count::Doubled);
                 return true;
             },
-            Arrival::Reordered => turn.stats.count(Count::Reordered),
+            Arrival::Reordered => context.stats.count(Count::Reordered),
             Arrival::Next => {},
         }
-        turn.stats.count(Count::Received);
-        turn.stats.time(Latency::Broadcast, stamp.due, turn.now);
+        context.stats.count(Count::Received);
+        context
+            .stats
+            .time(Latency::Broadcast, stamp.due, context.now);
         true
     }
 
     fn on_connect(&mut self, client: u32) {
-        let Some(heard) = self.heard.get_mut(client as usize) else {
+        let Some(state) = self.heard.get_mut(client as usize) else {
             return;
         };
         // Gaps from before the disconnect count as missed. Messages during it do not.
-        if let ReceiveState::All(before) = heard
+        if let ReceiveState::All(sequence) = state
             && self.due != NEVER
         {
-            self.missed += u64::from(before.gaps());
-            *heard = ReceiveState::Reconnected;
+            self.missed += u64::from(sequence.gaps());
+            *state = ReceiveState::Reconnected;
         }
     }
 
-    fn on_unacknowledged(&mut self, _client: u32, _promise: PendingAck) {}
+    fn on_unacknowledged(&mut self, _client: u32, _pending_ack: PendingAck) {}
 
     fn is_drained(&self) -> bool {
         self.missing() == 0

@@ -53,8 +53,11 @@ impl Burst {
 
     /// Counts the updates from `due` until the end of the burst as overdue.
     fn skip(&self, due: Micros, stats: &mut Stats) {
-        let rest = self.end.saturating_sub(due);
-        stats.add(Count::Overdue, rest.div_ceil(self.settings.every.micros()));
+        let remaining = self.end.saturating_sub(due);
+        stats.add(
+            Count::Overdue,
+            remaining.div_ceil(self.settings.every.micros()),
+        );
     }
 }
 
@@ -82,13 +85,13 @@ impl Activity for Burst {
         due.filter(|due| *due < self.end).unwrap_or(NEVER)
     }
 
-    fn act(&mut self, turn: &mut ClientContext<'_>) {
-        let device = turn.client as usize;
+    fn act(&mut self, context: &mut ClientContext<'_>) {
+        let device = context.client as usize;
         let due = self.due[device];
-        if turn.now > self.end {
+        if context.now > self.end {
             // Sending the backlog would prolong the burst.
             self.due[device] = NEVER;
-            return self.skip(due, turn.stats);
+            return self.skip(due, context.stats);
         }
 
         self.due[device] += self.settings.every.micros();
@@ -99,35 +102,37 @@ impl Activity for Burst {
             &self.filling,
             format_args!("{TOKEN_PREFIX}{due}"),
         );
-        turn.names.fill(TOPIC, turn.client, &mut self.topic);
-        let pending = PendingAck {
+        context.names.fill(TOPIC, context.client, &mut self.topic);
+
+        let pending_ack = PendingAck {
             activity: self.index,
             number: self.sent,
             due,
         };
-        turn.publish(&self.topic, 1, self.payload.as_bytes(), pending);
+        context.publish(&self.topic, 1, self.payload.as_bytes(), pending_ack);
     }
 
     fn filters(&self, _client: u32, _names: &Names, _filters: &mut Vec<String>) {}
 
-    fn on_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {
+    fn on_message(&mut self, message: &Message<'_>, context: &mut ClientContext<'_>) -> bool {
         let Some(due) = scheduled_time(message.payload) else {
             return false;
         };
+
         if message.topic.ends_with("/accepted") {
             self.settled += 1;
-            turn.stats.count(Count::UpdatesAccepted);
-            turn.stats.time(Latency::Update, due, turn.now);
+            context.stats.count(Count::UpdatesAccepted);
+            context.stats.time(Latency::Update, due, context.now);
         } else if message.topic.ends_with("/rejected") {
             self.settled += 1;
-            turn.stats.count(Count::UpdatesRejected);
+            context.stats.count(Count::UpdatesRejected);
         }
         true
     }
 
     fn on_connect(&mut self, _client: u32) {}
 
-    fn on_unacknowledged(&mut self, _client: u32, _pending: PendingAck) {
+    fn on_unacknowledged(&mut self, _client: u32, _pending_ack: PendingAck) {
         self.settled += 1;
     }
 

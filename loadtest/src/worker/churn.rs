@@ -34,9 +34,9 @@ pub(super) enum ChurnKind {
 }
 
 impl Churn {
-    pub(super) fn new(reason: ChurnKind, assignment: &Assignment) -> Self {
+    pub(super) fn new(kind: ChurnKind, assignment: &Assignment) -> Self {
         Self {
-            reason,
+            reason: kind,
             connection: assignment.shape.connection.clone(),
             due: vec![NEVER; assignment.devices() as usize],
             finish: NEVER,
@@ -77,39 +77,40 @@ impl Activity for Churn {
         due.filter(|due| *due < self.finish).unwrap_or(NEVER)
     }
 
-    fn act(&mut self, turn: &mut ClientContext<'_>) {
-        let Some(due) = self.due.get_mut(turn.client as usize) else {
+    fn act(&mut self, context: &mut ClientContext<'_>) {
+        let Some(due) = self.due.get_mut(context.client as usize) else {
             return;
         };
+
         let leave = match &self.reason {
             ChurnKind::Flapping(flapping) => {
-                let back = turn.now + flapping.away.micros();
-                *due = (back + flapping.every.micros()).next_multiple_of(TICK);
+                let reconnect_at = context.now + flapping.away.micros();
+                *due = (reconnect_at + flapping.every.micros()).next_multiple_of(TICK);
                 // The planned absence does not count as reconnect latency.
                 Leave::Reconnect {
-                    since: back,
-                    at: back,
+                    since: reconnect_at,
+                    at: reconnect_at,
                 }
             },
             ChurnKind::Storm(_) => {
                 let pause = self.connection.retry_pause(0);
                 let since = std::mem::replace(due, NEVER);
-                let at = turn.now + pause.micros();
+                let at = context.now + pause.micros();
                 Leave::Reconnect { since, at }
             },
         };
-        turn.leave = Some(leave);
+        context.leave = Some(leave);
     }
 
     fn filters(&self, _client: u32, _names: &Names, _filters: &mut Vec<String>) {}
 
-    fn on_message(&mut self, _message: &Message<'_>, _turn: &mut ClientContext<'_>) -> bool {
+    fn on_message(&mut self, _message: &Message<'_>, _context: &mut ClientContext<'_>) -> bool {
         false
     }
 
     fn on_connect(&mut self, _client: u32) {}
 
-    fn on_unacknowledged(&mut self, _client: u32, _promise: PendingAck) {}
+    fn on_unacknowledged(&mut self, _client: u32, _pending_ack: PendingAck) {}
 
     fn is_drained(&self) -> bool {
         true

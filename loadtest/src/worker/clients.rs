@@ -116,10 +116,11 @@ impl Clients {
         let activities = activities(&assignment);
         let needs_checker = activities.iter().any(|activity| activity.needs_checker());
         let count = names.checker() as usize + usize::from(needs_checker);
-        let secure = assignment.server.tls.as_ref();
-        let secure = secure
+        let tls_configs = assignment.server.tls.as_ref();
+        let tls_configs = tls_configs
             .map(|tls| tls::client_configs(tls, assignment.shape.tls.resume, count))
             .transpose()?;
+
         let mut wheel = Wheel::new(count, now());
         let clients = (0..count as u32).map(|client| {
             // The checker comes first, and devices at the pace of the whole fleet.
@@ -128,9 +129,10 @@ impl Clients {
             } else {
                 names.fleet_index(client)
             };
-            let after = f64::from(nth) / assignment.shape.connect_rate * SECOND as f64;
-            let at = (assignment.start + after as Micros).next_multiple_of(TICK);
-            wheel.schedule(client, at);
+            let offset = f64::from(nth) / assignment.shape.connect_rate * SECOND as f64;
+            let connect_at = (assignment.start + offset as Micros).next_multiple_of(TICK);
+            wheel.schedule(client, connect_at);
+
             Client {
                 socket: None,
                 phase: Phase::Disconnected,
@@ -138,8 +140,8 @@ impl Clients {
                 server: 0,
                 failures: 0,
                 attempts: 0,
-                since: at,
-                at,
+                since: connect_at,
+                at: connect_at,
                 waiting_since: ActiveTime::default(),
                 dialed: 0,
                 ping_due: NEVER,
@@ -151,7 +153,8 @@ impl Clients {
             }
         });
         let table = clients.collect();
-        let beat = &assignment.shape.heartbeat;
+
+        let heartbeat = &assignment.shape.heartbeat;
         let connecting_max = assignment.shape.connecting_max;
         let connecting_max = connecting_max.map(|max| max.div_ceil(assignment.workers.max(1)));
         let delayed = DelayQueue::new(assignment.shape.connection.delay.micros(), names.checker());
@@ -162,11 +165,14 @@ impl Clients {
             backlog: VecDeque::new(),
             tunnels: vec![None; assignment.server.in_memory.len()],
             tunnel_retries: vec![0; assignment.server.in_memory.len()],
-            streams: Streams::new(count, secure, delayed),
+            streams: Streams::new(count, tls_configs, delayed),
             pending: Pending::new(count),
             stats: Stats::new(),
             activities,
-            ping_every: beat.while_connecting.unwrap_or(beat.every).micros(),
+            ping_every: heartbeat
+                .while_connecting
+                .unwrap_or(heartbeat.every)
+                .micros(),
             is_finishing: false,
             connected: 0,
             abandoned: 0,
@@ -191,13 +197,13 @@ impl Clients {
 
     /// Handles an epoll event.
     pub(super) fn on_socket_event(&mut self, client: u32, flags: EventFlags) {
-        let done = match self.client_mut(client).phase {
+        let result = match self.client_mut(client).phase {
             Phase::Dialing => self.send_connect(client),
             // The client went silent after the event was polled.
             Phase::Silent => return,
             _ => self.serve(client, flags),
         };
-        if let Err(error) = done {
+        if let Err(error) = result {
             self.on_connection_error(client, &error);
         }
         self.advance(client);
@@ -208,16 +214,18 @@ impl Clients {
         for activity in &mut self.activities {
             activity.begin(at, &self.assignment);
         }
-        let beat = &self.assignment.shape.heartbeat;
-        self.ping_every = if beat.by == HeartbeatKind::Ping {
-            beat.every.micros()
+
+        let heartbeat = &self.assignment.shape.heartbeat;
+        self.ping_every = if heartbeat.by == HeartbeatKind::Ping {
+            heartbeat.every.micros()
         } else {
             NEVER
         };
-        let hastens = beat.while_connecting.is_some();
+
+        let reschedules_pings = heartbeat.while_connecting.is_some();
         for client in 0..self.table.len() as u32 {
             let due = &mut self.table[client as usize].ping_due;
-            if hastens && (at..NEVER).contains(due) {
+            if reschedules_pings && (at..NEVER).contains(due) {
                 *due = at + (*due - at) % self.ping_every;
             }
             self.schedule(client);
@@ -266,11 +274,13 @@ impl Clients {
         if !self.is_finishing {
             self.finish(now);
         }
+
         for client in 0..self.table.len() as u32 {
-            while let Some(promise) = self.pending.take_any(client) {
+            while let Some(pending_ack) = self.pending.take_any(client) {
                 self.stats.count(Count::Unanswered);
-                self.stats.time(Latency::Acknowledge, promise.due, now);
-                self.activities[promise.activity as usize].on_unacknowledged(client, promise);
+                self.stats.time(Latency::Acknowledge, pending_ack.due, now);
+                self.activities[pending_ack.activity as usize]
+                    .on_unacknowledged(client, pending_ack);
             }
             if self.client_mut(client).phase == Phase::Ready
                 && let Some(socket) = self.client_mut(client).socket.take()
@@ -280,6 +290,7 @@ impl Clients {
                 let _gone = self.streams.release(client, &socket, NEVER);
             }
         }
+
         for activity in &mut self.activities {
             activity.finalize(&mut self.stats, now);
         }
@@ -304,16 +315,17 @@ impl Clients {
         if let Err(error) = self.send_delayed(client, now) {
             self.on_connection_error(client, &error);
         }
+
         let &mut Client {
             phase,
-            at,
+            at: deadline,
             was_ready,
             ..
         } = self.client_mut(client);
-        let done = match phase {
+        let result = match phase {
             Phase::Ready => self.act(client, now),
             Phase::Silent => Ok(()),
-            _ if now < at => Ok(()),
+            _ if now < deadline => Ok(()),
             Phase::Disconnected if !was_ready && !self.pace.is_open() => {
                 self.pace.queue(client);
                 self.client_mut(client).at = NEVER;
@@ -324,21 +336,22 @@ impl Clients {
                 self.expire_attempt(client, now)
             },
         };
-        if let Err(error) = done {
+
+        if let Err(error) = result {
             self.on_connection_error(client, &error);
         }
         self.schedule(client);
     }
 
     pub(super) fn send_delayed(&mut self, client: u32, now: Micros) -> Result<()> {
-        let this = &self.table[client as usize];
-        if let Some(socket) = &this.socket
+        let state = &self.table[client as usize];
+        if let Some(socket) = &state.socket
             && self.streams.delayed.due(client) <= now
         {
-            let released = self.streams.release(client, socket, now);
+            let result = self.streams.release(client, socket, now);
             // A silent client has left epoll, and notices no error.
-            if this.phase != Phase::Silent {
-                released?;
+            if state.phase != Phase::Silent {
+                result?;
                 self.flush(client)?;
             }
         }
@@ -349,22 +362,24 @@ impl Clients {
     pub(super) fn schedule(&mut self, client: u32) {
         let &mut Client {
             phase,
-            at,
+            at: deadline,
             ping_due,
             read_due,
             is_in_backlog,
             ..
         } = self.client_mut(client);
-        let regular = ping_due.min(read_due);
+
+        let periodic_due = ping_due.min(read_due);
         let due = match phase {
             Phase::Ready if is_in_backlog => ping_due,
             _ if is_in_backlog => NEVER,
-            Phase::Ready if self.may_send(client) => self.due(client).min(regular),
-            Phase::Ready => regular,
+            Phase::Ready if self.may_send(client) => self.due(client).min(periodic_due),
+            Phase::Ready => periodic_due,
             Phase::Silent => NEVER,
             Phase::Disconnected if self.is_finishing => NEVER,
-            _ => at,
+            _ => deadline,
         };
+
         let due = due.min(self.streams.delayed.due(client));
         if due != NEVER {
             self.wheel.schedule(client, due);
@@ -373,8 +388,8 @@ impl Clients {
 
     /// Returns the time of a client's next activity.
     pub(super) fn due(&self, client: u32) -> Micros {
-        let dues = self.activities.iter().map(|activity| activity.due(client));
-        dues.min().unwrap_or(NEVER)
+        let due_times = self.activities.iter().map(|activity| activity.due(client));
+        due_times.min().unwrap_or(NEVER)
     }
 
     /// Returns whether a client uses HTTP instead of MQTT.
@@ -402,11 +417,12 @@ impl Clients {
             self.client_mut(client).read_due = now + SLOW_READ_INTERVAL;
             self.serve(client, EventFlags::IN)?;
         }
+
         while self.may_send(client) && self.due(client) <= now {
-            let leave = self.dispatch(client, now, |activity, turn| {
+            let leave = self.dispatch(client, now, |activity, context| {
                 let is_due = activity.due(client) <= now;
                 if is_due {
-                    activity.act(turn);
+                    activity.act(context);
                 }
                 is_due
             });
@@ -429,16 +445,17 @@ impl Clients {
             self.out.clear();
             written?;
         }
-        let this = &mut self.table[client as usize];
+
+        let state = &mut self.table[client as usize];
         let mut interest = EventFlags::empty();
-        interest.set(EventFlags::IN, this.read_due == NEVER);
+        interest.set(EventFlags::IN, state.read_due == NEVER);
         interest.set(EventFlags::OUT, self.streams.is_blocked(client));
-        if let Some(Socket::Tcp(socket)) = &this.socket
-            && interest != this.interest
+        if let Some(Socket::Tcp(socket)) = &state.socket
+            && interest != state.interest
         {
             let data = epoll::EventData::new_u64(client.into());
             epoll::modify(&self.epoll, socket, data, interest)?;
-            this.interest = interest;
+            state.interest = interest;
         }
         Ok(())
     }

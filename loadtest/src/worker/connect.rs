@@ -32,19 +32,22 @@ impl Clients {
             ref server,
             ..
         } = self.assignment;
-        let (is_slow, is_http) = (self.assignment.is_slow(client), self.is_http(client));
-        let this = &mut self.table[client as usize];
+        let is_slow = self.assignment.is_slow(client);
+        let is_http = self.is_http(client);
+
+        let state = &mut self.table[client as usize];
         let nth = self.names.fleet_index(client);
         let address = match server.http {
             Some(address) if is_http => address,
             _ => {
-                let chosen = choose_server(nth, this.failures, server.addresses.len());
-                this.server = chosen as u16;
-                server.addresses[chosen]
+                let index = choose_server(nth, state.failures, server.addresses.len());
+                state.server = index as u16;
+                server.addresses[index]
             },
         };
-        let source = socket::source(run, worker, client, this.attempts);
-        this.attempts = this.attempts.wrapping_add(1);
+        let source = socket::source(run, worker, client, state.attempts);
+        state.attempts = state.attempts.wrapping_add(1);
+
         let mut timeout = self.assignment.shape.connection.timeout.micros();
         let socket = if self.is_in_memory(client) {
             timeout = timeout.min(SYN_TIMEOUT);
@@ -56,14 +59,14 @@ impl Clients {
             Socket::Tcp(socket)
         };
 
-        let this = &mut self.table[client as usize];
-        this.interest = EventFlags::OUT;
-        this.socket = Some(socket);
-        this.phase = Phase::Dialing;
-        this.dialed = now;
-        this.waiting_since = self.lag.active_time(now);
-        this.at = now + timeout;
-        if !this.was_ready {
+        let state = &mut self.table[client as usize];
+        state.interest = EventFlags::OUT;
+        state.socket = Some(socket);
+        state.phase = Phase::Dialing;
+        state.dialed = now;
+        state.waiting_since = self.lag.active_time(now);
+        state.at = now + timeout;
+        if !state.was_ready {
             self.pace.began();
         }
         Ok(())
@@ -81,6 +84,7 @@ impl Clients {
         if self.tunnels.is_empty() || self.is_in_memory(client) {
             self.streams.open(client)?;
         }
+
         if self.is_http(client) {
             self.streams.write(client, socket, &[])?;
             self.client_mut(client).phase = Phase::Handshaking;
@@ -89,13 +93,18 @@ impl Clients {
             }
             return self.flush(client);
         }
+
         let mut id = String::new();
         self.names.write(client, &mut id);
         let keep_alive = self.assignment.shape.keep_alive.duration().as_secs();
-        let will = self.activities.iter().find_map(|one| one.will(client));
+        let will = self
+            .activities
+            .iter()
+            .find_map(|activity| activity.will(client));
         let will =
             will.or_else(|| session::will(&self.assignment.shape.session, &self.names, client));
         let will = will.as_ref();
+
         let connect = Connect {
             client_id: &id,
             is_persistent: self.assignment.is_persistent(client),
@@ -115,10 +124,11 @@ impl Clients {
             activity.on_connect(client);
         }
         // Messages of the previous connection will never be acknowledged.
-        while let Some(promise) = self.pending.take_any(client) {
+        while let Some(pending_ack) = self.pending.take_any(client) {
             self.stats.count(Count::Unanswered);
-            self.activities[promise.activity as usize].on_unacknowledged(client, promise);
+            self.activities[pending_ack.activity as usize].on_unacknowledged(client, pending_ack);
         }
+
         let mut filters = Vec::new();
         if !self.is_http(client) {
             filters = session::filters(&self.assignment.shape.session, &self.names, client);
@@ -131,47 +141,53 @@ impl Clients {
         if filters.is_empty() {
             return self.ready(client, now);
         }
+
         let id = take_id(&mut self.client_mut(client).next_id);
         packet::write_subscribe(&mut self.out, id, &filters);
         self.client_mut(client).phase = Phase::Subscribing;
     }
 
     pub(super) fn ready(&mut self, client: u32, now: Micros) {
-        let spread = rand::rng().random_range(0..self.ping_every);
+        let jitter = rand::rng().random_range(0..self.ping_every);
         let is_slow = self.assignment.is_slow(client);
         let is_http = self.is_http(client);
-        let this = self.client_mut(client);
-        this.phase = Phase::Ready;
-        this.failures = 0;
-        this.pinged = None;
-        this.ping_due = now
-            .saturating_add(spread)
+
+        let state = self.client_mut(client);
+        state.phase = Phase::Ready;
+        state.failures = 0;
+        state.pinged = None;
+        state.ping_due = now
+            .saturating_add(jitter)
             .checked_next_multiple_of(TICK)
             .unwrap_or(NEVER);
         if is_slow {
-            this.read_due = now;
+            state.read_due = now;
         }
         if is_http {
-            this.ping_due = NEVER;
+            state.ping_due = NEVER;
         }
-        let (since, dialed) = (this.since, this.dialed);
-        if !this.was_ready {
-            self.pace.ended(dialed, now, true);
+
+        let connect_start = state.since;
+        let dialed_at = state.dialed;
+        if !state.was_ready {
+            self.pace.ended(dialed_at, now, true);
         }
-        let this = self.client_mut(client);
-        let latency = if this.was_ready {
+
+        let state = self.client_mut(client);
+        let latency = if state.was_ready {
             Latency::Reconnect
         } else {
             Latency::Connect
         };
-        this.was_ready = true;
+        state.was_ready = true;
+
         self.connected += 1;
         if client != self.names.checker() {
             self.stats.count(Count::Connected);
             self.stats.count(Count::Connects);
             let has_resumed = self.streams.has_resumed(client);
             self.stats.add(Count::Resumed, has_resumed.into());
-            self.stats.time(latency, since, now);
+            self.stats.time(latency, connect_start, now);
         }
     }
 
@@ -181,8 +197,9 @@ impl Clients {
             Leave::Reconnect { since, at } => {
                 self.disconnect(client);
                 self.stats.count(Count::Left);
-                let this = self.client_mut(client);
-                (this.since, this.at) = (since, at);
+                let state = self.client_mut(client);
+                state.since = since;
+                state.at = at;
             },
             Leave::Cut => {
                 self.disconnect(client);
@@ -206,9 +223,9 @@ impl Clients {
     pub(super) fn end_silence(&mut self, client: u32, at: Micros) {
         if self.client_mut(client).phase == Phase::Silent {
             self.disconnect(client);
-            let this = self.client_mut(client);
-            this.since = at;
-            this.at = at;
+            let state = self.client_mut(client);
+            state.since = at;
+            state.at = at;
         }
     }
 
@@ -216,15 +233,17 @@ impl Clients {
     fn disconnect(&mut self, client: u32) -> bool {
         self.out.clear();
         self.streams.close(client);
+
         let is_checker = client == self.names.checker();
-        let this = self.client_mut(client);
-        this.socket = None;
-        this.read_due = NEVER;
-        let phase = std::mem::replace(&mut this.phase, Phase::Disconnected);
-        if phase.is_connecting() && !this.was_ready {
-            let dialed = this.dialed;
-            self.pace.ended(dialed, now(), false);
+        let state = self.client_mut(client);
+        state.socket = None;
+        state.read_due = NEVER;
+        let phase = std::mem::replace(&mut state.phase, Phase::Disconnected);
+        if phase.is_connecting() && !state.was_ready {
+            let dialed_at = state.dialed;
+            self.pace.ended(dialed_at, now(), false);
         }
+
         let was_ready = phase == Phase::Ready;
         if was_ready {
             self.connected -= 1;
@@ -238,7 +257,7 @@ impl Clients {
     /// Handles a failed connection or attempt, and schedules a retry.
     pub(super) fn on_connection_error(&mut self, client: u32, error: &anyhow::Error) {
         let now = now();
-        let what = if self.disconnect(client) {
+        let counter = if self.disconnect(client) {
             self.client_mut(client).since = now;
             self.stats.lost_from(self.table[client as usize].server);
             if client == self.names.checker() {
@@ -249,25 +268,26 @@ impl Clients {
         } else {
             Count::ConnectsFailed
         };
-        self.stats.count(what);
+        self.stats.count(counter);
         self.stats.fail(error);
 
         let connection = &self.assignment.shape.connection;
-        let this = &mut self.table[client as usize];
+        let state = &mut self.table[client as usize];
         if connection.retry == RetryPolicy::Never && client != self.names.checker() {
-            this.at = NEVER;
+            state.at = NEVER;
             self.abandoned += 1;
         } else {
-            this.at = now + connection.retry_pause(this.failures).micros();
+            state.at = now + connection.retry_pause(state.failures).micros();
         }
-        this.failures += 1;
+        state.failures += 1;
     }
 }
 
 /// Selects the server for a device after `failures` failures. The devices of a failed server spread
 /// over all others. Each tries them in turn, then its own again.
 fn choose_server(nth: u32, failures: u32, servers: usize) -> usize {
-    let (nth, failures) = (nth as usize, failures as usize);
+    let nth = nth as usize;
+    let failures = failures as usize;
     if failures.is_multiple_of(servers) {
         return nth % servers;
     }

@@ -61,19 +61,20 @@ impl ConnectLimiter {
     }
 
     /// Records the result of an attempt that started at `dialed`.
-    pub(super) fn ended(&mut self, dialed: Micros, now: Micros, is_connected: bool) {
+    pub(super) fn ended(&mut self, dialed_at: Micros, now: Micros, is_connected: bool) {
         self.under_way -= 1;
         let Some(max) = self.max else { return };
-        if is_connected && now.saturating_sub(dialed) < TARGET_LATENCY {
+
+        if is_connected && now.saturating_sub(dialed_at) < TARGET_LATENCY {
             // Slow start doubles the window per round until the first decrease. After that it grows
             // by one per round.
-            let more = if self.cut.is_none() {
+            let increase = if self.cut.is_none() {
                 1.0
             } else {
                 1.0 / self.window
             };
-            self.window = (self.window + more).min(max);
-        } else if self.cut.is_none_or(|cut| dialed > cut) {
+            self.window = (self.window + increase).min(max);
+        } else if self.cut.is_none_or(|decreased_at| dialed_at > decreased_at) {
             // Attempts from before the last decrease do not decrease it again.
             self.window = (self.window * DECREASE_FACTOR).max(1.0);
             self.cut = Some(now);

@@ -78,22 +78,23 @@ impl Desired {
     fn publish_shadow(
         &mut self,
         device: u32,
-        part: &str,
-        mark: &str,
-        turn: &mut ClientContext<'_>,
+        section: &str,
+        token_prefix: &str,
+        context: &mut ClientContext<'_>,
     ) {
         let run = self.run;
         self.payload.clear();
         write!(
             self.payload,
-            r#"{{"state":{{"{part}":{{"setting":{run}}}}},"clientToken":"{mark}{run}"}}"#
+            r#"{{"state":{{"{section}":{{"setting":{run}}}}},"clientToken":"{token_prefix}{run}"}}"#
         )
         .expect("writing to a String cannot fail");
-        turn.names.fill(SHADOW, device, &mut self.topic);
-        turn.publish(&self.topic, 1, self.payload.as_bytes(), self.promise());
+
+        context.names.fill(SHADOW, device, &mut self.topic);
+        context.publish(&self.topic, 1, self.payload.as_bytes(), self.promise());
     }
 
-    fn publish_stamp(&mut self, device: u32, topic: &str, turn: &mut ClientContext<'_>) {
+    fn publish_stamp(&mut self, device: u32, topic: &str, context: &mut ClientContext<'_>) {
         let mut payload = [0; STAMP_BYTES];
         let stamp = Stamp {
             run: self.run,
@@ -103,55 +104,62 @@ impl Desired {
             due: self.at,
         };
         stamp.write(&mut payload);
-        turn.names.fill(topic, device, &mut self.topic);
-        turn.publish(&self.topic, 1, &payload, self.promise());
+        context.names.fill(topic, device, &mut self.topic);
+        context.publish(&self.topic, 1, &payload, self.promise());
     }
 
-    fn mark_applied(&mut self, device: u32, turn: &mut ClientContext<'_>) {
+    fn mark_applied(&mut self, device: u32, context: &mut ClientContext<'_>) {
         let Some(followed) = self.followed.get_mut(device as usize) else {
             return;
         };
         if std::mem::replace(followed, true) {
-            turn.stats.count(Count::Doubled);
+            context.stats.count(Count::Doubled);
         } else {
-            turn.stats.count(Count::Followed);
-            turn.stats.time(Latency::Follow, self.at, turn.now);
+            context.stats.count(Count::Followed);
+            context.stats.time(Latency::Follow, self.at, context.now);
         }
     }
 
-    fn on_shadow_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {
+    fn on_shadow_message(
+        &mut self,
+        message: &Message<'_>,
+        context: &mut ClientContext<'_>,
+    ) -> bool {
         let payload = std::str::from_utf8(message.payload).unwrap_or_default();
         let run = self.run;
-        let is_marked = |mark: &str| payload.contains(&format!("\"{mark}{run}\""));
+        let has_token = |prefix: &str| payload.contains(&format!("\"{prefix}{run}\""));
+
         if message.topic.ends_with("/shadow/update/delta") {
             // A delta has the token of the request that caused it.
-            if is_marked(CHANGE) || payload.contains(&format!("\"setting\":{run}")) {
-                self.publish_shadow(turn.client, "reported", REPORT, turn);
+            if has_token(CHANGE) || payload.contains(&format!("\"setting\":{run}")) {
+                self.publish_shadow(context.client, "reported", REPORT, context);
             }
             return true;
         }
-        if message.topic.ends_with("/shadow/update/accepted") && is_marked(REPORT) {
-            self.mark_applied(turn.client, turn);
+        if message.topic.ends_with("/shadow/update/accepted") && has_token(REPORT) {
+            self.mark_applied(context.client, context);
             return true;
         }
-        let is_ours = is_marked(REPORT) || is_marked(CHANGE);
+
+        let is_ours = has_token(REPORT) || has_token(CHANGE);
         if is_ours && message.topic.ends_with("/shadow/update/rejected") {
-            turn.stats.count(Count::UpdatesRejected);
+            context.stats.count(Count::UpdatesRejected);
         }
         is_ours
     }
 
-    fn on_topic_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {
+    fn on_topic_message(&mut self, message: &Message<'_>, context: &mut ClientContext<'_>) -> bool {
         let Some(stamp) = Stamp::read(message.payload) else {
             return false;
         };
         if (stamp.run, stamp.stream) != (self.run, self.stream) {
             return false;
         }
-        if turn.client == self.app {
-            self.mark_applied(stamp.device, turn);
+
+        if context.client == self.app {
+            self.mark_applied(stamp.device, context);
         } else {
-            self.publish_stamp(turn.client, REPORTED, turn);
+            self.publish_stamp(context.client, REPORTED, context);
         }
         true
     }
@@ -159,8 +167,8 @@ impl Desired {
 
 impl Activity for Desired {
     fn begin(&mut self, at: Micros, _assignment: &Assignment) {
-        for (asked, followed) in self.asked.iter().zip(&mut self.followed) {
-            *followed = !asked;
+        for (targeted, followed) in self.asked.iter().zip(&mut self.followed) {
+            *followed = !targeted;
         }
         self.at = (at + self.settings.after.micros()).next_multiple_of(TICK);
     }
@@ -180,23 +188,23 @@ impl Activity for Desired {
     }
 
     fn due(&self, client: u32) -> Micros {
-        let is_left = client == self.app && self.told < self.app;
-        if is_left && self.at < self.finish {
+        let has_remaining = client == self.app && self.told < self.app;
+        if has_remaining && self.at < self.finish {
             self.at
         } else {
             NEVER
         }
     }
 
-    fn act(&mut self, turn: &mut ClientContext<'_>) {
+    fn act(&mut self, context: &mut ClientContext<'_>) {
         let device = self.told;
         self.told += 1;
         if self.followed[device as usize] {
             return;
         }
         match self.settings.via {
-            Via::Shadow => self.publish_shadow(device, "desired", CHANGE, turn),
-            Via::Topics => self.publish_stamp(device, DESIRED, turn),
+            Via::Shadow => self.publish_shadow(device, "desired", CHANGE, context),
+            Via::Topics => self.publish_stamp(device, DESIRED, context),
         }
     }
 
@@ -205,6 +213,7 @@ impl Activity for Desired {
         if self.asked.get(client as usize) == Some(&false) {
             return;
         }
+
         match self.settings.via {
             Via::Shadow if client != self.app => {
                 names.fill(SHADOW, client, &mut filter);
@@ -219,16 +228,16 @@ impl Activity for Desired {
         }
     }
 
-    fn on_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {
+    fn on_message(&mut self, message: &Message<'_>, context: &mut ClientContext<'_>) -> bool {
         match self.settings.via {
-            Via::Shadow => self.on_shadow_message(message, turn),
-            Via::Topics => self.on_topic_message(message, turn),
+            Via::Shadow => self.on_shadow_message(message, context),
+            Via::Topics => self.on_topic_message(message, context),
         }
     }
 
     fn on_connect(&mut self, _client: u32) {}
 
-    fn on_unacknowledged(&mut self, _client: u32, _promise: PendingAck) {}
+    fn on_unacknowledged(&mut self, _client: u32, _pending_ack: PendingAck) {}
 
     fn is_drained(&self) -> bool {
         self.at >= self.finish || self.followed.iter().all(|followed| *followed)

@@ -13,7 +13,7 @@ const TOPIC: &str = "{topic}";
 
 /// Appends a POST that publishes to a topic, or sends a heartbeat if the path names a device.
 pub(super) fn write_post(out: &mut Vec<u8>, host: &str, path: &str, subject: &str, payload: &[u8]) {
-    let kind = if path.contains(TOPIC) {
+    let content_type = if path.contains(TOPIC) {
         "application/octet-stream"
     } else {
         "application/json"
@@ -21,7 +21,7 @@ pub(super) fn write_post(out: &mut Vec<u8>, host: &str, path: &str, subject: &st
     let path = path.replace(TOPIC, subject).replace(DEVICE, subject);
     let length = payload.len();
     let head = format!(
-        "POST {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\n\r\n"
+        "POST {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\n\r\n"
     );
     out.extend(head.as_bytes());
     out.extend(payload);
@@ -32,9 +32,10 @@ pub(super) fn write_post(out: &mut Vec<u8>, host: &str, path: &str, subject: &st
 pub(crate) fn read(bytes: &[u8]) -> Result<Option<usize>> {
     let mut headers = [EMPTY_HEADER; HEADERS_MAX];
     let mut response = Response::new(&mut headers);
-    let Status::Complete(head) = response.parse(bytes)? else {
+    let Status::Complete(head_length) = response.parse(bytes)? else {
         return Ok(None);
     };
+
     let mut length = 0;
     for header in &*response.headers {
         let value = std::str::from_utf8(header.value)?;
@@ -46,11 +47,12 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Option<usize>> {
             "an HTTP answer without a length"
         );
     }
+
     let code = response.code.unwrap_or_default();
     if !(200..300).contains(&code) {
         bail!("HTTP status {code}");
     }
-    Ok((bytes.len() >= head + length).then_some(head + length))
+    Ok((bytes.len() >= head_length + length).then_some(head_length + length))
 }
 
 #[cfg(test)]

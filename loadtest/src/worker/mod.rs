@@ -93,33 +93,36 @@ const DRAIN_EXTENSION_MAX: Micros = 15 * SECOND;
 
 /// Runs until the finish command, or until standard input closes.
 pub(crate) fn run() -> Result<()> {
-    let mut orders = CommandReader::default();
+    let mut commands = CommandReader::default();
     let assignment = loop {
-        match orders.next()? {
+        match commands.next()? {
             Some(line) => break serde_json::from_str::<Assignment>(&line)?,
-            None if orders.is_closed => return Ok(()),
-            None => orders.read()?,
+            None if commands.is_closed => return Ok(()),
+            None => commands.read()?,
         }
     };
+
     let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     let data = epoll::EventData::new_u64(INPUT);
     epoll::add(&epoll, stdin(), data, epoll::EventFlags::IN)?;
+
     let resident = resident()?;
-    let is_crowded = scheduling::is_oversubscribed(assignment.workers as usize);
-    if is_crowded {
+    let is_oversubscribed = scheduling::is_oversubscribed(assignment.workers as usize);
+    if is_oversubscribed {
         scheduling::renice(std::process::id(), scheduling::WORKER_NICE)?;
     }
+
     let clients = Clients::new(epoll, assignment)?;
     Worker {
         clients,
-        orders,
+        orders: commands,
         events: Vec::with_capacity(EVENTS),
         has_more_input: false,
         sample_due: now() + SECOND,
         drained_by: None,
         drain_start: ActiveTime::default(),
         resident,
-        is_crowded,
+        is_crowded: is_oversubscribed,
     }
     .run()
 }
@@ -169,6 +172,7 @@ impl Worker {
                 self.clients.finalize();
                 return self.send_sample(true);
             }
+
             self.wait(is_behind)?;
             if !is_behind && !self.has_more_input {
                 self.clients.lag.catch_up(clock::now());
@@ -189,15 +193,16 @@ impl Worker {
             sleep_blocking(scheduling::WORKER_BATCH_DELAY);
             return self.poll(Duration::ZERO);
         }
-        let mut until = self.clients.next_deadline().min(self.sample_due);
+
+        let mut deadline = self.clients.next_deadline().min(self.sample_due);
         if !is_flushed {
-            until = until.min(now() + TICK);
+            deadline = deadline.min(now() + TICK);
         }
         if self.drained_by.is_some() {
-            until = until.min(now() + DRAIN_POLL_INTERVAL);
+            deadline = deadline.min(now() + DRAIN_POLL_INTERVAL);
         }
         self.poll(Duration::from_micros(
-            until.saturating_sub(now()).min(SLEEP_MAX),
+            deadline.saturating_sub(now()).min(SLEEP_MAX),
         ))
     }
 
@@ -212,6 +217,7 @@ impl Worker {
             Ok(_) | Err(Errno::INTR) => {},
             Err(e) => return Err(e.into()),
         }
+
         self.has_more_input = self.events.len() >= EVENTS;
         for event in &self.events {
             match event.data.u64() {
@@ -248,8 +254,9 @@ impl Worker {
     fn is_drained(&self, now: Micros) -> bool {
         let active_time = self.clients.lag.active_time(now);
         let remaining = active_time.remaining(self.drain_start, self.clients.drain());
-        self.drained_by
-            .is_some_and(|by| now >= by || remaining.is_none() || self.clients.is_drained())
+        self.drained_by.is_some_and(|deadline| {
+            now >= deadline || remaining.is_none() || self.clients.is_drained()
+        })
     }
 
     fn send_sample(&mut self, is_last: bool) -> Result<()> {

@@ -35,23 +35,23 @@ impl Names {
     }
 
     /// Appends a client's id.
-    pub(super) fn write(&self, client: u32, to: &mut String) {
+    pub(super) fn write(&self, client: u32, out: &mut String) {
         let written = if client == self.devices {
-            write!(to, "{}checker-{}", self.prefix, self.worker)
+            write!(out, "{}checker-{}", self.prefix, self.worker)
         } else {
-            write!(to, "{}{:07}", self.prefix, self.fleet_index(client))
+            write!(out, "{}{:07}", self.prefix, self.fleet_index(client))
         };
         written.expect("writing to a String cannot fail");
     }
 
     /// Writes a device's topic.
-    pub(super) fn fill(&self, topic: &str, device: u32, into: &mut String) {
-        into.clear();
+    pub(super) fn fill(&self, topic: &str, device: u32, out: &mut String) {
+        out.clear();
         for (nth, part) in topic.split(DEVICE).enumerate() {
             if nth > 0 {
-                self.write(device, into);
+                self.write(device, out);
             }
-            into.push_str(part);
+            out.push_str(part);
         }
     }
 

@@ -41,6 +41,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Packet<'_>, usize)>> {
     let Some(body) = bytes.get(body) else {
         return Ok(None);
     };
+
     let packet = match (kind >> 4, body) {
         (2, [_, code]) => Packet::ConnAck(*code),
         (3, body) => Packet::Publish(message(kind, body)?),
@@ -57,17 +58,19 @@ fn frame(bytes: &[u8]) -> Result<Option<(Range<usize>, u8)>> {
     let Some((kind, rest)) = bytes.split_first() else {
         return Ok(None);
     };
+
     let mut length = 0;
-    for (at, byte) in rest.iter().take(4).enumerate() {
-        length |= usize::from(byte & 0x7f) << (7 * at);
+    for (index, byte) in rest.iter().take(4).enumerate() {
+        length |= usize::from(byte & 0x7f) << (7 * index);
         if byte & 0x80 == 0 {
             if length > PACKET_MAX {
                 bail!("packet of {length} bytes");
             }
-            let start = at + 2;
+            let start = index + 2;
             return Ok(Some((start..start + length, *kind)));
         }
     }
+
     if rest.len() >= 4 {
         bail!("packet without an end to its length");
     }
@@ -79,6 +82,7 @@ fn message(kind: u8, body: &[u8]) -> Result<Message<'_>> {
     let (length, rest) = body.split_first_chunk().ok_or_else(malformed)?;
     let length = usize::from(u16::from_be_bytes(*length));
     let (topic, rest) = rest.split_at_checked(length).ok_or_else(malformed)?;
+
     let (id, payload) = match (kind >> 1) & 3 {
         0 => (None, rest),
         1 => {
@@ -117,6 +121,7 @@ impl Connect<'_> {
             self.password.map(str::as_bytes),
         ];
         let length: usize = parts.iter().flatten().map(|part| 2 + part.len()).sum();
+
         header(out, 0x10, 10 + length);
         text(out, "MQTT");
         let clean_session = u8::from(!self.is_persistent) << 1;
@@ -126,6 +131,7 @@ impl Connect<'_> {
         let password = u8::from(self.password.is_some()) << 6;
         out.extend([4, clean_session | will | username | password]);
         out.extend(self.keep_alive_seconds.to_be_bytes());
+
         for part in parts.into_iter().flatten() {
             field(out, part);
         }
@@ -167,10 +173,10 @@ pub(super) const DISCONNECT: [u8; 2] = [0xe0, 0];
 fn header(out: &mut Vec<u8>, kind: u8, mut length: usize) {
     out.push(kind);
     loop {
-        let more = length > 0x7f;
-        out.push((length & 0x7f) as u8 | u8::from(more) << 7);
+        let has_more = length > 0x7f;
+        out.push((length & 0x7f) as u8 | u8::from(has_more) << 7);
         length >>= 7;
-        if !more {
+        if !has_more {
             return;
         }
     }

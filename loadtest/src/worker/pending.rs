@@ -40,37 +40,43 @@ impl Pending {
 
     /// Counts a client's unacknowledged messages.
     pub(super) fn count(&self, client: u32) -> usize {
-        let mut at = self.first[client as usize];
+        let mut index = self.first[client as usize];
         let mut count = 0;
-        while at != NONE {
+        while index != NONE {
             count += 1;
-            at = self.entries[at as usize].next;
+            index = self.entries[index as usize].next;
         }
         count
     }
 
-    pub(super) fn add(&mut self, client: u32, id: u16, promise: PendingAck) {
+    pub(super) fn add(&mut self, client: u32, id: u16, pending_ack: PendingAck) {
         let next = self.first[client as usize];
-        let entry = Entry { id, promise, next };
-        let at = if self.free == NONE {
+        let entry = Entry {
+            id,
+            promise: pending_ack,
+            next,
+        };
+        let index = if self.free == NONE {
             self.entries.push(entry);
             self.entries.len() as u32 - 1
         } else {
-            let at = self.free;
-            self.free = self.entries[at as usize].next;
-            self.entries[at as usize] = entry;
-            at
+            let index = self.free;
+            self.free = self.entries[index as usize].next;
+            self.entries[index as usize] = entry;
+            index
         };
-        self.first[client as usize] = at;
+        self.first[client as usize] = index;
     }
 
     /// Removes the entry for a packet ID.
     pub(super) fn take(&mut self, client: u32, id: u16) -> Option<PendingAck> {
-        let (mut before, mut at) = (NONE, self.first[client as usize]);
-        while at != NONE && self.entries[at as usize].id != id {
-            (before, at) = (at, self.entries[at as usize].next);
+        let mut previous = NONE;
+        let mut index = self.first[client as usize];
+        while index != NONE && self.entries[index as usize].id != id {
+            previous = index;
+            index = self.entries[index as usize].next;
         }
-        self.unlink(client, before, at)
+        self.unlink(client, previous, index)
     }
 
     /// Removes any one of a client's entries.
@@ -78,19 +84,24 @@ impl Pending {
         self.unlink(client, NONE, self.first[client as usize])
     }
 
-    fn unlink(&mut self, client: u32, before: u32, at: u32) -> Option<PendingAck> {
-        if at == NONE {
+    fn unlink(&mut self, client: u32, previous: u32, index: u32) -> Option<PendingAck> {
+        if index == NONE {
             return None;
         }
-        let Entry { promise, next, .. } = self.entries[at as usize];
-        if before == NONE {
+        let Entry {
+            promise: pending_ack,
+            next,
+            ..
+        } = self.entries[index as usize];
+        if previous == NONE {
             self.first[client as usize] = next;
         } else {
-            self.entries[before as usize].next = next;
+            self.entries[previous as usize].next = next;
         }
-        self.entries[at as usize].next = self.free;
-        self.free = at;
-        Some(promise)
+
+        self.entries[index as usize].next = self.free;
+        self.free = index;
+        Some(pending_ack)
     }
 }
 

@@ -19,9 +19,9 @@ impl Clients {
     /// Handles incoming data and flushes pending output.
     pub(super) fn serve(&mut self, client: u32, flags: EventFlags) -> Result<()> {
         let mut bytes = std::mem::take(&mut self.inbound);
-        let read = self.read_packets(client, flags, &mut bytes);
+        let result = self.read_packets(client, flags, &mut bytes);
         self.inbound = bytes;
-        read?;
+        result?;
         self.flush(client)
     }
 
@@ -32,6 +32,7 @@ impl Clients {
         if !flags.intersects(EventFlags::IN | EventFlags::HUP | EventFlags::ERR) {
             return Ok(());
         }
+
         if self.table[client as usize].read_due == NEVER {
             self.streams.read(client, socket, bytes, READ_MAX)?;
         } else if flags.contains(EventFlags::IN) {
@@ -42,6 +43,7 @@ impl Clients {
         } else {
             bail!("connection closed by the server");
         }
+
         let now = now();
         let mut rest = bytes.as_slice();
         if self.is_http(client) {
@@ -54,8 +56,8 @@ impl Clients {
                 && let Some(length) = http::read(rest)?
             {
                 rest = &rest[length..];
-                let promise = self.pending.take_any(client);
-                self.acknowledged(promise, now);
+                let pending_ack = self.pending.take_any(client);
+                self.acknowledged(pending_ack, now);
             }
         } else {
             while let Some((packet, length)) = packet::read(rest)? {
@@ -63,15 +65,16 @@ impl Clients {
                 self.on_packet(client, &packet, now)?;
             }
         }
+
         self.streams.hold(client, rest);
         Ok(())
     }
 
-    fn acknowledged(&mut self, promise: Option<PendingAck>, now: Micros) {
-        if let Some(promise) = promise {
+    fn acknowledged(&mut self, pending_ack: Option<PendingAck>, now: Micros) {
+        if let Some(pending_ack) = pending_ack {
             self.stats.count(Count::Acknowledged);
-            self.stats.time(Latency::Acknowledge, promise.due, now);
-            if let Some(activity) = self.activities.get_mut(usize::from(promise.activity)) {
+            self.stats.time(Latency::Acknowledge, pending_ack.due, now);
+            if let Some(activity) = self.activities.get_mut(usize::from(pending_ack.activity)) {
                 activity.on_ack();
             }
         }
@@ -89,15 +92,15 @@ impl Clients {
                 }
             },
             Packet::PubAck(id) => {
-                let promise = self.pending.take(client, *id);
-                self.acknowledged(promise, now);
+                let pending_ack = self.pending.take(client, *id);
+                self.acknowledged(pending_ack, now);
             },
             Packet::Publish(message) => {
                 if let Some(id) = message.id {
                     packet::write_puback(&mut self.out, id);
                 }
-                self.dispatch(client, now, |activity, turn| {
-                    activity.on_message(message, turn)
+                self.dispatch(client, now, |activity, context| {
+                    activity.on_message(message, context)
                 });
             },
         }
@@ -112,7 +115,7 @@ impl Clients {
         mut visit: impl FnMut(&mut dyn Activity, &mut ClientContext<'_>) -> bool,
     ) -> Option<Leave> {
         let http = self.assignment.shape.http.as_ref();
-        let mut turn = ClientContext {
+        let mut context = ClientContext {
             post: http.filter(|_| client != self.names.checker()),
             client,
             now,
@@ -124,8 +127,9 @@ impl Clients {
             next_id: &mut self.table[client as usize].next_id,
             leave: None,
         };
+
         let mut activities = self.activities.iter_mut();
-        activities.any(|activity| visit(activity.as_mut(), &mut turn));
-        turn.leave
+        activities.any(|activity| visit(activity.as_mut(), &mut context));
+        context.leave
     }
 }

@@ -33,17 +33,17 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    pub(super) fn telemetry(every: Micros, index: u8, assignment: &Assignment) -> Self {
+    pub(super) fn telemetry(interval: Micros, index: u8, assignment: &Assignment) -> Self {
         Self {
             topic_template: "umbel/devices/{device}/telemetry",
             payloads: payloads::reports(10),
-            ..Self::http_heartbeats(every, index, assignment)
+            ..Self::http_heartbeats(interval, index, assignment)
         }
     }
 
-    pub(super) fn http_heartbeats(every: Micros, index: u8, assignment: &Assignment) -> Self {
+    pub(super) fn http_heartbeats(interval: Micros, index: u8, assignment: &Assignment) -> Self {
         Self {
-            every,
+            every: interval,
             index,
             due: vec![NEVER; assignment.devices() as usize],
             finish: NEVER,
@@ -86,29 +86,31 @@ impl Activity for Reports {
         due.filter(|due| *due < self.finish).unwrap_or(NEVER)
     }
 
-    fn act(&mut self, turn: &mut ClientContext<'_>) {
-        let due = &mut self.due[turn.client as usize];
-        let promise = PendingAck {
+    fn act(&mut self, context: &mut ClientContext<'_>) {
+        let due = &mut self.due[context.client as usize];
+        let pending_ack = PendingAck {
             activity: self.index,
             number: 0,
             due: *due,
         };
         *due += self.every;
         self.under_way += 1;
-        let nth = (*due / self.every) as usize + turn.client as usize;
-        turn.names
-            .fill(self.topic_template, turn.client, &mut self.topic);
-        turn.publish(
+
+        let nth = (*due / self.every) as usize + context.client as usize;
+        context
+            .names
+            .fill(self.topic_template, context.client, &mut self.topic);
+        context.publish(
             &self.topic,
             1,
             self.payloads[nth % self.payloads.len()].as_bytes(),
-            promise,
+            pending_ack,
         );
     }
 
     fn filters(&self, _client: u32, _names: &Names, _filters: &mut Vec<String>) {}
 
-    fn on_message(&mut self, _message: &Message<'_>, _turn: &mut ClientContext<'_>) -> bool {
+    fn on_message(&mut self, _message: &Message<'_>, _context: &mut ClientContext<'_>) -> bool {
         false
     }
 
@@ -118,7 +120,7 @@ impl Activity for Reports {
 
     fn on_connect(&mut self, _client: u32) {}
 
-    fn on_unacknowledged(&mut self, _client: u32, _promise: PendingAck) {
+    fn on_unacknowledged(&mut self, _client: u32, _pending_ack: PendingAck) {
         self.on_ack();
     }
 

@@ -42,6 +42,7 @@ impl Sequence {
             self.distinct += 1;
             return Arrival::Next;
         }
+
         let behind = self.highest - number;
         let was_seen = if behind < WINDOW {
             let bit = 1 << behind;
@@ -55,6 +56,7 @@ impl Sequence {
         if was_seen {
             return Arrival::Duplicate;
         }
+
         self.distinct += 1;
         Arrival::Reordered
     }

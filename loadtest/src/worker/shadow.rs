@@ -71,12 +71,12 @@ impl Shadow {
 
 impl Activity for Shadow {
     fn begin(&mut self, at: Micros, assignment: &Assignment) {
-        let every = self.settings.every.micros();
+        let interval = self.settings.every.micros();
         for (nth, device) in self.devices.iter_mut().enumerate() {
             if !assignment.is_steady(nth as u32) {
                 continue;
             }
-            device.due = first_due(at, every);
+            device.due = first_due(at, interval);
         }
     }
 
@@ -102,60 +102,66 @@ impl Activity for Shadow {
         }
     }
 
-    fn act(&mut self, turn: &mut ClientContext<'_>) {
-        let device = &mut self.devices[turn.client as usize];
+    fn act(&mut self, context: &mut ClientContext<'_>) {
+        let device = &mut self.devices[context.client as usize];
         if device.asked != NEVER {
-            if let Some(remaining) = turn.active_time.remaining(device.sent, RESPONSE_TIMEOUT) {
-                device.deadline = turn.now + remaining;
+            if let Some(remaining) = context.active_time.remaining(device.sent, RESPONSE_TIMEOUT) {
+                device.deadline = context.now + remaining;
                 return;
             }
-            turn.stats.count(Count::Unanswered);
+            context.stats.count(Count::Unanswered);
             device.asked = NEVER;
             return;
         }
+
         device.number += 1;
         device.asked = device.due;
-        device.sent = turn.active_time;
-        device.deadline = turn.now + RESPONSE_TIMEOUT;
+        device.sent = context.active_time;
+        device.deadline = context.now + RESPONSE_TIMEOUT;
         device.due += self.settings.every.micros();
-        let (asked, number) = (device.asked, device.number);
+
+        let due = device.asked;
+        let number = device.number;
         write_update(&mut self.payload, number, &self.filling, number);
-        turn.names.fill(TOPIC, turn.client, &mut self.topic);
-        let promise = PendingAck {
+        context.names.fill(TOPIC, context.client, &mut self.topic);
+        let pending_ack = PendingAck {
             activity: self.index,
             number,
-            due: asked,
+            due,
         };
-        turn.publish(&self.topic, 1, self.payload.as_bytes(), promise);
+        context.publish(&self.topic, 1, self.payload.as_bytes(), pending_ack);
     }
 
     fn filters(&self, client: u32, names: &Names, filters: &mut Vec<String>) {
         if client != names.checker() {
-            for answer in ["accepted", "rejected"] {
+            for suffix in ["accepted", "rejected"] {
                 let mut filter = String::new();
                 names.fill(TOPIC, client, &mut filter);
-                filters.push(format!("{filter}/{answer}"));
+                filters.push(format!("{filter}/{suffix}"));
             }
         }
     }
 
-    fn on_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {
+    fn on_message(&mut self, message: &Message<'_>, context: &mut ClientContext<'_>) -> bool {
         let is_accepted = message.topic.ends_with("/shadow/update/accepted");
         if !is_accepted && !message.topic.ends_with("/shadow/update/rejected") {
             return false;
         }
-        let Some(device) = self.devices.get_mut(turn.client as usize) else {
+        let Some(device) = self.devices.get_mut(context.client as usize) else {
             return false;
         };
         if token(message.payload) != Some(device.number) || device.asked == NEVER {
-            turn.stats.count(Count::Doubled);
+            context.stats.count(Count::Doubled);
             return true;
         }
+
         if is_accepted {
-            turn.stats.count(Count::UpdatesAccepted);
-            turn.stats.time(Latency::Update, device.asked, turn.now);
+            context.stats.count(Count::UpdatesAccepted);
+            context
+                .stats
+                .time(Latency::Update, device.asked, context.now);
         } else {
-            turn.stats.count(Count::UpdatesRejected);
+            context.stats.count(Count::UpdatesRejected);
         }
         device.asked = NEVER;
         true
@@ -163,9 +169,9 @@ impl Activity for Shadow {
 
     fn on_connect(&mut self, _client: u32) {}
 
-    fn on_unacknowledged(&mut self, device: u32, promise: PendingAck) {
+    fn on_unacknowledged(&mut self, device: u32, pending_ack: PendingAck) {
         let device = &mut self.devices[device as usize];
-        if device.number == promise.number {
+        if device.number == pending_ack.number {
             device.asked = NEVER;
         }
     }
@@ -191,11 +197,11 @@ impl Activity for Shadow {
 }
 
 /// Replaces `payload` with an update of the reported state.
-pub(super) fn write_update(payload: &mut String, number: u32, filling: &str, token: impl Display) {
+pub(super) fn write_update(payload: &mut String, number: u32, padding: &str, token: impl Display) {
     payload.clear();
     write!(
         payload,
-        r#"{{"state":{{"reported":{{"count":{number},"filling":"{filling}"}}}},"clientToken":"{token}"}}"#
+        r#"{{"state":{{"reported":{{"count":{number},"filling":"{padding}"}}}},"clientToken":"{token}"}}"#
     )
     .expect("writing to a String cannot fail");
 }
@@ -203,10 +209,10 @@ pub(super) fn write_update(payload: &mut String, number: u32, filling: &str, tok
 /// Extracts the numeric client token from a response.
 fn token(payload: &[u8]) -> Option<u32> {
     let text = std::str::from_utf8(payload).ok()?;
-    let (_, behind) = text.split_once(r#""clientToken""#)?;
-    let behind = behind.trim_start_matches([':', ' ', '"']);
-    let end = behind.find(|c: char| !c.is_ascii_digit())?;
-    behind.get(..end)?.parse().ok()
+    let (_, rest) = text.split_once(r#""clientToken""#)?;
+    let rest = rest.trim_start_matches([':', ' ', '"']);
+    let end = rest.find(|c: char| !c.is_ascii_digit())?;
+    rest.get(..end)?.parse().ok()
 }
 
 #[cfg(test)]

@@ -58,17 +58,18 @@ impl Silence {
                 Device::Steady
             }
         };
-        let patience = if settings.cut {
+        let timeout = if settings.cut {
             0
         } else {
             assignment.shape.keep_alive.micros() / 2 * 3
                 + assignment.shape.connection.delay.micros()
         };
+
         Self {
             settings,
             run: assignment.run,
             stream: stream(assignment.worker, index),
-            patience,
+            patience: timeout,
             devices: (0..assignment.devices()).map(device).collect(),
             finish: NEVER,
             names: Names::new(assignment),
@@ -82,12 +83,12 @@ impl Silence {
     }
 
     fn schedule(&mut self, at: Micros, assignment: &Assignment) {
-        let beat = assignment.shape.heartbeat.every.micros();
+        let interval = assignment.shape.heartbeat.every.micros();
         for device in &mut self.devices {
             if let Device::Speaks(due) = device {
                 // As in a real network failure, the last heartbeats are spread over one interval.
-                let spread = rand::rng().random_range(0..beat);
-                *due = (at + spread).next_multiple_of(TICK);
+                let jitter = rand::rng().random_range(0..interval);
+                *due = (at + jitter).next_multiple_of(TICK);
             }
         }
     }
@@ -114,6 +115,7 @@ impl Activity for Silence {
         if matches!(device, Device::Steady | Device::Offline) {
             return None;
         }
+
         let stamp = Stamp {
             run: self.run,
             stream: self.stream,
@@ -144,15 +146,15 @@ impl Activity for Silence {
         }
     }
 
-    fn act(&mut self, turn: &mut ClientContext<'_>) {
-        let Some(device) = self.devices.get_mut(turn.client as usize) else {
+    fn act(&mut self, context: &mut ClientContext<'_>) {
+        let Some(device) = self.devices.get_mut(context.client as usize) else {
             return;
         };
-        *device = Device::Silent(turn.now);
-        turn.leave = Some(if self.settings.cut {
+        *device = Device::Silent(context.now);
+        context.leave = Some(if self.settings.cut {
             Leave::Cut
         } else {
-            turn.out.extend(packet::PINGREQ);
+            context.out.extend(packet::PINGREQ);
             Leave::Silent
         });
     }
@@ -163,7 +165,7 @@ impl Activity for Silence {
         }
     }
 
-    fn on_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {
+    fn on_message(&mut self, message: &Message<'_>, context: &mut ClientContext<'_>) -> bool {
         let Some(stamp) = Stamp::read(message.payload) else {
             return false;
         };
@@ -173,25 +175,26 @@ impl Activity for Silence {
         let Some(device) = self.devices.get_mut(stamp.device as usize) else {
             return true;
         };
+
         match *device {
-            Device::Silent(spoke) => {
-                let deadline = spoke + self.patience;
+            Device::Silent(silent_since) => {
+                let deadline = silent_since + self.patience;
                 *device = Device::Offline;
-                turn.stats.count(Count::DeclaredOffline);
-                if turn.now < deadline {
-                    turn.stats.count(Count::FalselyOffline);
+                context.stats.count(Count::DeclaredOffline);
+                if context.now < deadline {
+                    context.stats.count(Count::FalselyOffline);
                 }
-                turn.stats.time(Latency::Offline, deadline, turn.now);
+                context.stats.time(Latency::Offline, deadline, context.now);
             },
-            Device::Speaks(_) | Device::Steady => turn.stats.count(Count::FalselyOffline),
-            Device::Offline => turn.stats.count(Count::Doubled),
+            Device::Speaks(_) | Device::Steady => context.stats.count(Count::FalselyOffline),
+            Device::Offline => context.stats.count(Count::Doubled),
         }
         true
     }
 
     fn on_connect(&mut self, _client: u32) {}
 
-    fn on_unacknowledged(&mut self, _client: u32, _promise: PendingAck) {}
+    fn on_unacknowledged(&mut self, _client: u32, _pending_ack: PendingAck) {}
 
     fn is_drained(&self) -> bool {
         self.waiting() == 0

@@ -46,6 +46,7 @@ pub(super) fn dial(server: SocketAddr, source: Ipv4Addr, is_slow: bool) -> Resul
     };
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let socket = socket_with(family, SocketType::STREAM, flags, Some(ipproto::TCP))?;
+
     set_tcp_nodelay(&socket, true)?;
     if is_slow {
         // Otherwise the kernel's buffer would hide the slow reading.
@@ -54,6 +55,7 @@ pub(super) fn dial(server: SocketAddr, source: Ipv4Addr, is_slow: bool) -> Resul
     if server.is_ipv4() && server.ip().is_loopback() {
         bind(&socket, &SocketAddr::from((source, 0)))?;
     }
+
     match connect(&socket, &server) {
         Ok(()) | Err(Errno::INPROGRESS) => Ok(socket),
         Err(e) => Err(e),

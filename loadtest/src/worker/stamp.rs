@@ -24,8 +24,8 @@ impl Stamp {
         let numbers = [self.run, self.stream, self.device, self.number];
         let numbers = numbers.into_iter().flat_map(u32::to_le_bytes);
         let bytes = numbers.chain(self.due.to_le_bytes());
-        for (place, byte) in payload.iter_mut().zip(bytes) {
-            *place = byte;
+        for (slot, byte) in payload.iter_mut().zip(bytes) {
+            *slot = byte;
         }
     }
 

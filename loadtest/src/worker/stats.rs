@@ -36,8 +36,8 @@ impl Stats {
         self.add(count, 1);
     }
 
-    pub(super) const fn add(&mut self, count: Count, more: u64) {
-        self.counts[count as usize] += more;
+    pub(super) const fn add(&mut self, count: Count, amount: u64) {
+        self.counts[count as usize] += amount;
     }
 
     /// Decrements the number of connected devices.
@@ -58,8 +58,8 @@ impl Stats {
     /// Counts a failure by its text.
     pub(super) fn fail(&mut self, error: &anyhow::Error) {
         let text = error.root_cause().to_string();
-        let is_kept = self.failures.contains_key(&text) || self.failures.len() < FAILURES_MAX;
-        let text = if is_kept { text } else { "other".to_owned() };
+        let has_room = self.failures.contains_key(&text) || self.failures.len() < FAILURES_MAX;
+        let text = if has_room { text } else { "other".to_owned() };
         *self.failures.entry(text).or_default() += 1;
     }
 
@@ -72,11 +72,13 @@ impl Stats {
                 return None;
             }
             let values = histogram.iter_recorded();
-            let values = values.map(|one| (one.value_iterated_to(), one.count_at_value().into()));
+            let values =
+                values.map(|bucket| (bucket.value_iterated_to(), bucket.count_at_value().into()));
             let values = values.collect();
             histogram.reset();
             Some((latency, values))
         });
+
         Sample {
             counts: counts.collect(),
             latencies: latencies.collect(),

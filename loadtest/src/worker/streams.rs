@@ -41,10 +41,10 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    pub(super) fn new(clients: usize, secure: Option<Secure>, delayed: DelayQueue) -> Self {
-        let sessions = if secure.is_some() { clients } else { 0 };
+    pub(super) fn new(clients: usize, tls: Option<Secure>, delayed: DelayQueue) -> Self {
+        let sessions = if tls.is_some() { clients } else { 0 };
         Self {
-            secure,
+            secure: tls,
             sessions: std::iter::repeat_with(|| None).take(sessions).collect(),
             held: HashMap::new(),
             unsent: HashMap::new(),
@@ -124,26 +124,28 @@ impl Streams {
         &mut self,
         client: u32,
         socket: &Socket,
-        into: &mut Vec<u8>,
+        buffer: &mut Vec<u8>,
         max: usize,
     ) -> Result<()> {
-        into.clear();
-        if let Some(held) = self.held.remove(&client) {
-            into.extend_from_slice(&held);
+        buffer.clear();
+        if let Some(partial) = self.held.remove(&client) {
+            buffer.extend_from_slice(&partial);
         }
         let Some(Some(session)) = self.sessions.get_mut(client as usize) else {
-            return receive(socket, into, max);
+            return receive(socket, buffer, max);
         };
+
         self.sealed.clear();
         receive(socket, &mut self.sealed, max)?;
-        let mut sealed = self.sealed.as_slice();
-        while !sealed.is_empty() {
-            session.read_tls(&mut sealed)?;
-            let plain = session.process_new_packets()?.plaintext_bytes_to_read();
-            let begin = into.len();
-            into.resize(begin + plain, 0);
-            session.reader().read_exact(&mut into[begin..])?;
+        let mut ciphertext = self.sealed.as_slice();
+        while !ciphertext.is_empty() {
+            session.read_tls(&mut ciphertext)?;
+            let plaintext_len = session.process_new_packets()?.plaintext_bytes_to_read();
+            let start = buffer.len();
+            buffer.resize(start + plaintext_len, 0);
+            session.reader().read_exact(&mut buffer[start..])?;
         }
+
         // Handshakes, tickets and key updates can produce TLS output.
         self.write(client, socket, &[])
     }
@@ -156,25 +158,27 @@ impl Streams {
     }
 }
 
-fn receive(socket: &Socket, into: &mut Vec<u8>, max: usize) -> Result<()> {
+fn receive(socket: &Socket, buffer: &mut Vec<u8>, max: usize) -> Result<()> {
     let socket = match socket {
         Socket::Tcp(socket) => socket,
         Socket::Memory(stream) => {
-            stream.receive(into);
+            stream.receive(buffer);
             return Ok(());
         },
     };
-    let begin = into.len();
-    let read = if max < READ_MAX {
-        into.resize(begin + max, 0);
-        let read = rustix::io::read(socket, &mut into[begin..]);
-        into.truncate(begin + read.unwrap_or_default());
-        read
+
+    let start = buffer.len();
+    let result = if max < READ_MAX {
+        buffer.resize(start + max, 0);
+        let result = rustix::io::read(socket, &mut buffer[start..]);
+        buffer.truncate(start + result.unwrap_or_default());
+        result
     } else {
-        into.reserve(max);
-        rustix::io::read(socket, spare_capacity(into))
+        buffer.reserve(max);
+        rustix::io::read(socket, spare_capacity(buffer))
     };
-    match read {
+
+    match result {
         Ok(0) => bail!("connection closed by the server"),
         Ok(_) | Err(Errno::AGAIN | Errno::INTR) => Ok(()),
         Err(e) => Err(e.into()),
@@ -195,24 +199,27 @@ fn push(
             return Ok(());
         },
     };
-    let mut waiting = unsent.remove(&client);
-    let all = match &mut waiting {
+
+    let mut backlog = unsent.remove(&client);
+    let output = match &mut backlog {
         None => bytes,
-        Some(waiting) => {
-            waiting.extend_from_slice(bytes);
-            waiting.as_slice()
+        Some(backlog) => {
+            backlog.extend_from_slice(bytes);
+            backlog.as_slice()
         },
     };
+
     let mut sent = 0;
-    while sent < all.len() {
-        match send(socket, &all[sent..], SendFlags::NOSIGNAL) {
-            Ok(more) => sent += more,
+    while sent < output.len() {
+        match send(socket, &output[sent..], SendFlags::NOSIGNAL) {
+            Ok(count) => sent += count,
             Err(Errno::INTR) => {},
             Err(Errno::AGAIN) => break,
             Err(e) => return Err(e.into()),
         }
     }
-    let rest = &all[sent..];
+
+    let rest = &output[sent..];
     if rest.len() > UNSENT_MAX {
         bail!("the server reads nothing");
     }

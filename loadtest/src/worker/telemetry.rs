@@ -59,6 +59,7 @@ impl Telemetry {
             given_up: 0,
             seen: Sequence::default(),
         };
+
         Self {
             index,
             run: assignment.run,
@@ -73,28 +74,32 @@ impl Telemetry {
     }
 
     /// Applies jitter to a scheduled time and aligns it to a tick.
-    fn jittered(&self, turn: Micros) -> Micros {
-        let every = self.settings.every.micros() as f64;
-        let off = every * self.settings.jitter * rand::rng().random_range(-1.0..=1.0);
-        turn.saturating_add_signed(off as i64)
+    fn jittered(&self, base_due: Micros) -> Micros {
+        let interval = self.settings.every.micros() as f64;
+        let offset = interval * self.settings.jitter * rand::rng().random_range(-1.0..=1.0);
+        base_due
+            .saturating_add_signed(offset as i64)
             .next_multiple_of(TICK)
     }
 }
 
 impl Activity for Telemetry {
     fn begin(&mut self, at: Micros, assignment: &Assignment) {
-        let every = self.settings.every.micros();
+        let interval = self.settings.every.micros();
         let devices = 0..self.devices.len();
-        let (pairs, count) = (self.settings.pairs, assignment.devices());
+        let pairs = self.settings.pairs;
+        let count = assignment.devices();
         let has_partner = |device: u32| {
             device.is_multiple_of(2) && device + 1 < count && assignment.is_steady(device + 1)
         };
         let publishes = |device| assignment.is_steady(device) && (!pairs || has_partner(device));
+
         for device in devices.filter(|device| publishes(*device as u32)) {
-            let turn = first_due(at, every);
-            let due = self.jittered(turn).max(at);
+            let base_due = first_due(at, interval);
+            let due = self.jittered(base_due).max(at);
             let device = &mut self.devices[device];
-            (device.turn, device.due) = (turn, due);
+            device.turn = base_due;
+            device.due = due;
         }
     }
 
@@ -112,31 +117,39 @@ impl Activity for Telemetry {
         due.filter(|due| *due < self.finish).unwrap_or(NEVER)
     }
 
-    fn act(&mut self, turn: &mut ClientContext<'_>) {
-        let Device { due, turn: at, .. } = self.devices[turn.client as usize];
-        let next = at + self.settings.every.micros();
-        let next_due = self.jittered(next).max(due);
-        let device = &mut self.devices[turn.client as usize];
+    fn act(&mut self, context: &mut ClientContext<'_>) {
+        let Device {
+            due,
+            turn: base_due,
+            ..
+        } = self.devices[context.client as usize];
+        let next_base_due = base_due + self.settings.every.micros();
+        let next_due = self.jittered(next_base_due).max(due);
+        let device = &mut self.devices[context.client as usize];
         device.sent += 1;
-        (device.turn, device.due) = (next, next_due);
+        device.turn = next_base_due;
+        device.due = next_due;
+
         let stamp = Stamp {
             run: self.run,
             stream: self.stream,
-            device: turn.client,
+            device: context.client,
             number: device.sent,
             due,
         };
         stamp.write(&mut self.payload);
         self.under_way += 1;
-        turn.names
-            .fill(&self.settings.topic, turn.client, &mut self.topic);
-        let promise = PendingAck {
+
+        context
+            .names
+            .fill(&self.settings.topic, context.client, &mut self.topic);
+        let pending_ack = PendingAck {
             activity: self.index,
             number: stamp.number,
             due,
         };
         let qos = self.settings.qos;
-        turn.publish(&self.topic, qos, &self.payload, promise);
+        context.publish(&self.topic, qos, &self.payload, pending_ack);
     }
 
     fn filters(&self, client: u32, names: &Names, filters: &mut Vec<String>) {
@@ -151,7 +164,7 @@ impl Activity for Telemetry {
         }
     }
 
-    fn on_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {
+    fn on_message(&mut self, message: &Message<'_>, context: &mut ClientContext<'_>) -> bool {
         let Some(stamp) = Stamp::read(message.payload) else {
             return false;
         };
@@ -160,29 +173,30 @@ impl Activity for Telemetry {
             return false;
         };
         // Ignore truncated messages, and numbers that were never sent.
-        let is_whole = message.payload.len() == self.payload.len() && stamp.number <= device.sent;
-        if !is_ours || !is_whole || stamp.number == 0 {
+        let is_valid = message.payload.len() == self.payload.len() && stamp.number <= device.sent;
+        if !is_ours || !is_valid || stamp.number == 0 {
             return is_ours;
         }
+
         match device.seen.observe(stamp.number) {
             Arrival::Duplicate => {
-                turn.stats.count(Count::Doubled);
+                context.stats.count(Count::Doubled);
                 return true;
             },
-            Arrival::Reordered => turn.stats.count(Count::Reordered),
+            Arrival::Reordered => context.stats.count(Count::Reordered),
             Arrival::Next => {},
         }
         self.under_way = self.under_way.saturating_sub(1);
-        turn.stats.count(Count::Received);
-        turn.stats.time(Latency::Deliver, stamp.due, turn.now);
+        context.stats.count(Count::Received);
+        context.stats.time(Latency::Deliver, stamp.due, context.now);
         true
     }
 
     fn on_connect(&mut self, _client: u32) {}
 
-    fn on_unacknowledged(&mut self, device: u32, promise: PendingAck) {
+    fn on_unacknowledged(&mut self, device: u32, pending_ack: PendingAck) {
         let device = &mut self.devices[device as usize];
-        if !device.seen.has(promise.number) {
+        if !device.seen.has(pending_ack.number) {
             device.given_up += 1;
             self.under_way = self.under_way.saturating_sub(1);
         }

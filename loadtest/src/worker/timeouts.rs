@@ -22,18 +22,19 @@ impl Clients {
     pub(super) fn expire_attempt(&mut self, client: u32, now: Micros) -> Result<()> {
         let timeout = self.assignment.shape.connection.timeout;
         if let Some(deadline) = self.deadline(client, timeout.micros(), now) {
-            let this = self.client_mut(client);
+            let state = self.client_mut(client);
             // The remaining time is paused while the worker is behind. Without a backoff, the
             // checks of all waiting attempts would keep it behind.
-            let overdue = now.saturating_sub(this.dialed.saturating_add(timeout.micros()));
+            let overdue = now.saturating_sub(state.dialed.saturating_add(timeout.micros()));
             let deadline = deadline.max(now + overdue);
-            this.at = deadline;
-            if let (Phase::Dialing, Some(Socket::Memory(stream))) = (this.phase, &this.socket) {
+            state.at = deadline;
+            if let (Phase::Dialing, Some(Socket::Memory(stream))) = (state.phase, &state.socket) {
                 stream.send(Frame::Open);
-                this.at = deadline.min(now + (now - this.dialed) + SYN_TIMEOUT);
+                state.at = deadline.min(now + (now - state.dialed) + SYN_TIMEOUT);
             }
             return Ok(());
         }
+
         if self.client_mut(client).phase != Phase::Dialing {
             self.serve(client, EventFlags::IN)?;
         }
@@ -47,9 +48,9 @@ impl Clients {
 
     /// Sends a due PINGREQ, unless the previous one is unanswered.
     pub(super) fn ping(&mut self, client: u32, now: Micros) -> Result<()> {
-        let every = self.ping_every;
-        let this = self.client_mut(client);
-        if this.pinged.is_some() && this.read_due == NEVER {
+        let interval = self.ping_every;
+        let state = self.client_mut(client);
+        if state.pinged.is_some() && state.read_due == NEVER {
             self.serve(client, EventFlags::IN)?;
             if self.client_mut(client).pinged.is_some() {
                 let delay = self.assignment.shape.connection.delay.micros();
@@ -58,20 +59,20 @@ impl Clients {
                     .shape
                     .heartbeat
                     .timeout
-                    .map_or(every, Span::micros);
+                    .map_or(interval, Span::micros);
                 let deadline = self.deadline(client, timeout.saturating_add(delay), now);
                 let deadline = deadline.context("no PINGRESP within a heartbeat")?;
-                self.client_mut(client).ping_due = deadline.min(now.saturating_add(every));
+                self.client_mut(client).ping_due = deadline.min(now.saturating_add(interval));
                 return Ok(());
             }
         }
 
-        let this = &mut self.table[client as usize];
-        let due = this.ping_due;
-        this.pinged = Some(due);
-        this.waiting_since = self.lag.active_time(now);
+        let state = &mut self.table[client as usize];
+        let due = state.ping_due;
+        state.pinged = Some(due);
+        state.waiting_since = self.lag.active_time(now);
         // Skip missed pings, but keep the offset that spreads the fleet over the interval.
-        this.ping_due = now.saturating_add(every - (now - due) % every);
+        state.ping_due = now.saturating_add(interval - (now - due) % interval);
         self.stats.time(Latency::Send, due, now);
         self.out.extend(packet::PINGREQ);
         Ok(())

@@ -33,6 +33,7 @@ impl Clients {
             self.client_mut(client).is_in_backlog = false;
             self.advance(client);
         }
+
         while let Some(client) = self.pace.next() {
             self.client_mut(client).at = now;
             self.advance(client);
@@ -46,13 +47,13 @@ impl Clients {
             self.on_connection_error(client, &error);
         }
 
-        let this = &self.table[client as usize];
-        let due = if this.phase == Phase::Ready {
-            self.due(client).min(this.read_due)
+        let state = &self.table[client as usize];
+        let due = if state.phase == Phase::Ready {
+            self.due(client).min(state.read_due)
         } else {
-            this.at
+            state.at
         };
-        if due <= now && !this.is_in_backlog {
+        if due <= now && !state.is_in_backlog {
             self.client_mut(client).is_in_backlog = true;
             self.backlog.push_back(client);
         }
@@ -62,8 +63,8 @@ impl Clients {
     /// Sends a due ping, and the delayed output, which may hold one.
     fn keep_alive(&mut self, client: u32, now: Micros) -> Result<()> {
         self.send_delayed(client, now)?;
-        let this = &self.table[client as usize];
-        if this.phase == Phase::Ready && now >= this.ping_due {
+        let state = &self.table[client as usize];
+        if state.phase == Phase::Ready && now >= state.ping_due {
             self.ping(client, now)?;
             self.flush(client)?;
         }

@@ -38,8 +38,8 @@ impl MemoryStream {
         frame.encode(self.id, &mut *self.tunnel.unsent.borrow_mut());
     }
 
-    pub(super) fn receive(&self, into: &mut Vec<u8>) {
-        into.append(&mut self.tunnel.received.borrow_mut());
+    pub(super) fn receive(&self, buffer: &mut Vec<u8>) {
+        buffer.append(&mut self.tunnel.received.borrow_mut());
     }
 }
 
@@ -56,8 +56,8 @@ impl Clients {
 
     /// Asks the client's server for a stream. The first stream also connects the tunnel.
     pub(super) fn dial_in_memory(&mut self, client: u32, now: Micros) -> Result<Socket> {
-        let this = &self.table[client as usize];
-        let server = usize::from(this.server);
+        let state = &self.table[client as usize];
+        let server = usize::from(state.server);
         let tunnel = match &mut self.tunnels[server] {
             Some(tunnel) => tunnel,
             None if now < self.tunnel_retries[server] => bail!("the node is not listening"),
@@ -81,7 +81,7 @@ impl Clients {
             tunnel: Rc::clone(tunnel),
             id: StreamId {
                 client,
-                attempt: this.attempts as u16,
+                attempt: state.attempts as u16,
             },
         };
         stream.send(Frame::Open);
@@ -144,11 +144,11 @@ impl Clients {
 
     /// Returns the client's stream to `server`, unless the client is silent.
     fn active_stream(&self, client: u32, server: usize) -> Option<StreamId> {
-        let this = self.table.get(client as usize)?;
-        let Some(Socket::Memory(stream)) = &this.socket else {
+        let state = self.table.get(client as usize)?;
+        let Some(Socket::Memory(stream)) = &state.socket else {
             return None;
         };
-        (this.phase != Phase::Silent && usize::from(this.server) == server).then_some(stream.id)
+        (state.phase != Phase::Silent && usize::from(state.server) == server).then_some(stream.id)
     }
 
     fn on_stream_closed(&mut self, client: u32) {

@@ -16,8 +16,8 @@ const SLOTS: u64 = 1 << 15;
 
 /// Picks a random first time within one period from `at`. The result is already tick-aligned:
 /// rounding it up later could push the last occurrence out of the measurement.
-pub(super) fn first_due(at: Micros, every: Micros) -> Micros {
-    at.next_multiple_of(TICK) + rand::rng().random_range(0..every) / TICK * TICK
+pub(super) fn first_due(at: Micros, interval: Micros) -> Micros {
+    at.next_multiple_of(TICK) + rand::rng().random_range(0..interval) / TICK * TICK
 }
 
 pub(super) struct Wheel {
@@ -42,9 +42,9 @@ impl Wheel {
         let tick = due
             .div_ceil(TICK)
             .clamp(self.done + 1, self.done + SLOTS - 1);
-        let filed = &mut self.filed[client as usize];
-        if *filed == 0 || tick < *filed {
-            *filed = tick;
+        let scheduled = &mut self.filed[client as usize];
+        if *scheduled == 0 || tick < *scheduled {
+            *scheduled = tick;
             self.slots[(tick % SLOTS) as usize].push(client);
         }
     }
@@ -56,9 +56,9 @@ impl Wheel {
         let first = (self.done + 1).max(target.saturating_sub(SLOTS - 1));
         for tick in first..=target {
             for client in self.slots[(tick % SLOTS) as usize].drain(..) {
-                let filed = &mut self.filed[client as usize];
-                if *filed != 0 && *filed <= target {
-                    *filed = 0;
+                let scheduled = &mut self.filed[client as usize];
+                if *scheduled != 0 && *scheduled <= target {
+                    *scheduled = 0;
                     clients.push(client);
                 }
             }
@@ -74,8 +74,8 @@ impl Wheel {
     /// Returns the next wake-up time, at most one revolution ahead.
     pub(super) fn next(&self) -> Micros {
         let ticks = self.done + 1..self.done + SLOTS;
-        let mut filed = ticks.filter(|tick| !self.slots[(tick % SLOTS) as usize].is_empty());
-        filed.next().unwrap_or(self.done + SLOTS) * TICK
+        let mut occupied = ticks.filter(|tick| !self.slots[(tick % SLOTS) as usize].is_empty());
+        occupied.next().unwrap_or(self.done + SLOTS) * TICK
     }
 }
 

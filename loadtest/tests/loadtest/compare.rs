@@ -48,17 +48,19 @@ fn processes(text: &str) -> Vec<String> {
 #[ignore = "slow, system: needs other brokers"]
 fn every_installed_broker_runs_and_is_cleaned_up() {
     let folder = tempfile::tempdir().unwrap();
-    let small = [
+    let arguments = [
         "--rounds=1",
         "--connections=200",
         "--publishers=20",
         "--publishes=2000",
         "--rest-seconds=0",
     ];
-    let (output, values) = compare(folder.path(), &small);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}");
-    assert!(!said.contains("could not do it"), "{said}");
+
+    let (output, values) = compare(folder.path(), &arguments);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+    assert!(!stderr.contains("could not do it"), "{stderr}");
+
     let rows = values[0]["rows"].as_array().unwrap();
     assert_eq!(rows.len(), 6, "{values:#}");
     let rate = rows
@@ -72,14 +74,15 @@ fn every_installed_broker_runs_and_is_cleaned_up() {
         ("rabbitmq", "rabbitmq"),
         ("rumqttd", "rumqttd"),
     ] {
-        let is_there = rate[peer][0].as_f64() > Some(1.0);
-        let is_left_out = said.contains(&format!("{name} is not installed"));
-        assert!(is_there != is_left_out, "{peer}: {said}\n{values:#}");
+        let is_measured = rate[peer][0].as_f64() > Some(1.0);
+        let is_skipped = stderr.contains(&format!("{name} is not installed"));
+        assert!(is_measured != is_skipped, "{peer}: {stderr}\n{values:#}");
     }
-    let left: Vec<_> = fs::read_dir(folder.path()).unwrap().collect();
-    assert!(left.is_empty(), "{left:?}");
-    let left = processes(&folder.path().display().to_string());
-    assert!(left.is_empty(), "{left:?}");
+
+    let leftovers: Vec<_> = fs::read_dir(folder.path()).unwrap().collect();
+    assert!(leftovers.is_empty(), "{leftovers:?}");
+    let leftovers = processes(&folder.path().display().to_string());
+    assert!(leftovers.is_empty(), "{leftovers:?}");
 }
 
 #[test]
@@ -121,6 +124,7 @@ fn a_tls_shape_runs_only_against_brokers_with_tls() {
          [storm]\nafter = \"500ms\"",
     )
     .unwrap();
+
     let arguments = [
         shape.to_str().unwrap(),
         "--only=umbel,mosquitto,rumqttd",
@@ -129,26 +133,28 @@ fn a_tls_shape_runs_only_against_brokers_with_tls() {
         "--rounds=1",
     ];
     let (output, values) = compare(folder.path(), &arguments);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}");
-    assert!(!said.contains("could not do it"), "{said}");
-    assert!(said.contains("rumqttd has no TLS"), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+    assert!(!stderr.contains("could not do it"), "{stderr}");
+    assert!(stderr.contains("rumqttd has no TLS"), "{stderr}");
+
     let resumed = measured(&values, "sessions resumed").unwrap();
     for peer in ["umbel", "mosquitto"] {
         assert!(resumed[peer][0].as_f64() > Some(0.0), "{values:#}");
     }
     let memory = measured(&values, "memory a device, bytes");
     assert!(memory.is_none(), "too few devices for {memory:?}");
+
     fs::remove_file(shape).unwrap();
-    let left: Vec<_> = fs::read_dir(folder.path()).unwrap().collect();
-    assert!(left.is_empty(), "{left:?}");
+    let leftovers: Vec<_> = fs::read_dir(folder.path()).unwrap().collect();
+    assert!(leftovers.is_empty(), "{leftovers:?}");
 }
 
 #[test]
 #[ignore = "slow, system: needs other brokers"]
 fn the_basics_are_measured_over_mutual_tls() {
     let folder = tempfile::tempdir().unwrap();
-    let small = [
+    let arguments = [
         "--tls",
         "--only=umbel,mosquitto",
         "--rounds=1",
@@ -157,10 +163,12 @@ fn the_basics_are_measured_over_mutual_tls() {
         "--publishes=50",
         "--rest-seconds=0",
     ];
-    let (output, values) = compare(folder.path(), &small);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}");
-    assert!(!said.contains("could not do it"), "{said}");
+
+    let (output, values) = compare(folder.path(), &arguments);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+    assert!(!stderr.contains("could not do it"), "{stderr}");
+
     assert_eq!(values[0]["work"], "basics, mutual TLS");
     let rate = measured(&values, "publishes a second").unwrap();
     for peer in ["umbel", "mosquitto"] {
@@ -171,7 +179,7 @@ fn the_basics_are_measured_over_mutual_tls() {
 #[test]
 fn an_unsupported_comparison_is_rejected_with_its_reason() {
     let folder = tempfile::tempdir().unwrap();
-    for (arguments, named) in [
+    for (arguments, expected) in [
         (&["shadow-churn"][..], "shadows"),
         (&["telemetry-http"], "HTTP"),
         (&["telemetry", "--tls"], "--tls"),
@@ -179,7 +187,10 @@ fn an_unsupported_comparison_is_rejected_with_its_reason() {
         (&["--rounds=0"], "--rounds"),
     ] {
         let (output, _) = compare(folder.path(), arguments);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && said.contains(named), "{said}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && stderr.contains(expected),
+            "{stderr}"
+        );
     }
 }

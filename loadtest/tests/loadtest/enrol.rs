@@ -14,8 +14,9 @@ fn every_device_gets_its_certificate() {
         .stdin(Stdio::null())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+
     let report: Value = serde_json::from_slice(&std::fs::read(&report).unwrap()).unwrap();
     assert_eq!(report["devices"], 20, "{report}");
     assert!(report["a_second"].as_f64() > Some(0.0), "{report}");

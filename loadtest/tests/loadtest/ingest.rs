@@ -21,8 +21,9 @@ fn every_stage_is_measured_beside_the_baseline() {
         .stdin(Stdio::null())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+
     let report: Value = serde_json::from_slice(&std::fs::read(&report).unwrap()).unwrap();
     for stage in ["mqtt", "decode", "umbel", "insert", "ratio"] {
         assert!(report[stage].as_f64() > Some(0.0), "{stage}: {report}");

@@ -26,6 +26,7 @@ fn ten_thousand_devices_outlive_a_gateway_and_an_owner_and_only_the_silent_are_o
         folder.path().join("page.html"),
     );
     let data = folder.path().join("data");
+
     let program = env!("CARGO_BIN_EXE_umbel-loadtest");
     let output = Command::new(program)
         .args(["million", "--scale", "0.01", "--shards", "8"])
@@ -42,22 +43,24 @@ fn ten_thousand_devices_outlive_a_gateway_and_an_owner_and_only_the_silent_are_o
         .stdin(Stdio::null())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    let report = std::fs::read(&report).unwrap_or_else(|_| panic!("no report: {said}"));
+
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let report = std::fs::read(&report).unwrap_or_else(|_| panic!("no report: {stderr}"));
     let report: Value = serde_json::from_slice(&report).unwrap();
     let findings = report["findings"].as_array().unwrap();
-    let broken: Vec<_> = findings
+    let failed: Vec<_> = findings
         .iter()
-        .filter(|one| {
-            one["kept"] == false
-                && !LOAD_DEPENDENT_FINDINGS.contains(&one["what"].as_str().unwrap())
+        .filter(|finding| {
+            finding["kept"] == false
+                && !LOAD_DEPENDENT_FINDINGS.contains(&finding["what"].as_str().unwrap())
         })
         .collect();
     let (phases, failures) = (&report["phases"], &report["failures"]);
     assert!(
-        broken.is_empty(),
-        "{broken:#?}\n{phases:#}\n{failures:#}\n{said}"
+        failed.is_empty(),
+        "{failed:#?}\n{phases:#}\n{failures:#}\n{stderr}"
     );
+
     let counts = &report["counts"];
     assert_eq!(counts["silenced"], 100, "{report:#}");
     assert_eq!(counts["declared_offline"], 100, "{report:#}");
@@ -67,6 +70,7 @@ fn ten_thousand_devices_outlive_a_gateway_and_an_owner_and_only_the_silent_are_o
         "{report:#}"
     );
     assert_eq!(report["causes"]["closed"]["keep_alive_timeout"], 100);
+
     let page = std::fs::read_to_string(page).unwrap();
     assert!(page.contains("gateway killed"), "{page}");
 }
@@ -76,7 +80,7 @@ fn ten_thousand_devices_outlive_a_gateway_and_an_owner_and_only_the_silent_are_o
 fn an_interrupted_run_reports_partial_results_as_incomplete() {
     let folder = tempfile::tempdir().unwrap();
     let report = folder.path().join("report.json");
-    let mut program = Command::new(env!("CARGO_BIN_EXE_umbel-loadtest"))
+    let mut child = Command::new(env!("CARGO_BIN_EXE_umbel-loadtest"))
         .args(["million", "--scale", "0.0001", "--shards", "3", "--json"])
         .arg(&report)
         .stdin(Stdio::null())
@@ -84,11 +88,13 @@ fn an_interrupted_run_reports_partial_results_as_incomplete() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let mut said = BufReader::new(program.stderr.take().unwrap()).lines();
-    assert!(said.any(|line| line.unwrap().ends_with(" s  hold")));
-    kill_process(Pid::from_child(&program), Signal::INT).unwrap();
-    let said: Vec<_> = said.collect();
-    assert_eq!(program.wait().unwrap().code(), Some(1), "{said:?}");
+
+    let mut stderr = BufReader::new(child.stderr.take().unwrap()).lines();
+    assert!(stderr.any(|line| line.unwrap().ends_with(" s  hold")));
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+    let stderr: Vec<_> = stderr.collect();
+    assert_eq!(child.wait().unwrap().code(), Some(1), "{stderr:?}");
+
     let report: Value = serde_json::from_slice(&std::fs::read(report).unwrap()).unwrap();
     let findings = &report["findings"];
     assert_eq!(findings[0]["what"], "the run", "{findings:#}");

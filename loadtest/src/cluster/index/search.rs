@@ -46,6 +46,7 @@ pub(super) async fn measure(
         devices,
         latencies: BTreeMap::new(),
     };
+
     for round in 0..rounds {
         benchmark.search(round).await?;
         benchmark.select(round).await?;
@@ -53,15 +54,18 @@ pub(super) async fn measure(
             benchmark.sort(name, field, round.is_multiple_of(2)).await?;
         }
     }
+
     let latencies = benchmark.latencies.into_iter();
-    Ok(latencies.map(|(name, all)| (name, all.summary())).collect())
+    Ok(latencies
+        .map(|(name, samples)| (name, samples.summary()))
+        .collect())
 }
 
 impl Benchmark {
     async fn get<T: DeserializeOwned>(&mut self, name: &'static str, path: &str) -> Result<T> {
-        let began = Instant::now();
+        let sent_at = Instant::now();
         let body = self.api.send("GET", path, "").await?;
-        let elapsed = began.elapsed();
+        let elapsed = sent_at.elapsed();
         self.latencies
             .entry(name)
             .or_insert_with(Latencies::new)
@@ -79,9 +83,9 @@ impl Benchmark {
         let page: Page = self
             .get(name, &format!("devices?limit={PAGE}&{parameters}"))
             .await?;
-        let found = page.items.iter().filter_map(|device| text(device, "id"));
+        let ids = page.items.iter().filter_map(|device| text(device, "id"));
         ensure!(
-            found.eq(expected.iter().take(PAGE).map(|n| id(*n))),
+            ids.eq(expected.iter().take(PAGE).map(|n| id(*n))),
             "{parameters}: the page has the wrong devices"
         );
         Ok(())
@@ -94,6 +98,7 @@ impl Benchmark {
             .collect();
         self.list("search in IDs", &format!("search={digits}"), &by_id)
             .await?;
+
         let path = format!("devices/count?q=*&search={digits}");
         let Count { count } = self.get("search count", &path).await?;
         ensure!(
@@ -101,6 +106,7 @@ impl Benchmark {
             "{path}: {count} devices, expected {}",
             by_id.len()
         );
+
         // None of these site numbers is a prefix of another.
         let site = 11 + round % (SITES - 11);
         let mut at_site: Vec<_> = (site..self.devices).step_by(SITES).collect();
@@ -130,10 +136,11 @@ impl Benchmark {
             let second: Page = self.get(name, &format!("{path}&cursor={cursor}")).await?;
             items.extend(second.items);
         }
-        let is_sorted = items.is_sorted_by(|one, other| {
-            let order = text(one, field).cmp(&text(other, field));
+
+        let is_sorted = items.is_sorted_by(|left, right| {
+            let order = text(left, field).cmp(&text(right, field));
             let order = if descending { order.reverse() } else { order };
-            order.then(text(one, "id").cmp(&text(other, "id"))).is_lt()
+            order.then(text(left, "id").cmp(&text(right, "id"))).is_lt()
         });
         ensure!(
             is_sorted && items.len() == self.devices.min(2 * PAGE),

@@ -176,8 +176,8 @@ fn a_broker_that_rejects_all_clients_fails_the_run_with_its_reason() {
     let stub = Stub::start(Fault::Refuses);
     let (output, _) = run_shape(&stub, "devices = 3", &[]);
     assert!(!output.status.success());
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("not authorised"), "{said}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(stderr.contains("not authorised"), "{stderr}");
 }
 
 #[test]
@@ -230,13 +230,13 @@ fn the_html_report_is_self_contained() {
 fn each_second_is_a_line_of_json() {
     let stub = Stub::start(Fault::None);
     let (output, _) = run_shape(&stub, TELEMETRY, &["--lines", "-"]);
-    let said = String::from_utf8(output.stdout).unwrap();
-    let lines: Vec<Value> = said
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    let lines: Vec<Value> = stdout
         .lines()
         .filter(|line| line.starts_with('{'))
         .map(|line| serde_json::from_str(line).unwrap())
         .collect();
-    assert!(lines.len() >= 3, "{said}");
+    assert!(lines.len() >= 3, "{stdout}");
     let last = lines.last().unwrap();
     assert_eq!(last["stage"], "finishing");
     assert_eq!(last["counts"]["sent"], stub.messages());

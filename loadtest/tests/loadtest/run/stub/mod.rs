@@ -208,19 +208,21 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Send + 'static, shared: Arc
             }
         }
     });
+
     let mut bytes = BytesMut::new();
     // Defaults until the CONNECT arrives.
-    let (mut patience, mut will) = (Duration::from_mins(10), None);
-    while let Ok(Some(packet)) = timeout(patience, read(&mut reader, &mut bytes)).await {
+    let (mut idle_timeout, mut will) = (Duration::from_mins(10), None);
+    while let Ok(Some(packet)) = timeout(idle_timeout, read(&mut reader, &mut bytes)).await {
         shared.wait_while_stalled().await;
         match packet {
             Packet::Connect(connect) => {
-                patience = Duration::from_millis(u64::from(connect.keep_alive) * 1500);
+                idle_timeout = Duration::from_millis(u64::from(connect.keep_alive) * 1500);
                 if shared.fault == Fault::Hasty {
-                    patience = patience * 2 / 3;
+                    idle_timeout = idle_timeout * 2 / 3;
                 }
                 will.clone_from(&connect.last_will);
                 shared.connects.lock().unwrap().push(connect);
+
                 let code = match shared.fault {
                     Fault::Refuses => ConnectReturnCode::NotAuthorized,
                     _ => ConnectReturnCode::Success,
@@ -248,6 +250,7 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Send + 'static, shared: Arc
             _ => {},
         }
     }
+
     if let Some(will) = will {
         shared.publish(Publish::from_bytes(will.topic, will.qos, will.message));
     }
