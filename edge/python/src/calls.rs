@@ -77,6 +77,7 @@ impl Caller {
         let (answers, answer) = mpsc::sync_channel(1);
         let (hook, shadow) = self.hook.clone();
         let payload = payload.to_owned();
+
         // Keep the channel open: a call dropped at interpreter exit was interrupted, not failed.
         // The next start detects that.
         let _unanswered = answers.clone();
@@ -111,6 +112,7 @@ pub(crate) fn connect(
     let (name, shadow) = hook.clone();
     let calls = calls.clone();
     let caller = Caller { hook, calls };
+
     Ok(match name.as_str() {
         "configuration" => builder.on_configuration(move |configuration| {
             caller.call(json!(configuration).to_string(), &[]).result()

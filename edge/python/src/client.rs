@@ -55,6 +55,7 @@ impl Options {
             .backoff(duration("backoff", first)?, duration("backoff", longest)?)
             .confirm_within(duration("confirm_within", self.confirm_within)?)
             .healthy_for(duration("healthy_for", self.healthy_for)?);
+
         if let Some(secret) = self.secret {
             builder = builder.secret(secret.get().0.clone());
         }
@@ -70,6 +71,7 @@ impl Options {
         if let Some(file) = self.ca {
             builder = builder.ca(file);
         }
+
         if !self.use_mqtt {
             builder = builder.without_mqtt();
         }
@@ -82,6 +84,7 @@ impl Options {
         if let Some((certificate, key)) = self.certificate {
             builder = builder.certificate(certificate, key);
         }
+
         Ok(builder)
     }
 }
@@ -107,6 +110,7 @@ impl Client {
             builder = calls::connect(builder, hook, &callers)?;
         }
         let inner = Arc::new(without_gil(py, || builder.start())?);
+
         let (keep_running, is_to_stop) = mpsc::sync_channel(0);
         let (has_stopped, stopped) = mpsc::sync_channel(0);
         let client = Arc::clone(&inner);
@@ -117,6 +121,7 @@ impl Client {
             drop(has_stopped);
             drop(callers.send(None));
         })?;
+
         Ok(Self {
             inner,
             calls: Mutex::new(calls),

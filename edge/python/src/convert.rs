@@ -46,6 +46,7 @@ pub(crate) fn raise(error: Error) -> PyErr {
         _ => "EdgeError",
     };
     let raised = exception(class, &error, error.is_transient());
+
     let Error::Refused {
         status,
         retry_after,

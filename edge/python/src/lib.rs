@@ -23,6 +23,7 @@ use pyo3::prelude::*;
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
+
     module.add_class::<calls::Call>()?;
     module.add_class::<client::Client>()?;
     module.add_class::<client::Response>()?;
@@ -32,6 +33,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<queue::Entry>()?;
     module.add_class::<queue::Item>()?;
     module.add_class::<queue::Queue>()?;
+
     module.add_function(wrap_pyfunction!(client::read_status, module)?)?;
     module.add_function(wrap_pyfunction!(provision::provision, module)?)?;
     module.add_function(wrap_pyfunction!(run_program, module)?)

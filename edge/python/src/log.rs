@@ -32,6 +32,7 @@ impl<S: Subscriber> Layer<S> for Forwarder {
             };
             written.unwrap_or_default();
         });
+
         let level = match *event.metadata().level() {
             Level::ERROR => 40,
             Level::WARN => 30,

@@ -126,6 +126,7 @@ pub(crate) fn provision(
     if let Some(address) = options.mqtt {
         provisioning = provisioning.mqtt(&address);
     }
+
     if let Some(file) = options.ca {
         provisioning = provisioning.ca(file);
     }
@@ -135,5 +136,6 @@ pub(crate) fn provision(
     if let Some(facts) = options.facts {
         provisioning = provisioning.facts(parse(&facts)?);
     }
+
     json(&run_interruptibly(py, move || provisioning.run())?)
 }

@@ -28,6 +28,7 @@ pub(crate) fn run_interruptibly<T: Send + 'static>(
 ) -> PyResult<T> {
     let (done, mut result) = mpsc::sync_channel(1);
     thread::Builder::new().spawn(move || drop(done.send(work())))?;
+
     loop {
         // `Receiver` is not `Sync`, but `&mut Receiver` is `Send`.
         let lent = &mut result;
