@@ -18,12 +18,12 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) fn parse(text: &str) -> Result<Self> {
-        let form = "expected https://HOST:8444";
+        let hint = "expected https://HOST:8444";
         let (scheme, rest) = split_scheme(text, "https");
         let url = format!("{scheme}://{rest}");
-        let (uri, host) = authority(&url).ok_or_else(|| Error::invalid("the server", form))?;
+        let (uri, host) = authority(&url).ok_or_else(|| Error::invalid("the server", hint))?;
         if !matches!(scheme.as_str(), "https" | "http") || uri.query().is_some() {
-            return Err(Error::invalid("the server", form));
+            return Err(Error::invalid("the server", hint));
         }
         let is_tls = scheme == "https";
         Ok(Self { url, host, is_tls })
@@ -45,12 +45,12 @@ pub(crate) struct Broker {
 
 impl Broker {
     pub(crate) fn parse(text: &str) -> Result<Self> {
-        let form = "expected HOST:8883 or mqtts://HOST:8883; only TLS is supported";
-        let wrong = || Error::invalid("the MQTT address", form);
+        let hint = "expected HOST:8883 or mqtts://HOST:8883; only TLS is supported";
+        let invalid = || Error::invalid("the MQTT address", hint);
         let (scheme, rest) = split_scheme(text, "mqtts");
-        let (uri, host) = authority(&format!("{scheme}://{rest}")).ok_or_else(wrong)?;
+        let (uri, host) = authority(&format!("{scheme}://{rest}")).ok_or_else(invalid)?;
         if !matches!(scheme.as_str(), "mqtts" | "ssl" | "tls") || uri.path().len() > 1 {
-            return Err(wrong());
+            return Err(invalid());
         }
         let port = uri.port_u16().unwrap_or(MQTTS_PORT);
         Ok(Self { host, port })
@@ -66,39 +66,40 @@ impl Broker {
 }
 
 impl fmt::Display for Broker {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { host, port } = self;
         if host.contains(':') {
-            write!(to, "mqtts://[{host}]:{port}")
+            write!(f, "mqtts://[{host}]:{port}")
         } else {
-            write!(to, "mqtts://{host}:{port}")
+            write!(f, "mqtts://{host}:{port}")
         }
     }
 }
 
-fn split_scheme<'a>(text: &'a str, usual: &str) -> (String, &'a str) {
+fn split_scheme<'a>(text: &'a str, default_scheme: &str) -> (String, &'a str) {
     let text = text.trim();
-    let (scheme, rest) = text.split_once("://").unwrap_or((usual, text));
+    let (scheme, rest) = text.split_once("://").unwrap_or((default_scheme, text));
     (scheme.to_ascii_lowercase(), rest.trim_end_matches('/'))
 }
 
 /// Parses a URL and its host. Requires a host and a valid port, if any, and rejects user info.
 fn authority(url: &str) -> Option<(Uri, String)> {
     let uri: Uri = url.parse().ok()?;
-    let (all, host) = (uri.authority()?.as_str(), uri.host()?);
-    let is_good = !all.contains('@') && (all == host || uri.port_u16().is_some());
+    let authority = uri.authority()?.as_str();
+    let host = uri.host()?;
+    let is_valid = !authority.contains('@') && (authority == host || uri.port_u16().is_some());
     let host = host.trim_matches(['[', ']']).to_ascii_lowercase();
-    (is_good && !host.is_empty()).then_some((uri, host))
+    (is_valid && !host.is_empty()).then_some((uri, host))
 }
 
 /// Validates the name of a device, shadow or template. The name becomes a topic level and a path segment.
-pub(crate) fn check_name(what: &str, name: &str) -> Result<()> {
+pub(crate) fn check_name(label: &str, name: &str) -> Result<()> {
     let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b":_-".contains(&b);
     if (1..=128).contains(&name.len()) && name.bytes().all(is_allowed) {
         return Ok(());
     }
     let rule = "it must have 1 to 128 characters of a-z A-Z 0-9 : _ -";
-    Err(Error::invalid(format_args!("{what} {name:?}"), rule))
+    Err(Error::invalid(format_args!("{label} {name:?}"), rule))
 }
 
 #[cfg(test)]

@@ -11,22 +11,22 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    pub(crate) fn new(first: Duration, longest: Duration) -> Self {
+    pub(crate) fn new(initial: Duration, max: Duration) -> Self {
         // With a zero delay, retries would use a whole core.
-        let first = first.max(Duration::from_millis(10));
+        let initial = initial.max(Duration::from_millis(10));
         Self {
-            first,
-            longest: longest.max(first),
-            next: first,
+            first: initial,
+            longest: max.max(initial),
+            next: initial,
         }
     }
 
     /// Returns the next delay: the one that the server requested, plus 25% to 100% of an interval that doubles.
-    pub(crate) fn next_delay(&mut self, asked: Option<Duration>) -> Duration {
-        let span = self.next;
-        self.next = span.saturating_mul(2).min(self.longest);
-        let jittered = span / 1000 * rand::random_range(250..=1000_u32);
-        asked.unwrap_or_default().saturating_add(jittered)
+    pub(crate) fn next_delay(&mut self, retry_after: Option<Duration>) -> Duration {
+        let base = self.next;
+        self.next = base.saturating_mul(2).min(self.longest);
+        let jittered = base / 1000 * rand::random_range(250..=1000_u32);
+        retry_after.unwrap_or_default().saturating_add(jittered)
     }
 
     /// Resets the delay after a success.

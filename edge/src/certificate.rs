@@ -47,8 +47,8 @@ pub(crate) struct Chain {
 
 impl Chain {
     /// Parses a chain that starts with the device certificate.
-    pub(crate) fn from_certificates(all: Vec<Der>) -> Option<Self> {
-        let first = all.first()?.clone();
+    pub(crate) fn from_certificates(certificates: Vec<Der>) -> Option<Self> {
+        let first = certificates.first()?.clone();
         let (_, leaf) = x509_parser::parse_x509_certificate(&first).ok()?;
         let name = leaf.subject().iter_common_name().next();
         Some(Self {
@@ -56,7 +56,7 @@ impl Chain {
             public_key: leaf.public_key().subject_public_key.data.to_vec(),
             not_before: leaf.validity().not_before.timestamp() * 1000,
             not_after: leaf.validity().not_after.timestamp() * 1000,
-            all,
+            all: certificates,
         })
     }
 
@@ -73,7 +73,7 @@ impl Chain {
         let leaf = self.all.first().map(|leaf| digest(&SHA256, leaf));
         Identity {
             device_id: device.to_owned(),
-            fingerprint: leaf.map(|sum| hex(sum.as_ref())).unwrap_or_default(),
+            fingerprint: leaf.map(|hash| hex(hash.as_ref())).unwrap_or_default(),
             not_before: clock::to_system_time(self.not_before),
             not_after: clock::to_system_time(self.not_after),
             renew_at: clock::to_system_time(self.renew_at()),
@@ -83,12 +83,12 @@ impl Chain {
 
 /// Reads the certificates in a file. Fails if there are none.
 pub(crate) fn read(path: &Path) -> Result<Vec<Der>> {
-    let all = parse(&files::read_text(path)?);
-    if all.is_empty() {
+    let certificates = parse(&files::read_text(path)?);
+    if certificates.is_empty() {
         let reason = "it holds no certificate in PEM";
         return Err(Error::invalid(path.display(), reason));
     }
-    Ok(all)
+    Ok(certificates)
 }
 
 pub(crate) fn parse(text: &str) -> Vec<Der> {
@@ -96,19 +96,18 @@ pub(crate) fn parse(text: &str) -> Vec<Der> {
 }
 
 /// Writes the certificates without duplicates.
-pub(crate) fn write(path: &Path, all: &[Der]) -> Result<()> {
-    let numbered = all.iter().enumerate();
-    let firsts = numbered.filter(|(n, one)| !all.iter().take(*n).any(|other| other == *one));
-    let text: String = firsts.map(|(_, one)| pem(LABEL, one)).collect();
+pub(crate) fn write(path: &Path, certificates: &[Der]) -> Result<()> {
+    let numbered = certificates.iter().enumerate();
+    let unique =
+        numbered.filter(|(n, der)| !certificates.iter().take(*n).any(|other| other == *der));
+    let text: String = unique.map(|(_, der)| pem(LABEL, der)).collect();
     files::write(path, text.as_bytes(), PUBLIC)
 }
 
 /// Decodes the PEM blocks with this label. Accepts any line breaks.
 pub(crate) fn decode_pem(text: &str, label: &str) -> Vec<Vec<u8>> {
-    let (begin, end) = (
-        format!("-----BEGIN {label}-----"),
-        format!("-----END {label}-----"),
-    );
+    let begin = format!("-----BEGIN {label}-----");
+    let end = format!("-----END {label}-----");
     let blocks = text.split(&begin).skip(1);
     let blocks = blocks.filter_map(|rest| decode_base64(rest.split_once(&end)?.0));
     blocks.collect()

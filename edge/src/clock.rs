@@ -36,16 +36,17 @@ struct ClockState {
 
 impl ClockState {
     fn now(self, system: i64, uptime: i64) -> i64 {
-        if let Some((server, then)) = self.heard {
-            let server = server + (uptime - then);
-            let is_right = (server - system).abs() < TOLERANCE;
-            return if is_right { system } else { server };
+        if let Some((server, synced_uptime)) = self.heard {
+            let server = server + (uptime - synced_uptime);
+            let is_accurate = (server - system).abs() < TOLERANCE;
+            return if is_accurate { system } else { server };
         }
+
         // A device cannot connect after its certificate expires, so distrusting a later clock costs
         // nothing.
-        let (begin, end) = self.validity.unwrap_or((0, i64::MAX));
-        let floor = self.floor.max(begin);
-        if (floor..=end).contains(&system) {
+        let (not_before, not_after) = self.validity.unwrap_or((0, i64::MAX));
+        let floor = self.floor.max(not_before);
+        if (floor..=not_after).contains(&system) {
             system
         } else {
             floor
@@ -61,34 +62,41 @@ impl Clock {
 
     /// Returns the system time, unless it is earlier than the start of the device certificate's validity.
     pub(crate) fn credible_system(&self) -> Option<i64> {
-        let begin = self.0.lock().validity.map_or(0, |(begin, _)| begin);
-        Some(system()).filter(|now| *now >= begin)
+        let not_before = self
+            .0
+            .lock()
+            .validity
+            .map_or(0, |(not_before, _)| not_before);
+        Some(system()).filter(|now| *now >= not_before)
     }
 
     /// Records the server's time, which has a resolution of one second.
-    pub(crate) fn record_server_time(&self, server: i64) {
-        if (EARLIEST_VALID_TIME..EARLIEST_VALID_TIME * 100).contains(&server) {
-            self.0.lock().heard = Some((server + 500, uptime()));
+    pub(crate) fn record_server_time(&self, server_time: i64) {
+        if (EARLIEST_VALID_TIME..EARLIEST_VALID_TIME * 100).contains(&server_time) {
+            self.0.lock().heard = Some((server_time + 500, uptime()));
         }
     }
 
     /// Whether the server's time was received within the last day.
     pub(crate) fn is_fresh(&self) -> bool {
-        let heard = self.0.lock().heard;
-        heard.is_some_and(|(_, then)| uptime() - then < DAY)
+        let server_time = self.0.lock().heard;
+        server_time.is_some_and(|(_, synced_uptime)| uptime() - synced_uptime < DAY)
     }
 
     /// Returns the boot time by the server's clock, if known. Any process can add the uptime to get the current time.
     pub(crate) fn booted_at(&self) -> Option<i64> {
-        self.0.lock().heard.map(|(server, then)| server - then)
+        self.0
+            .lock()
+            .heard
+            .map(|(server, synced_uptime)| server - synced_uptime)
     }
 
     pub(crate) fn set_floor(&self, floor: i64) {
         self.0.lock().floor = floor;
     }
 
-    pub(crate) fn set_validity(&self, begin: i64, end: i64) {
-        self.0.lock().validity = Some((begin, end));
+    pub(crate) fn set_validity(&self, not_before: i64, not_after: i64) {
+        self.0.lock().validity = Some((not_before, not_after));
     }
 }
 
@@ -124,16 +132,16 @@ pub(crate) fn boot() -> i64 {
     *BOOT
 }
 
-pub(crate) fn millis(time: Duration) -> i64 {
-    i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
+pub(crate) fn millis(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 
 pub(crate) fn duration(millis: i64) -> Duration {
     Duration::from_millis(u64::try_from(millis).unwrap_or(0))
 }
 
-pub(crate) fn millis_of(moment: SystemTime) -> i64 {
-    millis(moment.duration_since(UNIX_EPOCH).unwrap_or_default())
+pub(crate) fn millis_of(time: SystemTime) -> i64 {
+    millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 pub(crate) fn to_system_time(millis: i64) -> SystemTime {
@@ -141,24 +149,27 @@ pub(crate) fn to_system_time(millis: i64) -> SystemTime {
 }
 
 pub(crate) fn rfc3339(millis: i64) -> String {
-    let moment = OffsetDateTime::from_unix_timestamp_nanos(i128::from(millis) * 1_000_000);
-    let text = moment.ok().and_then(|moment| moment.format(&Rfc3339).ok());
+    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(millis) * 1_000_000);
+    let text = time.ok().and_then(|time| time.format(&Rfc3339).ok());
     text.unwrap_or_else(|| "9999-12-31T23:59:59Z".to_owned())
 }
 
 /// Formats a time for display, in whole seconds.
-pub(crate) fn format_time(moment: SystemTime) -> String {
-    rfc3339(millis_of(moment) / 1000 * 1000)
+pub(crate) fn format_time(time: SystemTime) -> String {
+    rfc3339(millis_of(time) / 1000 * 1000)
 }
 
 /// Parses the date in an HTTP header.
 pub(crate) fn http_date(text: &str) -> Option<i64> {
-    let moment = OffsetDateTime::parse(text.trim(), &Rfc2822).ok()?;
-    Some(moment.unix_timestamp() * 1000)
+    let time = OffsetDateTime::parse(text.trim(), &Rfc2822).ok()?;
+    Some(time.unix_timestamp() * 1000)
 }
 
-pub(crate) fn serialize<S: Serializer>(moment: &SystemTime, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(&format_time(*moment))
+pub(crate) fn serialize<S: Serializer>(
+    time: &SystemTime,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&format_time(*time))
 }
 
 #[cfg(test)]

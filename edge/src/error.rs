@@ -158,9 +158,9 @@ impl Error {
         }
     }
 
-    pub(crate) fn invalid(what: impl Display, reason: impl Display) -> Self {
+    pub(crate) fn invalid(subject: impl Display, reason: impl Display) -> Self {
         Self::Invalid {
-            what: what.to_string(),
+            what: subject.to_string(),
             reason: reason.to_string(),
         }
     }
@@ -194,9 +194,9 @@ impl Error {
         }
     }
 
-    pub(crate) fn timeout(what: impl Display) -> Self {
-        let what = what.to_string();
-        Self::Timeout { what }
+    pub(crate) fn timeout(operation: impl Display) -> Self {
+        let operation = operation.to_string();
+        Self::Timeout { what: operation }
     }
 
     /// Returns the status if the server rejected the request.

@@ -24,9 +24,9 @@ pub(crate) fn parent(path: &Path) -> &Path {
 }
 
 /// Appends a suffix to a path.
-pub(crate) fn with_suffix(path: &Path, ending: &str) -> PathBuf {
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(ending);
+    name.push(suffix);
     name.into()
 }
 
@@ -36,8 +36,9 @@ pub(crate) fn create_folder(path: &Path) -> Result<()> {
         return Ok(());
     }
     create_folder(parent(path))?;
-    let made = DirBuilder::new().recursive(true).mode(0o755).create(path);
-    made.and_then(|()| inherit_owner(path))
+    let result = DirBuilder::new().recursive(true).mode(0o755).create(path);
+    result
+        .and_then(|()| inherit_owner(path))
         .map_err(|error| Error::file(path, error))?;
     sync_folder(path)
 }
@@ -70,20 +71,22 @@ pub(crate) fn lock(path: &Path) -> Result<Option<File>> {
 
 /// Replaces a file atomically: after a power failure, it has either the old or the new content.
 pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
-    let new = with_suffix(path, ".new");
-    remove_quietly(&new);
+    let temporary = with_suffix(path, ".new");
+    remove_quietly(&temporary);
+
     let mut options = OpenOptions::new();
     options.write(true).create_new(true).mode(mode);
-    let written = options.open(&new).and_then(|mut file| {
-        inherit_owner(&new)?;
+    let result = options.open(&temporary).and_then(|mut file| {
+        inherit_owner(&temporary)?;
         file.write_all(bytes)?;
         file.sync_all()
     });
-    if let Err(error) = written {
-        remove_quietly(&new);
+    if let Err(error) = result {
+        remove_quietly(&temporary);
         return Err(Error::file(path, error));
     }
-    rename(&new, path)
+
+    rename(&temporary, path)
 }
 
 pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
@@ -133,21 +136,21 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark.
 pub(crate) fn decode(bytes: Vec<u8>) -> Option<String> {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
         String::from_utf16(&units).ok()
     };
     match bytes.as_slice() {
-        [0xFF, 0xFE, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
         [0xEF, 0xBB, 0xBF, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
         _ => String::from_utf8(bytes).ok(),
     }
 }
 
 /// Makes a file's directory entry durable.
-pub(crate) fn sync_folder(of: &Path) -> Result<()> {
-    let folder = parent(of);
+pub(crate) fn sync_folder(path: &Path) -> Result<()> {
+    let folder = parent(path);
     let synced = File::open(folder).and_then(|folder| folder.sync_all());
     synced.map_err(|error| Error::file(folder, error))
 }
@@ -187,46 +190,48 @@ impl DiskReserve {
         // Some file systems do not report their size.
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         let free = if disk.f_blocks == 0 { u64::MAX } else { free };
-        let held = fs::metadata(&self.0).map_or(0, |file| file.len());
-        let missing = Self::BYTES.saturating_sub(held);
+        let reserved = fs::metadata(&self.0).map_or(0, |file| file.len());
+        let missing = Self::BYTES.saturating_sub(reserved);
         free >= bytes.saturating_add(missing) && (missing == 0 || self.fill().is_some())
     }
 
     /// Retries an operation that fails on a full disk, releasing more of the reserve each time. Then reclaims the unused space.
     pub(crate) fn retry_on_disk_full<T>(&self, mut work: impl FnMut() -> Result<T>) -> Result<T> {
-        let is_full = |done: &Result<T>| matches!(done, Err(Error::DiskFull { .. }));
-        let mut done = work();
-        if !is_full(&done) {
-            return done;
+        let is_full = |result: &Result<T>| matches!(result, Err(Error::DiskFull { .. }));
+        let mut result = work();
+        if !is_full(&result) {
+            return result;
         }
+
         for _ in 0..Self::BYTES / Self::SLICE {
             if self.release_slice().is_none() {
                 // Some file systems need free space to truncate a file.
                 drop(remove(&self.0));
             }
-            done = work();
-            if !is_full(&done) {
+            result = work();
+            if !is_full(&result) {
                 break;
             }
         }
+
         self.fill();
-        done
+        result
     }
 
     fn release_slice(&self) -> Option<()> {
-        let (file, held) = self.open_locked()?;
-        file.set_len(held.saturating_sub(Self::SLICE)).ok()?;
+        let (file, reserved) = self.open_locked()?;
+        file.set_len(reserved.saturating_sub(Self::SLICE)).ok()?;
         file.sync_all().ok()
     }
 
     /// Refills the reserve. On failure, keeps what it has written and returns `None`.
     fn fill(&self) -> Option<()> {
-        let (file, held) = self.open_locked()?;
-        let missing = usize::try_from(Self::BYTES.saturating_sub(held)).ok()?;
+        let (file, reserved) = self.open_locked()?;
+        let missing = usize::try_from(Self::BYTES.saturating_sub(reserved)).ok()?;
         // Use random bytes, because zeros take no space on a compressing file system.
-        let mut noise = vec![0_u8; missing];
-        rand::fill(noise.as_mut_slice());
-        let written = file.write_all_at(&noise, held);
+        let mut random_bytes = vec![0_u8; missing];
+        rand::fill(random_bytes.as_mut_slice());
+        let written = file.write_all_at(&random_bytes, reserved);
         file.sync_all().and(written).ok()
     }
 
@@ -234,7 +239,7 @@ impl DiskReserve {
     fn open_locked(&self) -> Option<(File, u64)> {
         let file = open(&self.0).ok()?;
         file.lock().ok()?;
-        let held = file.metadata().ok()?.len();
-        Some((file, held))
+        let reserved = file.metadata().ok()?.len();
+        Some((file, reserved))
     }
 }

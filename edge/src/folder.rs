@@ -102,8 +102,8 @@ impl ConnectionSettings {
         if let Some(version) = desired.get("version") {
             file.insert("config_version".to_owned(), version.clone());
         }
-        if let Ok(Value::Object(home)) = serde_json::to_value(self) {
-            file.extend(home);
+        if let Ok(Value::Object(settings)) = serde_json::to_value(self) {
+            file.extend(settings);
         }
         file
     }
@@ -151,21 +151,21 @@ impl Folder {
     }
 
     pub(crate) fn connection_settings(&self) -> Result<ConnectionSettings> {
-        let told = files::read_json::<ConnectionSettings>(&self.file(CONFIGURATION));
-        let is_whole = matches!(&told, Ok(Some(home)) if home.device_id.is_some());
-        if !is_whole && let Ok(Some(copy)) = files::read_json(&self.file(SETTINGS_BACKUP)) {
-            return Ok(copy);
+        let settings = files::read_json::<ConnectionSettings>(&self.file(CONFIGURATION));
+        let is_complete = matches!(&settings, Ok(Some(home)) if home.device_id.is_some());
+        if !is_complete && let Ok(Some(backup)) = files::read_json(&self.file(SETTINGS_BACKUP)) {
+            return Ok(backup);
         }
-        told.map(Option::unwrap_or_default)
+        settings.map(Option::unwrap_or_default)
     }
 
-    pub(crate) fn back_up_settings(&self, home: &ConnectionSettings) -> Result<()> {
+    pub(crate) fn back_up_settings(&self, settings: &ConnectionSettings) -> Result<()> {
         let path = self.file(SETTINGS_BACKUP);
-        if matches!(files::read_json::<ConnectionSettings>(&path), Ok(Some(copy)) if copy == *home)
+        if matches!(files::read_json::<ConnectionSettings>(&path), Ok(Some(copy)) if copy == *settings)
         {
             return Ok(());
         }
-        files::write_json(&path, home)
+        files::write_json(&path, settings)
     }
 
     /// Whether the configuration file has this content, ignoring the reserved fields.

@@ -56,8 +56,8 @@ pub struct Response {
 impl Response {
     /// Parses the body as JSON.
     pub fn json(&self) -> Result<Value> {
-        let wrong = |error| Error::protocol(format_args!("it is not JSON: {error}"));
-        serde_json::from_slice(&self.body).map_err(wrong)
+        let to_error = |error| Error::protocol(format_args!("it is not JSON: {error}"));
+        serde_json::from_slice(&self.body).map_err(to_error)
     }
 
     /// Returns the response if its status is 2xx, or else an error with the server's message.
@@ -65,13 +65,15 @@ impl Response {
         if (200..300).contains(&self.status) {
             return Ok(self);
         }
+
         let problem = self.json().unwrap_or_default();
-        let mut words = ["detail", "error", "title"].into_iter();
-        let words = words.find_map(|name| problem.get(name)?.as_str());
-        let reason = words.map_or_else(
+        let mut message = ["detail", "error", "title"].into_iter();
+        let message = message.find_map(|name| problem.get(name)?.as_str());
+        let reason = message.map_or_else(
             || sanitize_line(&String::from_utf8_lossy(&self.body)),
             sanitize_line,
         );
+
         Err(Error::Refused {
             status: self.status,
             reason,
@@ -111,6 +113,7 @@ impl Http {
             .timeout_per_read(Some(timeout))
             .timeout_per_write(Some(timeout))
             .build();
+
         let host = server.host.clone();
         let connector = ().chain(TcpConnector::default()).chain(Tls { tls, host });
         Self {
@@ -132,8 +135,8 @@ impl Http {
     }
 
     pub(crate) fn with_header(mut self, name: &'static str, value: &str) -> Result<Self> {
-        let wrong = |error| Error::invalid(format_args!("the header {name}"), error);
-        let mut value = HeaderValue::from_str(value).map_err(wrong)?;
+        let to_error = |error| Error::invalid(format_args!("the header {name}"), error);
+        let mut value = HeaderValue::from_str(value).map_err(to_error)?;
         value.set_sensitive(true);
         self.headers.push((name, value));
         Ok(self)
@@ -149,37 +152,43 @@ impl Http {
         if !path.starts_with('/') {
             return Err(Error::invalid("the path", "it must begin with a slash"));
         }
+
         let url = format!("{}{path}", self.server.url);
         let mut request = Request::builder().method(method).uri(url);
         for (name, value) in &self.headers {
             request = request.header(*name, value.clone());
         }
-        let wrong = |error| Error::invalid("the request", error);
-        let answer = match body {
-            None => self.agent.run(request.body(()).map_err(wrong)?),
-            Some((kind, bytes)) => {
-                let request = request.header(header::CONTENT_TYPE, kind);
-                let request = request.body(bytes).map_err(wrong)?;
+
+        let to_error = |error| Error::invalid("the request", error);
+        let response = match body {
+            None => self.agent.run(request.body(()).map_err(to_error)?),
+            Some((content_type, bytes)) => {
+                let request = request.header(header::CONTENT_TYPE, content_type);
+                let request = request.body(bytes).map_err(to_error)?;
                 // On a slow link, written data can stay in buffers for a long time.
-                let more = Duration::from_secs((bytes.len() / BYTES_PER_SECOND_MIN) as u64);
-                let patience = Some(self.timeout.saturating_add(more));
+                let upload_time = Duration::from_secs((bytes.len() / BYTES_PER_SECOND_MIN) as u64);
+                let read_timeout = Some(self.timeout.saturating_add(upload_time));
                 let request = self.agent.configure_request(request);
-                self.agent.run(request.timeout_per_read(patience).build())
+                self.agent
+                    .run(request.timeout_per_read(read_timeout).build())
             },
         };
-        let mut answer = answer.map_err(|error| self.failed(&error))?;
-        let text = |name| answer.headers().get(name)?.to_str().ok();
+        let mut response = response.map_err(|error| self.failed(&error))?;
+
+        let header_text = |name| response.headers().get(name)?.to_str().ok();
         // Without TLS, an on-path attacker could forge the date.
-        if let Some(now) = text(header::DATE).and_then(clock::http_date)
+        if let Some(now) = header_text(header::DATE).and_then(clock::http_date)
             && self.server.is_private()
         {
             self.clock.record_server_time(now);
         }
-        let retry_after = text(header::RETRY_AFTER).and_then(|text| self.parse_retry_after(text));
-        let body = answer.body_mut().with_config().limit(RESPONSE_BYTES_MAX);
+        let retry_after = header_text(header::RETRY_AFTER)
+            .and_then(|header_text| self.parse_retry_after(header_text));
+
+        let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX);
         let body = body.read_to_vec().map_err(|error| self.failed(&error))?;
         Ok(Response {
-            status: answer.status().as_u16(),
+            status: response.status().as_u16(),
             body,
             retry_after,
         })
@@ -226,12 +235,15 @@ impl<In: Transport> Connector<In> for Tls {
         if !details.needs_tls() {
             return Ok(Some(Either::A(plain)));
         }
+
         let name = ServerName::try_from(self.host.clone()).map_err(std::io::Error::other)?;
         let session = ClientConnection::new(Arc::clone(&self.tls), name);
         let mut session = session.map_err(std::io::Error::other)?;
+
         let mut socket = TransportAdapter::new(plain.boxed(), Arc::clone(&details.current_time));
         socket.set_timeout(details.timeout);
         session.complete_io(&mut socket)?;
+
         Ok(Some(Either::B(Secured {
             stream: StreamOwned::new(session, socket),
             buffers: LazyBuffers::new(BUFFER_BYTES, BUFFER_BYTES),
@@ -245,8 +257,8 @@ struct Secured {
 }
 
 impl std::fmt::Debug for Secured {
-    fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        to.write_str("Secured")
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Secured")
     }
 }
 

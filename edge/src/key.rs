@@ -45,23 +45,25 @@ impl Key {
                 .next()
                 .map(Zeroizing::new)
         };
-        let wrong = |reason| Error::invalid(path.display(), reason);
+        let invalid = |reason| Error::invalid(path.display(), reason);
+
         let key = if let Some(der) = block(ENCRYPTED) {
             Self::from_pkcs8(&decrypt(path, &der, secret)?, true)
         } else if let Some(der) = block(PLAIN) {
             Self::from_pkcs8(&der, false)
         } else if text.contains("Proc-Type:") {
             let help = "it is encrypted in OpenSSL's legacy format; convert it with `openssl pkcs8 -topk8`";
-            return Err(wrong(help));
+            return Err(invalid(help));
         } else if let Some(der) = block("EC PRIVATE KEY") {
-            let on = |curve| Self::from_pkcs8(&wrap(EC, Some(curve), &der), false);
-            on(P256).or_else(|| on(P384))
+            let with_curve = |curve| Self::from_pkcs8(&wrap(EC, Some(curve), &der), false);
+            with_curve(P256).or_else(|| with_curve(P384))
         } else if let Some(der) = block("RSA PRIVATE KEY") {
             Self::from_pkcs8(&wrap(RSA, None, &der), false)
         } else {
-            return Err(wrong("it holds no private key in PEM"));
+            return Err(invalid("it holds no private key in PEM"));
         };
-        key.ok_or_else(|| wrong("the key is not P-256, P-384, Ed25519 or RSA from 2,048 bits"))
+
+        key.ok_or_else(|| invalid("the key is not P-256, P-384, Ed25519 or RSA from 2,048 bits"))
     }
 
     /// Reads the device's own key. Encrypts it if there is a secret, and restricts its permissions.
@@ -70,8 +72,8 @@ impl Key {
         if secret.is_some() && !key.was_encrypted {
             key.write(path, secret)?;
         }
-        let failed = |error| Error::file(path, error);
-        if fs::metadata(path).map_err(failed)?.permissions().mode() & 0o077 != 0
+        let file_error = |error| Error::file(path, error);
+        if fs::metadata(path).map_err(file_error)?.permissions().mode() & 0o077 != 0
             && let Err(error) = fs::set_permissions(path, Permissions::from_mode(PRIVATE))
         {
             tracing::warn!(path = %path.display(), %error, "other users can read the private key: set its mode to 0600");
@@ -96,9 +98,9 @@ impl Key {
         let text = Zeroizing::new(match secret {
             None => pem(PLAIN, &self.pkcs8),
             Some(secret) => {
-                let sealed = encrypt(&self.pkcs8, &secret.reveal()?);
-                let sealed = sealed.map_err(|error| Error::invalid(path.display(), error))?;
-                pem(ENCRYPTED, sealed.as_bytes())
+                let encrypted = encrypt(&self.pkcs8, &secret.reveal()?);
+                let encrypted = encrypted.map_err(|error| Error::invalid(path.display(), error))?;
+                pem(ENCRYPTED, encrypted.as_bytes())
             },
         });
         files::write(path, text.as_bytes(), PRIVATE)
@@ -117,8 +119,8 @@ impl Key {
             .distinguished_name
             .push(DnType::CommonName, common_name);
         let pair = KeyPair::try_from(&PrivatePkcs8KeyDer::from(self.pkcs8.as_slice()));
-        let request = pair.and_then(|pair| params.serialize_request(&pair));
-        request.map_err(|error| Error::invalid("the CSR", error))
+        let csr = pair.and_then(|pair| params.serialize_request(&pair));
+        csr.map_err(|error| Error::invalid("the CSR", error))
     }
 
     /// Creates a CSR in PEM format.
@@ -168,10 +170,10 @@ fn decrypt(path: &Path, der: &[u8], secret: Option<&Secret>) -> Result<Zeroizing
     let path = path.display();
     let missing = || Error::passphrase(format_args!("{path} is encrypted, and none is given"));
     let passphrase = secret.ok_or_else(missing)?.reveal()?;
-    let sealed = EncryptedPrivateKeyInfoRef::try_from(der);
-    let sealed = sealed.map_err(|error| Error::invalid(&path, error))?;
-    let key = sealed.decrypt(&*passphrase);
+    let encrypted = EncryptedPrivateKeyInfoRef::try_from(der);
+    let encrypted = encrypted.map_err(|error| Error::invalid(&path, error))?;
+    let key = encrypted.decrypt(&*passphrase);
     let key =
-        key.map_err(|_wrong| Error::passphrase(format_args!("it does not decrypt {path}")))?;
+        key.map_err(|_error| Error::passphrase(format_args!("it does not decrypt {path}")))?;
     Ok(Zeroizing::new(key.as_bytes().to_vec()))
 }

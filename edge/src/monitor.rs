@@ -13,8 +13,8 @@ pub(crate) struct Monitor<T> {
 
 impl<T> Monitor<T> {
     /// Accesses the value without waking waiters.
-    pub(crate) fn with<R>(&self, look: impl FnOnce(&mut T) -> R) -> R {
-        look(&mut self.value.lock())
+    pub(crate) fn with<R>(&self, f: impl FnOnce(&mut T) -> R) -> R {
+        f(&mut self.value.lock())
     }
 
     /// Changes the value and wakes all waiters.
@@ -27,19 +27,20 @@ impl<T> Monitor<T> {
     /// Waits until `look` returns `Some`. `Duration::MAX` means no timeout.
     pub(crate) fn wait<R>(
         &self,
-        within: Duration,
-        mut look: impl FnMut(&mut T) -> Option<R>,
+        timeout: Duration,
+        mut check: impl FnMut(&mut T) -> Option<R>,
     ) -> Option<R> {
-        let deadline = Instant::now().checked_add(within);
+        let deadline = Instant::now().checked_add(timeout);
         let mut value = self.value.lock();
+
         loop {
-            if let Some(found) = look(&mut value) {
-                return Some(found);
+            if let Some(result) = check(&mut value) {
+                return Some(result);
             }
             match deadline {
                 None => self.changed.wait(&mut value),
-                Some(at) if self.changed.wait_until(&mut value, at).timed_out() => {
-                    return look(&mut value);
+                Some(instant) if self.changed.wait_until(&mut value, instant).timed_out() => {
+                    return check(&mut value);
                 },
                 Some(_) => {},
             }
@@ -52,6 +53,6 @@ impl<T> Monitor<T> {
     clippy::disallowed_methods,
     reason = "a plain thread has no runtime to block"
 )]
-pub(crate) fn sleep(time: Duration) {
-    std::thread::sleep(time);
+pub(crate) fn sleep(duration: Duration) {
+    std::thread::sleep(duration);
 }

@@ -88,7 +88,7 @@ impl MqttConnection {
         clock: &Arc<Clock>,
         client_id: &str,
         timeout: Duration,
-        inbox: Inbox,
+        on_message: Inbox,
     ) -> Result<Self> {
         let mut network = NetworkOptions::new();
         network.set_tcp_nodelay(true);
@@ -101,28 +101,31 @@ impl MqttConnection {
             .set_connection_timeout(timeout.as_secs().max(1))
             .set_max_packet_size(Some(INCOMING_BYTES_MAX))
             .set_outgoing_inflight_upper_limit(IN_FLIGHT);
-        let (client, events) = AsyncClient::new(options, IN_FLIGHT.into());
+        let (client, event_loop) = AsyncClient::new(options, IN_FLIGHT.into());
+
         let server = broker.to_string();
-        let failed =
+        let to_error =
             |error: std::io::Error| ConnectionFailure::from_error(&error).into_error(&server);
         let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_all().build().map_err(failed)?;
-        let line = Arc::new(ConnectionShared {
+        let runtime = runtime.enable_all().build().map_err(to_error)?;
+
+        let shared = Arc::new(ConnectionShared {
             clock: Arc::clone(clock),
             ..ConnectionShared::default()
         });
-        let theirs = Arc::clone(&line);
+        let thread_shared = Arc::clone(&shared);
         let serve = move || {
-            let end = runtime.block_on(theirs.serve(events, &inbox));
-            theirs.end(end);
+            let close_reason = runtime.block_on(thread_shared.serve(event_loop, &on_message));
+            thread_shared.end(close_reason);
             // Do not wait for a DNS lookup that may still be running.
             runtime.shutdown_background();
         };
         let thread = thread::Builder::new().name("umbel-mqtt".to_owned());
-        thread.spawn(serve).map_err(failed)?;
+        thread.spawn(serve).map_err(to_error)?;
+
         Ok(Self {
             client,
-            line,
+            line: shared,
             turn: Mutex::new(()),
             server,
             timeout,
@@ -142,27 +145,30 @@ impl MqttConnection {
     /// Waits until the connection closes, and returns the reason.
     pub(crate) fn wait_closed(&self) -> Error {
         loop {
-            if let Err(why) = self.wait::<()>(Duration::MAX, |_| None) {
-                return why;
+            if let Err(error) = self.wait::<()>(Duration::MAX, |_| None) {
+                return error;
             }
         }
     }
 
     /// Subscribes. Subscriptions that the policy denies are logged and skipped.
     pub(crate) fn subscribe(&self, filters: &[String]) -> Result<()> {
-        let filters = filters.iter().map(|one| Filter::new(one, QoS::AtLeastOnce));
+        let filters = filters
+            .iter()
+            .map(|filter| Filter::new(filter, QoS::AtLeastOnce));
         self.exchange(|| self.client.try_subscribe_many(filters).map_err(Box::new))
     }
 
     /// Publishes with QoS 1, and waits for the acknowledgment.
     pub(crate) fn publish(&self, topic: &str, payload: Vec<u8>) -> Result<()> {
-        let most = self.line.state.with(|state| state.packet_bytes_max);
+        let limit = self.line.state.with(|state| state.packet_bytes_max);
         let size = topic.len() + payload.len() + HEADER_BYTES;
-        if let Some(most) = most.filter(|most| size > *most) {
+        if let Some(limit) = limit.filter(|limit| size > *limit) {
             let reason =
-                format!("the message has {size} bytes, and the server accepts at most {most}");
+                format!("the message has {size} bytes, and the server accepts at most {limit}");
             return Err(Error::refused(413, &reason));
         }
+
         let qos = QoS::AtLeastOnce;
         self.exchange(|| {
             self.client
@@ -173,8 +179,8 @@ impl MqttConnection {
 
     /// Sends an AWS-style request. The response arrives on the subtopic `accepted` or `rejected`.
     pub(crate) fn request(&self, topic: &str, body: &Value) -> Result<Value> {
-        let answers = |word| format!("{topic}/{word}");
-        self.request_on(topic, body, answers)
+        let response_topic = |outcome| format!("{topic}/{outcome}");
+        self.request_on(topic, body, response_topic)
     }
 
     /// Sends a request. `answers` builds the response topics from `accepted` and `rejected`.
@@ -182,29 +188,31 @@ impl MqttConnection {
         &self,
         topic: &str,
         body: &Value,
-        answers: impl Fn(&'static str) -> String,
+        response_topic: impl Fn(&'static str) -> String,
     ) -> Result<Value> {
-        let number = self.line.state.with(|state| {
+        let id = self.line.state.with(|state| {
             state.waiters_made += 1;
             state.waiters.push(Waiter {
                 number: state.waiters_made,
-                accepted: answers("accepted"),
-                rejected: answers("rejected"),
+                accepted: response_topic("accepted"),
+                rejected: response_topic("rejected"),
                 token: client_token(body).cloned(),
                 answer: None,
             });
             state.waiters_made
         });
-        let answer = self.publish(topic, body.to_string().into_bytes());
-        let answer = answer.and_then(|()| {
+
+        let response = self.publish(topic, body.to_string().into_bytes());
+        let response = response.and_then(|()| {
             self.wait(self.timeout, |state| {
                 let mut waiters = state.waiters.iter_mut();
-                waiters.find(|one| one.number == number)?.answer.take()
+                waiters.find(|waiter| waiter.number == id)?.answer.take()
             })
         });
-        let forget = |state: &mut State| state.waiters.retain(|one| one.number != number);
-        self.line.state.with(forget);
-        answer
+
+        let remove_waiter = |state: &mut State| state.waiters.retain(|waiter| waiter.number != id);
+        self.line.state.with(remove_waiter);
+        response
     }
 
     /// Sends DISCONNECT if possible, and closes the connection.
@@ -217,31 +225,32 @@ impl MqttConnection {
     }
 
     fn exchange(&self, send: impl FnOnce() -> Result<(), Box<ClientError>>) -> Result<()> {
-        let _turn = self.turn.lock();
+        let _guard = self.turn.lock();
         self.line.state.with(|state| state.acknowledgement = None);
         if let Err(error) = send() {
             self.line
                 .end(ConnectionFailure::Unreachable(error.to_string()));
         }
-        let done = self.wait(self.timeout, |state| state.acknowledgement.take());
-        if matches!(done, Err(Error::Timeout { .. })) {
+
+        let result = self.wait(self.timeout, |state| state.acknowledgement.take());
+        if matches!(result, Err(Error::Timeout { .. })) {
             // A late acknowledgment would be mistaken for that of the next packet.
             let reason = "it does not acknowledge".to_owned();
             self.line.end(ConnectionFailure::Unreachable(reason));
         }
-        done
+        result
     }
 
     fn wait<T>(
         &self,
-        within: Duration,
-        mut look: impl FnMut(&mut State) -> Option<Result<T>>,
+        timeout: Duration,
+        mut check: impl FnMut(&mut State) -> Option<Result<T>>,
     ) -> Result<T> {
-        let found = self.line.state.wait(within, |state| {
-            look(state).or_else(|| Some(Err(state.end.clone()?.into_error(&self.server))))
+        let result = self.line.state.wait(timeout, |state| {
+            check(state).or_else(|| Some(Err(state.end.clone()?.into_error(&self.server))))
         });
-        let late = || Error::timeout(format_args!("an answer of {}", self.server));
-        found.ok_or_else(late)?
+        let timed_out = || Error::timeout(format_args!("an answer of {}", self.server));
+        result.ok_or_else(timed_out)?
     }
 }
 
@@ -253,33 +262,34 @@ impl Drop for MqttConnection {
 
 impl ConnectionShared {
     /// Closes the connection. Only the first reason is kept.
-    fn end(&self, why: ConnectionFailure) {
+    fn end(&self, reason: ConnectionFailure) {
         self.state.update(|state| {
-            state.end.get_or_insert(why);
+            state.end.get_or_insert(reason);
         });
         self.hang_up.notify_one();
     }
 
-    async fn serve(&self, mut events: EventLoop, inbox: &Inbox) -> ConnectionFailure {
+    async fn serve(&self, mut event_loop: EventLoop, on_message: &Inbox) -> ConnectionFailure {
         let mut is_open = false;
         loop {
             let event = tokio::select! {
-                event = Box::pin(events.poll()) => event,
+                event = Box::pin(event_loop.poll()) => event,
                 () = self.hang_up.notified() => return closed(),
             };
+
             match event {
                 Ok(Event::Incoming(packet)) => {
                     is_open = true;
-                    self.handle_packet(packet, inbox);
+                    self.handle_packet(packet, on_message);
                 },
                 Ok(Event::Outgoing(Outgoing::Disconnect)) => return closed(),
                 Ok(Event::Outgoing(_)) => {},
                 Err(error) => {
                     // Process the packets received before the error. They may explain it, for
                     // example with a rejection.
-                    for event in events.state.events.drain(..) {
+                    for event in event_loop.state.events.drain(..) {
                         if let Event::Incoming(packet) = event {
-                            self.handle_packet(packet, inbox);
+                            self.handle_packet(packet, on_message);
                         }
                     }
                     return failure(&error, is_open);
@@ -292,39 +302,44 @@ impl ConnectionShared {
         clippy::wildcard_enum_match_arm,
         reason = "rumqttc deals with the other packets"
     )]
-    fn handle_packet(&self, packet: Packet, inbox: &Inbox) {
+    fn handle_packet(&self, packet: Packet, on_message: &Inbox) {
         match packet {
-            Packet::ConnAck(told) => {
-                let (most, id) = told
+            Packet::ConnAck(ack) => {
+                let (packet_bytes_max, id) = ack
                     .properties
-                    .map(|told| (told.max_packet_size, told.assigned_client_identifier))
+                    .map(|ack| (ack.max_packet_size, ack.assigned_client_identifier))
                     .unwrap_or_default();
-                let most = most.and_then(|most| usize::try_from(most).ok());
-                let most = Some(most.unwrap_or(usize::MAX));
-                self.state
-                    .update(|state| (state.packet_bytes_max, state.assigned_id) = (most, id));
+                let packet_bytes_max = packet_bytes_max
+                    .and_then(|packet_bytes_max| usize::try_from(packet_bytes_max).ok());
+                let packet_bytes_max = Some(packet_bytes_max.unwrap_or(usize::MAX));
+                self.state.update(|state| {
+                    (state.packet_bytes_max, state.assigned_id) = (packet_bytes_max, id)
+                });
             },
-            Packet::PubAck(told) => {
-                let verdict = Some(check_puback(&told));
-                self.state.update(|state| state.acknowledgement = verdict);
+            Packet::PubAck(ack) => {
+                let result = Some(check_puback(&ack));
+                self.state.update(|state| state.acknowledgement = result);
             },
-            Packet::SubAck(told) => {
-                let codes = told.return_codes.iter();
-                let refused = codes.filter(|code| !matches!(code, SubscribeReasonCode::Success(_)));
-                let refused = refused.count();
-                if refused > 0 {
-                    tracing::warn!(refused, "the device's policy denies some subscriptions");
+            Packet::SubAck(ack) => {
+                let codes = ack.return_codes.iter();
+                let denied = codes.filter(|code| !matches!(code, SubscribeReasonCode::Success(_)));
+                let denied = denied.count();
+                if denied > 0 {
+                    tracing::warn!(
+                        refused = denied,
+                        "the device's policy denies some subscriptions"
+                    );
                 }
                 self.state
                     .update(|state| state.acknowledgement = Some(Ok(())));
             },
             Packet::Publish(message) => {
                 let topic = String::from_utf8_lossy(&message.topic);
-                let answer = |state: &mut State| {
+                let complete = |state: &mut State| {
                     state.complete_request(&topic, &message.payload, &self.clock)
                 };
-                if !self.state.update(answer) {
-                    inbox(&topic, &message.payload);
+                if !self.state.update(complete) {
+                    on_message(&topic, &message.payload);
                 }
             },
             _ => {},
@@ -342,19 +357,24 @@ impl State {
     fn complete_request(&mut self, topic: &str, payload: &[u8], clock: &Clock) -> bool {
         let waiters = self.waiters.iter_mut();
         let mut waiters = waiters
-            .filter(|one| one.answer.is_none() && (one.accepted == topic || one.rejected == topic))
+            .filter(|waiter| {
+                waiter.answer.is_none() && (waiter.accepted == topic || waiter.rejected == topic)
+            })
             .peekable();
         if waiters.peek().is_none() {
             return false;
         }
+
         let body: Value = serde_json::from_slice(payload).unwrap_or_default();
         let token = client_token(&body);
         // The server rejects an oversized request without parsing it, so the response has no client
         // token.
-        let is_unread = token.is_none() && body.get("code").is_some_and(|code| code == 413);
-        let Some(waiter) = waiters.find(|one| is_unread || one.token.as_ref() == token) else {
+        let is_oversized = token.is_none() && body.get("code").is_some_and(|code| code == 413);
+        let Some(waiter) = waiters.find(|waiter| is_oversized || waiter.token.as_ref() == token)
+        else {
             return false;
         };
+
         if let Some(seconds) = body.get("timestamp").and_then(Value::as_i64) {
             clock.record_server_time(seconds.saturating_mul(1000));
         }
@@ -371,8 +391,8 @@ fn closed() -> ConnectionFailure {
     ConnectionFailure::Unreachable("this device has closed the connection".to_owned())
 }
 
-fn check_puback(told: &PubAck) -> Result<()> {
-    let status = match told.reason {
+fn check_puback(ack: &PubAck) -> Result<()> {
+    let status = match ack.reason {
         PubAckReason::Success | PubAckReason::NoMatchingSubscribers => return Ok(()),
         PubAckReason::NotAuthorized => 403,
         PubAckReason::TopicNameInvalid | PubAckReason::PayloadFormatInvalid => 400,
@@ -381,17 +401,19 @@ fn check_puback(told: &PubAck) -> Result<()> {
         | PubAckReason::ImplementationSpecificError
         | PubAckReason::PacketIdentifierInUse => 503,
     };
-    let words = told.properties.as_ref();
-    let words = words.and_then(|told| told.reason_string.clone());
-    let words = words.unwrap_or_else(|| format!("{:?}", told.reason));
-    Err(Error::refused(status, &words))
+
+    let reason = ack.properties.as_ref();
+    let reason = reason.and_then(|ack| ack.reason_string.clone());
+    let reason = reason.unwrap_or_else(|| format!("{:?}", ack.reason));
+    Err(Error::refused(status, &reason))
 }
 
 /// Parses an error response. Shadows, jobs, commands and provisioning use different field names.
 fn rejection(body: &Value) -> Error {
     let text = |names: &[&str]| names.iter().find_map(|name| body.get(name)?.as_str());
-    let mut numbers = ["code", "statusCode"].into_iter();
-    let number = numbers.find_map(|name| u16::try_from(body.get(name)?.as_u64()?).ok());
+    let mut status_fields = ["code", "statusCode"].into_iter();
+    let number = status_fields.find_map(|name| u16::try_from(body.get(name)?.as_u64()?).ok());
+
     let code = text(&["code", "errorCode", "error", "o"]);
     let status = number.unwrap_or(match code {
         Some("InternalError" | "DataConflict") => 503,
@@ -400,8 +422,9 @@ fn rejection(body: &Value) -> Error {
         Some("InvalidStateTransition" | "TerminalStateReached" | "VersionMismatch") => 409,
         _ => 400,
     });
-    let words = text(&["message", "errorMessage", "m"]).or(code);
-    Error::refused(status, words.unwrap_or("no reason is given"))
+
+    let message = text(&["message", "errorMessage", "m"]).or(code);
+    Error::refused(status, message.unwrap_or("no reason is given"))
 }
 
 #[expect(
@@ -410,6 +433,7 @@ fn rejection(body: &Value) -> Error {
 )]
 fn failure(error: &ConnectionError, was_open: bool) -> ConnectionFailure {
     use ConnectReturnCode::{BadClientId, Banned, ClientIdentifierNotValid, NotAuthorized};
+
     let unreachable = |reason: &str| ConnectionFailure::Unreachable(reason.to_owned());
     let failure = match error {
         ConnectionError::ConnectionRefused(
@@ -429,13 +453,13 @@ fn failure(error: &ConnectionError, was_open: bool) -> ConnectionFailure {
             reason_code,
             reason_string,
         }) => {
-            let words = sanitize_line(reason_string.as_deref().unwrap_or_default());
+            let detail = sanitize_line(reason_string.as_deref().unwrap_or_default());
             return match reason_code {
                 DisconnectReasonCode::SessionTakenOver => {
                     unreachable("another client has connected with this device's id")
                 },
                 code => {
-                    unreachable(format!("it ended the connection: {code:?} {words}").trim_end())
+                    unreachable(format!("it ended the connection: {code:?} {detail}").trim_end())
                 },
             };
         },
@@ -445,6 +469,7 @@ fn failure(error: &ConnectionError, was_open: bool) -> ConnectionFailure {
         ConnectionError::MqttState(_) => ConnectionFailure::from_error(error),
         other => return ConnectionFailure::from_error(other),
     };
+
     match failure {
         // As on AWS, a certificate that is pending activation gets a closed connection without a
         // CONNACK.

@@ -69,6 +69,7 @@ impl Secret {
                 read(&Path::new(&folder).join(name))?
             },
         };
+
         if bytes.is_empty() {
             return Err(Error::passphrase("it is empty"));
         }
@@ -77,14 +78,14 @@ impl Secret {
 }
 
 impl fmt::Debug for Secret {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.write_str("Secret(..)")
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(..)")
     }
 }
 
 fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>> {
-    let failed = |error| Error::passphrase(format_args!("{}: {error}", path.display()));
-    fs::read(path).map(strip_newline).map_err(failed)
+    let to_error = |error| Error::passphrase(format_args!("{}: {error}", path.display()));
+    fs::read(path).map(strip_newline).map_err(to_error)
 }
 
 fn run_command(program: &OsString, arguments: &[OsString]) -> Result<Zeroizing<Vec<u8>>> {
@@ -94,8 +95,12 @@ fn run_command(program: &OsString, arguments: &[OsString]) -> Result<Zeroizing<V
     let output = output.map_err(|error| Error::passphrase(format_args!("{name}: {error}")))?;
     let secret = strip_newline(output.stdout);
     if !output.status.success() {
-        let (status, said) = (output.status, String::from_utf8_lossy(&output.stderr));
-        let reason = format!("the command ended with {status}: {}", sanitize_line(&said));
+        let status = output.status;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let reason = format!(
+            "the command ended with {status}: {}",
+            sanitize_line(&stderr)
+        );
         return Err(Error::passphrase(reason));
     }
     Ok(secret)

@@ -103,13 +103,13 @@ impl LiveStatus {
     }
 
     /// Ignores small fluctuations, because each change causes a write.
-    pub(crate) fn set_booted_at(&mut self, at: Option<i64>) {
+    pub(crate) fn set_booted_at(&mut self, booted_at: Option<i64>) {
         if self
             .booted_at
-            .zip(at)
-            .is_none_or(|(was, is)| (was - is).abs() > 5000)
+            .zip(booted_at)
+            .is_none_or(|(old, new)| (old - new).abs() > 5000)
         {
-            self.booted_at = at;
+            self.booted_at = booted_at;
         }
     }
 
@@ -139,10 +139,11 @@ impl LiveStatus {
             Err(TryLockError::WouldBlock) => {},
             Err(TryLockError::Error(error)) => return Err(Error::file(path, error)),
         }
+
         // Retry, because the file may be partially written.
         for _ in 0..10 {
-            if let Ok(live) = files::read_json(path) {
-                return Ok(live);
+            if let Ok(status) = files::read_json(path) {
+                return Ok(status);
             }
             sleep(Duration::from_millis(20));
         }
@@ -155,13 +156,17 @@ impl Status {
     pub fn read(dir: impl AsRef<Path>) -> Result<Self> {
         let folder = Folder::new(dir.as_ref());
         let live = LiveStatus::read(&folder.file(folder::CLIENT))?;
-        let (certificate, queue) = (folder.file(folder::CERTIFICATE), folder.file(folder::QUEUE));
+
+        let certificate = folder.file(folder::CERTIFICATE);
+        let queue = folder.file(folder::QUEUE);
         let chain = files::exists(&certificate)?.then(|| Chain::read(&certificate));
         let queue = files::exists(&queue)?.then(|| Queue::open(&queue));
-        let (chain, queue) = (chain.transpose()?, queue.transpose()?);
+        let chain = chain.transpose()?;
+        let queue = queue.transpose()?;
         if chain.is_none() && queue.is_none() {
             return Err(folder.not_provisioned("it has no certificate"));
         }
+
         let device = folder.connection_settings()?.device_id;
         let device = device.or_else(|| chain.as_ref()?.common_name.clone());
         let identity = chain.map(|chain| chain.identity(device.as_deref().unwrap_or_default()));
@@ -176,17 +181,18 @@ impl Status {
     ) -> Result<Self> {
         let is_running = live.is_some();
         let live = live.unwrap_or_default();
-        let since = live.since_uptime.map(|since| clock::uptime() - since);
+        let elapsed = live.since_uptime.map(|elapsed| clock::uptime() - elapsed);
         let offset = live
             .booted_at
-            .map(|at| clock::system() - (at + clock::uptime()));
+            .map(|booted_at| clock::system() - (booted_at + clock::uptime()));
         let offset = offset.filter(|offset| offset.abs() >= clock::TOLERANCE);
+
         Ok(Self {
             device_id,
             is_running,
             is_connected: live.is_connected,
             server: live.server,
-            since_seconds: since.map(|since| clock::duration(since).as_secs()),
+            since_seconds: elapsed.map(|elapsed| clock::duration(elapsed).as_secs()),
             connection_error: live.connection_error,
             delivery_error: live.events_error.or(live.messages_error),
             renewal_error: live.renewal_error,
@@ -202,30 +208,32 @@ impl Status {
         let ConfigurationStatus {
             failed, failure, ..
         } = &self.configuration;
-        let dead = self.queue.dead_letters;
-        let ended = self
+        let dead_letters = self.queue.dead_letters;
+        let expired = self
             .certificate
             .as_ref()
-            .filter(|one| self.millis_until_expiry(one) < 0);
-        let all = [
+            .filter(|certificate| self.millis_until_expiry(certificate) < 0);
+
+        let problems = [
             (!self.is_connected).then(|| self.connection()),
             self.delivery_error
                 .as_ref()
-                .map(|why| format!("the queue is blocked: {why}")),
+                .map(|error| format!("the queue is blocked: {error}")),
             self.queue
                 .is_disk_full
                 .then(|| "the disk is full: nothing more is queued".to_owned()),
-            (dead > 0).then(|| format!("dead letters: {dead}; see `umbel-edge dead-letters`")),
+            (dead_letters > 0)
+                .then(|| format!("dead letters: {dead_letters}; see `umbel-edge dead-letters`")),
             self.renewal_error
                 .as_ref()
-                .map(|why| format!("the certificate is not renewed: {why}")),
-            ended.map(|_| "the certificate has expired, or the clock is wrong".to_owned()),
+                .map(|error| format!("the certificate is not renewed: {error}")),
+            expired.map(|_| "the certificate has expired, or the clock is wrong".to_owned()),
             failed
                 .as_ref()
                 .zip(failure.as_ref())
-                .map(|(version, why)| format!("configuration {version} has failed: {why}")),
+                .map(|(version, error)| format!("configuration {version} has failed: {error}")),
         ];
-        all.into_iter().flatten().collect()
+        problems.into_iter().flatten().collect()
     }
 
     /// Returns the milliseconds until a certificate expires.
@@ -243,7 +251,7 @@ impl Status {
         match &self.connection_error {
             _ if !self.is_running => "not connected: no client runs (`umbel-edge run`)".to_owned(),
             _ if self.is_connected => format!("connected to {server}{since}"),
-            Some(why) => format!("not connected{since}: {why}"),
+            Some(error) => format!("not connected{since}: {error}"),
             None => format!("not connected yet to {server}"),
         }
     }
@@ -255,6 +263,7 @@ impl Status {
             failed,
             ..
         } = &self.configuration;
+
         let confirmed = confirmed.as_deref().unwrap_or("none confirmed");
         match (on_trial, failed) {
             (_, Some(version)) => format!("{confirmed}; rolled back from {version}"),
@@ -265,16 +274,19 @@ impl Status {
 }
 
 impl fmt::Display for Status {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut row = |name: &str, text: &str| writeln!(to, "{name:<14} {}", sanitize_line(text));
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut row = |name: &str, text: &str| writeln!(f, "{name:<14} {}", sanitize_line(text));
         row(
             "device",
             self.device_id.as_deref().unwrap_or("not provisioned"),
         )?;
         row("connection", &self.connection())?;
+
         let queue = &self.queue;
         let waiting = queue.oldest_age_seconds.map(|age| {
-            let (items, size, age) = (queue.items, queue.bytes.div_ceil(1024), span(age));
+            let items = queue.items;
+            let size = queue.bytes.div_ceil(1024);
+            let age = span(age);
             format!("{items} waiting ({size} KiB), the oldest for {age}")
         });
         let waiting = waiting.as_deref().unwrap_or("empty");
@@ -282,6 +294,7 @@ impl fmt::Display for Status {
             "queue",
             &format!("{waiting}; {} delivered", queue.delivered),
         )?;
+
         let losses = [
             (queue.dropped_full, "dropped for newer ones"),
             (queue.dropped_old, "dropped for their age"),
@@ -290,28 +303,29 @@ impl fmt::Display for Status {
             (queue.dropped_damaged, "lost with a damaged file"),
             (queue.repairs, "repair(s) of the file"),
         ];
-        for (count, what) in losses.into_iter().filter(|(count, _)| *count > 0) {
-            row("", &format!("{count} {what}"))?;
+        for (count, label) in losses.into_iter().filter(|(count, _)| *count > 0) {
+            row("", &format!("{count} {label}"))?;
         }
+
         if let Some(certificate) = &self.certificate {
-            let (end, renewal) = (
-                format_time(certificate.not_after),
-                format_time(certificate.renew_at),
-            );
+            let expiry = format_time(certificate.not_after);
+            let renewal = format_time(certificate.renew_at);
             let days = self.millis_until_expiry(certificate).max(0) / DAY;
             row(
                 "certificate",
-                &format!("expires {end} (in {days} days), renewed from {renewal}"),
+                &format!("expires {expiry} (in {days} days), renewed from {renewal}"),
             )?;
         }
+
         row("configuration", &self.configuration_line())?;
         if let Some(offset) = self.clock_offset_seconds {
-            let way = if offset > 0 { "ahead of" } else { "behind" };
+            let direction = if offset > 0 { "ahead of" } else { "behind" };
             row(
                 "clock",
-                &format!("{} {way} the server's", span(offset.unsigned_abs())),
+                &format!("{} {direction} the server's", span(offset.unsigned_abs())),
             )?;
         }
+
         // Skip the first problem, which repeats the connection status.
         let mut problems = self
             .problems()

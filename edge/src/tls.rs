@@ -43,7 +43,7 @@ impl Trust {
     pub(crate) fn config(
         &self,
         clock: &Arc<Clock>,
-        shown: Option<(&Chain, &Key)>,
+        identity: Option<(&Chain, &Key)>,
     ) -> Result<Arc<ClientConfig>> {
         let provider = provider();
         let mut roots = RootCertStore::empty();
@@ -51,22 +51,24 @@ impl Trust {
         if self.has_system {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
+
         let verifier = Verifier {
             roots: (!self.is_blind).then_some(roots),
             algorithms: provider.signature_verification_algorithms,
             clock: Arc::clone(clock),
         };
-        let unfit = |error| Error::invalid("the certificate and its key", error);
+
+        let invalid = |error| Error::invalid("the certificate and its key", error);
         let builder = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(&[&TLS13, &TLS12])
-            .map_err(unfit)?
+            .map_err(invalid)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
-        Ok(Arc::new(match shown {
+        Ok(Arc::new(match identity {
             None => builder.with_no_client_auth(),
             Some((chain, key)) => builder
                 .with_client_auth_cert(chain.all.clone(), key.for_tls())
-                .map_err(unfit)?,
+                .map_err(invalid)?,
         }))
     }
 }
@@ -114,30 +116,33 @@ impl ServerCertVerifier for Verifier {
         let Some(roots) = &self.roots else {
             return Ok(ServerCertVerified::assertion());
         };
+
         let leaf = ParsedCertificate::try_from(leaf)?;
-        let all = self.algorithms.all;
-        let at = |time| {
-            verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, time, all)
+        let algorithms = self.algorithms.all;
+        let verify_at = |time| {
+            verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, time, algorithms)
         };
+
         // A CA-signed certificate that is not yet valid means that our clock is behind. Retry at
         // its `not_before`.
-        let from = |millis| {
-            let mut verdict = at(UnixTime::since_unix_epoch(clock::duration(millis)));
+        let verify_from = |millis| {
+            let mut result = verify_at(UnixTime::since_unix_epoch(clock::duration(millis)));
             for _ in 0..CHAIN_MAX {
-                let Err(rustls::Error::InvalidCertificate(wrong)) = &verdict else {
+                let Err(rustls::Error::InvalidCertificate(cause)) = &result else {
                     break;
                 };
-                let CertificateError::NotValidYetContext { not_before, .. } = wrong else {
+                let CertificateError::NotValidYetContext { not_before, .. } = cause else {
                     break;
                 };
-                verdict = at(*not_before);
+                result = verify_at(*not_before);
             }
-            verdict
+            result
         };
+
         // Fall back to the system clock, so that a server whose clock was temporarily ahead is not
         // distrusted forever.
-        from(self.clock.now())
-            .or_else(|error| self.clock.credible_system().map_or(Err(error), from))?;
+        verify_from(self.clock.now())
+            .or_else(|error| self.clock.credible_system().map_or(Err(error), verify_from))?;
         verify_server_name(&leaf, name)?;
         Ok(ServerCertVerified::assertion())
     }
@@ -215,17 +220,18 @@ impl ConnectionFailure {
                 other => format!("the TLS handshake ended with the alert {other:?}"),
             });
         }
-        let rustls::Error::InvalidCertificate(wrong) = error else {
+
+        let rustls::Error::InvalidCertificate(cause) = error else {
             return Self::Unreachable(format!("{error}; is this a port with TLS?"));
         };
-        Self::Untrusted(match wrong {
+        Self::Untrusted(match cause {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
                 "its certificate is not signed by a CA that this device trusts; specify the right CA (--ca, with `provision --again` if it is provisioned)".to_owned()
             },
             CertificateError::ExpiredContext { not_after, .. } => {
-                let end = i64::try_from(not_after.as_secs()).unwrap_or_default() * 1000;
+                let expiry = i64::try_from(not_after.as_secs()).unwrap_or_default() * 1000;
                 let now = clock::format_time(clock::to_system_time(clock::system()));
-                format!("its certificate expires {}, and this device's clock shows {now}", clock::rfc3339(end))
+                format!("its certificate expires {}, and this device's clock shows {now}", clock::rfc3339(expiry))
             },
             other => sanitize_line(&other.to_string()),
         })

@@ -13,23 +13,26 @@ use crate::{Client, ClientBuilder, Error, Limits, Overflow, Result, folder::Fold
 
 const HEALTHY_FOR: Duration = Duration::from_secs(10);
 
-pub(super) fn run(dir: &Path, asked: &RunArgs) -> Result<()> {
+pub(super) fn run(dir: &Path, args: &RunArgs) -> Result<()> {
     let folder = Folder::new(dir);
     log::to_terminal_and_file(&folder);
-    let failed = |error| Error::file(Path::new("signals"), error);
+
+    let signal_error = |error| Error::file(Path::new("signals"), error);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_io().build().map_err(failed)?;
+    let runtime = runtime.enable_io().build().map_err(signal_error)?;
     let (mut terminate, mut interrupt) = {
-        let _inside = runtime.enter();
-        let listen = |kind| signal(kind).map_err(failed);
+        let _guard = runtime.enter();
+        let listen = |kind| signal(kind).map_err(signal_error);
         (
             listen(SignalKind::terminate())?,
             listen(SignalKind::interrupt())?,
         )
     };
-    let client = with_hooks(builder(dir, asked), &folder, &asked.hooks).start()?;
+
+    let client = with_hooks(builder(dir, args), &folder, &args.hooks).start()?;
     let version = env!("CARGO_PKG_VERSION");
     tracing::info!(device = client.device_id(), version, "started");
+
     runtime.block_on(async {
         tokio::select! {
             _ = terminate.recv() => {},
@@ -41,61 +44,69 @@ pub(super) fn run(dir: &Path, asked: &RunArgs) -> Result<()> {
     Ok(())
 }
 
-fn builder(dir: &Path, asked: &RunArgs) -> ClientBuilder {
+fn builder(dir: &Path, args: &RunArgs) -> ClientBuilder {
     let limits = Limits {
-        max_bytes: asked.queue.size,
-        max_age: Some(asked.queue.age),
-        overflow: match asked.queue.overflow {
+        max_bytes: args.queue.size,
+        max_age: Some(args.queue.age),
+        overflow: match args.queue.overflow {
             WhenFull::DropOldest => Overflow::DropOldest,
             WhenFull::RefuseNew => Overflow::RefuseNew,
         },
         ..Limits::default()
     };
+
     let mut builder = Client::builder(dir)
         .limits(limits)
         .backoff(
-            Duration::from_secs(1).min(asked.backoff_max),
-            asked.backoff_max,
+            Duration::from_secs(1).min(args.backoff_max),
+            args.backoff_max,
         )
-        .configuration_shadow(&asked.config_shadow);
-    if let Some(url) = &asked.place.server {
+        .configuration_shadow(&args.config_shadow);
+
+    if let Some(url) = &args.place.server {
         builder = builder.server(url);
     }
-    if let Some(address) = &asked.place.mqtt {
+    if let Some(address) = &args.place.mqtt {
         builder = builder.mqtt(address);
     }
-    if let Some(file) = &asked.place.ca {
+    if let Some(file) = &args.place.ca {
         builder = builder.ca(file);
     }
-    if let Some(secret) = asked.passphrase.secret() {
+    if let Some(secret) = args.passphrase.secret() {
         builder = builder.secret(secret);
     }
-    if asked.without_mqtt {
+    if args.without_mqtt {
         builder = builder.without_mqtt();
     }
+
     builder
 }
 
 fn with_hooks(builder: ClientBuilder, folder: &Folder, hooks: &Hooks) -> ClientBuilder {
-    let hook = |line: Option<&str>, timeout| Hook::new(line?, folder, timeout);
-    let deadline = hooks.confirm_within;
+    let hook = |command_line: Option<&str>, timeout| Hook::new(command_line?, folder, timeout);
+    let confirm_timeout = hooks.confirm_within;
     let healthy_for = hooks
         .healthy_for
-        .unwrap_or_else(|| HEALTHY_FOR.min(deadline / 4));
-    let mut builder = builder.confirm_within(deadline).healthy_for(healthy_for);
+        .unwrap_or_else(|| HEALTHY_FOR.min(confirm_timeout / 4));
+    let mut builder = builder
+        .confirm_within(confirm_timeout)
+        .healthy_for(healthy_for);
+
     // Kill a hanging hook before the client's timeout, so that it cannot overlap the rollback hook.
-    if let Some(hook) = hook(hooks.on_config.as_deref(), deadline / 10 * 9) {
+    if let Some(hook) = hook(hooks.on_config.as_deref(), confirm_timeout / 10 * 9) {
         builder = builder.on_configuration(move |configuration| hook.apply(configuration));
     }
-    if let Some(hook) = hook(hooks.health_check.as_deref(), deadline / 2) {
+    if let Some(hook) = hook(hooks.health_check.as_deref(), confirm_timeout / 2) {
         builder = builder.health_check(move || hook.check());
     }
+
     if let Some(hook) = hook(hooks.on_command.as_deref(), hooks.timeout) {
         builder = builder.on_command(move |command| hook.execute(command));
     }
     if let Some(hook) = hook(hooks.on_job.as_deref(), hooks.timeout) {
         builder = builder.on_job(move |job| hook.execute(job));
     }
+
     if let Some((version, install)) = hook(hooks.firmware_version.as_deref(), hooks.timeout)
         .zip(hook(hooks.on_firmware.as_deref(), hooks.timeout))
     {
@@ -104,6 +115,7 @@ fn with_hooks(builder: ClientBuilder, folder: &Folder, hooks: &Hooks) -> ClientB
             move |firmware| install.install(firmware),
         );
     }
+
     if let Some(hook) = hook(hooks.on_interrupted.as_deref(), hooks.timeout) {
         builder = builder.on_interrupted(move |execution| hook.execute(execution));
     }

@@ -136,10 +136,10 @@ pub(super) struct Passphrase {
 
 impl Passphrase {
     pub(super) fn secret(&self) -> Option<Secret> {
-        let printed = |command: &String| Secret::command("/bin/sh", ["-c", command]);
+        let from_command = |command: &String| Secret::command("/bin/sh", ["-c", command]);
         let secret = self.file.as_ref().map(Secret::file);
         secret
-            .or_else(|| self.printer.as_ref().map(printed))
+            .or_else(|| self.printer.as_ref().map(from_command))
             .or_else(|| self.credential.as_deref().map(Secret::systemd_credential))
             .or_else(|| {
                 Some(Secret::passphrase(
@@ -325,6 +325,7 @@ fn size(text: &str) -> Result<u64, &'static str> {
         ("m", 1 << 20),
         ("g", 1 << 30),
     ];
+
     let bytes = quantity(text, &decimal).or_else(|| quantity(text, &binary));
     bytes.ok_or("expected a whole number of bytes, or with KiB, MiB or GiB, like 64MiB")
 }

@@ -42,9 +42,9 @@ struct HookResult {
 
 impl Hook {
     /// Returns `None` for an empty command line, which a settings file can contain.
-    pub(super) fn new(line: &str, folder: &Folder, timeout: Duration) -> Option<Self> {
-        (!line.trim().is_empty()).then(|| Self {
-            line: line.to_owned(),
+    pub(super) fn new(command_line: &str, folder: &Folder, timeout: Duration) -> Option<Self> {
+        (!command_line.trim().is_empty()).then(|| Self {
+            line: command_line.to_owned(),
             folder: folder.clone(),
             timeout,
         })
@@ -87,27 +87,29 @@ impl Hook {
             ("UMBEL_EXECUTION_KIND", kind),
             ("UMBEL_EXECUTION_ID", &execution.id),
         ];
-        let ending = match self.run(&variables, execution.payload.clone()) {
-            Ok(ending) => ending,
-            Err(why) => return Outcome::failed(why),
+
+        let result = match self.run(&variables, execution.payload.clone()) {
+            Ok(result) => result,
+            Err(reason) => return Outcome::failed(reason),
         };
-        let outcome = match ending.success() {
+
+        let outcome = match result.success() {
             Ok(()) => Outcome::succeeded(),
-            Err(why) if ending.status.code() == Some(REJECTED) => Outcome::rejected(why),
-            Err(why) => Outcome::failed(why),
+            Err(reason) if result.status.code() == Some(REJECTED) => Outcome::rejected(reason),
+            Err(reason) => Outcome::failed(reason),
         };
-        outcome.with("output", ending.output)
+        outcome.with("output", result.output)
     }
 
     pub(super) fn notify_delta(&self, delta: &Value) {
-        let ending = self.run(&[], format!("{delta}\n").into_bytes());
-        if let Err(why) = ending.and_then(|ending| ending.success()) {
-            tracing::warn!(why, "the delta hook failed");
+        let result = self.run(&[], format!("{delta}\n").into_bytes());
+        if let Err(error) = result.and_then(|result| result.success()) {
+            tracing::warn!(why = error, "the delta hook failed");
         }
     }
 
     fn run(&self, variables: &[(&str, &str)], input: Vec<u8>) -> Result<HookResult, String> {
-        let failed = |error: io::Error| format!("the hook cannot be run: {error}");
+        let run_error = |error: io::Error| format!("the hook cannot be run: {error}");
         let mut child = Command::new("/bin/sh")
             .args(["-c", &self.line])
             .envs(variables.iter().copied())
@@ -121,32 +123,33 @@ impl Hook {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .map_err(failed)?;
-        if let Some(mut into) = child.stdin.take() {
+            .map_err(run_error)?;
+
+        if let Some(mut stdin) = child.stdin.take() {
             // The hook may ignore its input.
-            spawn_io_thread(move || drop(into.write_all(&input)));
+            spawn_io_thread(move || drop(stdin.write_all(&input)));
         }
-        let (output, complaint) = (
-            Tail::capture(child.stdout.take()),
-            Tail::capture(child.stderr.take()),
-        );
-        let status = self.wait(&mut child).map_err(failed)?;
+        let stdout = Tail::capture(child.stdout.take());
+        let stderr = Tail::capture(child.stderr.take());
+
+        let status = self.wait(&mut child).map_err(run_error)?;
         Ok(HookResult {
             status: status
                 .ok_or_else(|| format!("the hook was killed after {:?}", self.timeout))?,
-            output: output.text(),
-            complaint: complaint.text(),
+            output: stdout.text(),
+            complaint: stderr.text(),
         })
     }
 
     fn wait(&self, child: &mut Child) -> io::Result<Option<ExitStatus>> {
-        let (began, mut poll) = (Instant::now(), Duration::from_millis(1));
-        while began.elapsed() < self.timeout {
+        let started_at = Instant::now();
+        let mut poll_interval = Duration::from_millis(1);
+        while started_at.elapsed() < self.timeout {
             if let Some(status) = child.try_wait()? {
                 return Ok(Some(status));
             }
-            sleep(poll);
-            poll = POLL_MAX.min(poll * 2);
+            sleep(poll_interval);
+            poll_interval = POLL_MAX.min(poll_interval * 2);
         }
         kill_process_group(Pid::from_child(child), Signal::KILL)?;
         child.wait().map(|_| None)
@@ -159,12 +162,12 @@ impl HookResult {
         if self.status.success() {
             return Ok(());
         }
-        let said = self
+        let last_line = self
             .complaint
             .lines()
             .last()
             .or_else(|| self.output.lines().last());
-        Err(said.map_or_else(
+        Err(last_line.map_or_else(
             || format!("the hook ended with {}", self.status),
             str::to_owned,
         ))
@@ -177,23 +180,24 @@ struct Tail(Arc<Monitor<(Vec<u8>, bool)>>);
 impl Tail {
     fn capture(pipe: Option<impl Read + Send + 'static>) -> Self {
         let tail = Arc::<Monitor<(Vec<u8>, bool)>>::default();
-        let theirs = Arc::clone(&tail);
+        let shared_tail = Arc::clone(&tail);
         spawn_io_thread(move || {
-            let (mut pipe, mut piece) = (pipe, [0; 4096]);
-            while let Some(Ok(count @ 1..)) = pipe.as_mut().map(|pipe| pipe.read(&mut piece)) {
-                theirs.with(|(bytes, _)| {
-                    bytes.extend(piece.iter().take(count));
+            let mut pipe = pipe;
+            let mut buffer = [0; 4096];
+            while let Some(Ok(count @ 1..)) = pipe.as_mut().map(|pipe| pipe.read(&mut buffer)) {
+                shared_tail.with(|(bytes, _)| {
+                    bytes.extend(buffer.iter().take(count));
                     bytes.drain(..bytes.len().saturating_sub(OUTPUT_BYTES));
                 });
             }
-            theirs.update(|(_, is_all)| *is_all = true);
+            shared_tail.update(|(_, is_eof)| *is_eof = true);
         });
         Self(tail)
     }
 
     fn text(&self) -> String {
         self.0
-            .wait(OUTPUT_DRAIN_TIMEOUT, |(_, is_all)| is_all.then_some(()));
+            .wait(OUTPUT_DRAIN_TIMEOUT, |(_, is_eof)| is_eof.then_some(()));
         self.0
             .with(|(bytes, _)| String::from_utf8_lossy(bytes).trim().to_owned())
     }

@@ -14,9 +14,9 @@ use crate::{Error, Item, Queue, Result, files, queue::ITEM_BYTES_MAX};
 const BUFFER_BYTES: usize = 64 << 10;
 const READ_MAX: u64 = ITEM_BYTES_MAX as u64 + 1;
 
-pub(super) fn send(dir: &Path, what: &SendCommand) -> Result<()> {
+pub(super) fn send(dir: &Path, command: &SendCommand) -> Result<()> {
     let queue = queue(dir)?;
-    match what {
+    match command {
         SendCommand::Event { json } => send_json(&queue, json.as_deref(), &Item::event),
         SendCommand::Telemetry { json } => send_json(&queue, json.as_deref(), &Item::telemetry),
         SendCommand::Report { json, shadow } => send_json(&queue, json.as_deref(), &|values| {
@@ -25,8 +25,8 @@ pub(super) fn send(dir: &Path, what: &SendCommand) -> Result<()> {
         SendCommand::Message { topic, payload } => {
             let mut bytes = payload.clone().unwrap_or_default().into_bytes();
             if payload.is_none() {
-                let read = io::stdin().take(READ_MAX).read_to_end(&mut bytes);
-                read.map_err(unreadable)?;
+                let result = io::stdin().take(READ_MAX).read_to_end(&mut bytes);
+                result.map_err(unreadable)?;
             }
             print_line(queue.push(&Item::message(topic, bytes)?)?)
         },
@@ -36,8 +36,8 @@ pub(super) fn send(dir: &Path, what: &SendCommand) -> Result<()> {
 type ItemFactory<'a> = dyn Fn(Value) -> Result<Item> + 'a;
 
 /// Queues JSON input. Items before an invalid one are still queued, and their IDs are printed.
-fn send_json(queue: &Queue, given: Option<&str>, make: &ItemFactory<'_>) -> Result<()> {
-    let source = match given {
+fn send_json(queue: &Queue, argument: Option<&str>, make_item: &ItemFactory<'_>) -> Result<()> {
+    let source = match argument {
         // Probably an unset shell variable.
         Some(text) if text.trim().is_empty() => {
             return Err(Error::invalid("the JSON", "it is empty"));
@@ -45,28 +45,33 @@ fn send_json(queue: &Queue, given: Option<&str>, make: &ItemFactory<'_>) -> Resu
         Some(text) => Box::new(text.as_bytes()),
         None => standard_input()?,
     };
+
     let mut reader = BufReader::with_capacity(BUFFER_BYTES, source);
-    let (mut items, mut line, mut bytes) = (Vec::new(), 0, 0);
+    let mut items = Vec::new();
+    let mut line = 0;
+    let mut bytes = 0;
     loop {
-        let read = next(&mut reader, &mut line, &mut bytes).and_then(|values| {
+        let result = next(&mut reader, &mut line, &mut bytes).and_then(|values| {
             let Some(values) = values else {
                 return Ok(false);
             };
             for value in values {
-                let at = |error| Error::invalid(format_args!("line {line}"), error);
-                items.push(make(value).map_err(at)?);
+                let line_error = |error| Error::invalid(format_args!("line {line}"), error);
+                items.push(make_item(value).map_err(line_error)?);
             }
             Ok(true)
         });
-        let goes_on = matches!(read, Ok(true));
-        let is_more_here = goes_on && bytes < BUFFER_BYTES && reader.buffer().contains(&b'\n');
-        if !is_more_here && !items.is_empty() {
+
+        let has_more = matches!(result, Ok(true));
+        let has_buffered_line =
+            has_more && bytes < BUFFER_BYTES && reader.buffer().contains(&b'\n');
+        if !has_buffered_line && !items.is_empty() {
             print_line(queue.push_all(&items)?.join("\n"))?;
             items.clear();
             bytes = 0;
         }
-        if !goes_on {
-            return read.map(drop);
+        if !has_more {
+            return result.map(drop);
         }
     }
 }
@@ -77,28 +82,33 @@ fn next(
     line: &mut usize,
     bytes: &mut usize,
 ) -> Result<Option<Vec<Value>>> {
-    let (mut text, first) = (Vec::new(), *line + 1);
-    let wrong = |reason: &dyn std::fmt::Display| {
-        Error::invalid(format_args!("from line {first} on"), reason)
+    let mut text = Vec::new();
+    let first_line = *line + 1;
+    let invalid = |reason: &dyn std::fmt::Display| {
+        Error::invalid(format_args!("from line {first_line} on"), reason)
     };
+
     loop {
-        let begin = text.len();
+        let line_start = text.len();
         let count = reader
             .take(READ_MAX)
             .read_until(b'\n', &mut text)
             .map_err(unreadable)?;
-        (*line, *bytes) = (*line + 1, *bytes + count);
+        *line = *line + 1;
+        *bytes = *bytes + count;
         if text.is_empty() {
             return Ok(None);
         }
         if text.len() > ITEM_BYTES_MAX {
-            return Err(wrong(&"it has more than 32 MiB"));
+            return Err(invalid(&"it has more than 32 MiB"));
         }
+
         // In a multi-line value, an indented line is rarely the last one, so postpone parsing.
-        let is_inner = begin > 0 && text.get(begin).is_some_and(u8::is_ascii_whitespace);
+        let is_inner = line_start > 0 && text.get(line_start).is_some_and(u8::is_ascii_whitespace);
         if is_inner {
             continue;
         }
+
         let json = text.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(&text);
         match serde_json::Deserializer::from_slice(json)
             .into_iter()
@@ -106,7 +116,7 @@ fn next(
         {
             Ok(values) => return Ok(Some(values.into_iter().flat_map(flatten_array).collect())),
             Err(error) if error.is_eof() && count > 0 => {},
-            Err(error) => return Err(wrong(&format_args!("it is not JSON: {error}"))),
+            Err(error) => return Err(invalid(&format_args!("it is not JSON: {error}"))),
         }
     }
 }
@@ -128,6 +138,7 @@ fn standard_input<'a>() -> Result<Box<dyn Read + 'a>> {
     ) {
         return Ok(Box::new(input));
     }
+
     let mut bytes = Vec::new();
     input.read_to_end(&mut bytes).map_err(unreadable)?;
     let text =

@@ -28,19 +28,20 @@ pub(super) fn to_terminal_and_file(folder: &Folder) {
 }
 
 fn begin(file: Option<PathBuf>) {
-    let wanted = std::env::var_os("UMBEL_EDGE_LOG");
-    let level = wanted.and_then(|level| level.to_str()?.parse().ok());
+    let variable = std::env::var_os("UMBEL_EDGE_LOG");
+    let level = variable.and_then(|level| level.to_str()?.parse().ok());
     // Log only this crate: libraries log the data that they send, including tokens.
-    let ours = Targets::new().with_target("umbel_edge", level.unwrap_or(Level::INFO));
-    let lines = tracing_subscriber::fmt::layer()
+    let filter = Targets::new().with_target("umbel_edge", level.unwrap_or(Level::INFO));
+    let layer = tracing_subscriber::fmt::layer()
         .with_ansi(false)
         .with_target(false);
-    let lines = lines.with_writer(Log(Mutex::new(file)));
+    let layer = layer.with_writer(Log(Mutex::new(file)));
+
     // An embedding program may have installed its own subscriber.
     drop(
         tracing_subscriber::registry()
-            .with(lines)
-            .with(ours)
+            .with(layer)
+            .with(filter)
             .try_init(),
     );
 }

@@ -43,18 +43,21 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
             };
         },
     };
+
     let dir = &cli.dir;
     if !matches!(cli.command, Command::Run(_)) {
         log::to_terminal();
     }
-    let done = match &cli.command {
-        Command::Provision(asked) => provision(dir, asked).map(|()| EXIT_SUCCESS),
-        Command::Run(asked) => agent::run(dir, asked).map(|()| EXIT_SUCCESS),
+
+    let result = match &cli.command {
+        Command::Provision(args) => provision(dir, args).map(|()| EXIT_SUCCESS),
+        Command::Run(args) => agent::run(dir, args).map(|()| EXIT_SUCCESS),
         Command::Status { json } => status(dir, *json),
-        Command::Send(what) => input::send(dir, what).map(|()| EXIT_SUCCESS),
-        Command::DeadLetters(asked) => dead_letters(dir, asked).map(|()| EXIT_SUCCESS),
+        Command::Send(command) => input::send(dir, command).map(|()| EXIT_SUCCESS),
+        Command::DeadLetters(args) => dead_letters(dir, args).map(|()| EXIT_SUCCESS),
     };
-    done.unwrap_or_else(|error| {
+
+    result.unwrap_or_else(|error| {
         let code = exit_code(&error);
         drop(writeln!(
             io::stderr(),
@@ -96,82 +99,86 @@ fn print_line(text: impl Display) -> Result<()> {
     }
 }
 
-fn provision(dir: &Path, asked: &ProvisionArgs) -> Result<()> {
-    let mut provisioning = Provisioning::new(dir, provisioning_method(asked)?).again(asked.again);
-    if let Some(id) = &asked.device {
+fn provision(dir: &Path, args: &ProvisionArgs) -> Result<()> {
+    let mut provisioning = Provisioning::new(dir, provisioning_method(args)?).again(args.again);
+    if let Some(id) = &args.device {
         provisioning = provisioning.device_id(id);
     }
-    if let Some(url) = &asked.place.server {
+    if let Some(url) = &args.place.server {
         provisioning = provisioning.server(url);
     }
-    if let Some(address) = &asked.place.mqtt {
+    if let Some(address) = &args.place.mqtt {
         provisioning = provisioning.mqtt(address);
     }
-    if let Some(file) = &asked.place.ca {
+    if let Some(file) = &args.place.ca {
         provisioning = provisioning.ca(file);
     }
-    if let Some(secret) = asked.passphrase.secret() {
+    if let Some(secret) = args.passphrase.secret() {
         provisioning = provisioning.secret(secret);
     }
-    let (identity, is_new) = provisioning.facts(facts(asked)?).complete()?;
-    let (device, end) = (identity.device_id, clock::format_time(identity.not_after));
+
+    let (identity, is_new) = provisioning.facts(facts(args)?).complete()?;
+    let device = identity.device_id;
+    let expiry = clock::format_time(identity.not_after);
     if !is_new {
         return print_line(format_args!(
-            "{device} was provisioned already in {}, with a certificate until {end}; nothing \
+            "{device} was provisioned already in {}, with a certificate until {expiry}; nothing \
              changed: use `--again` to replace its certificate, server or CAs",
             dir.display()
         ));
     }
     print_line(format_args!(
-        "{device} is provisioned in {}, with a certificate until {end}",
+        "{device} is provisioned in {}, with a certificate until {expiry}",
         dir.display()
     ))
 }
 
-fn provisioning_method(asked: &ProvisionArgs) -> Result<Door> {
-    let Some((certificate, key)) = asked.cert.as_ref().zip(asked.key.as_ref()) else {
-        let token = asked
+fn provisioning_method(args: &ProvisionArgs) -> Result<Door> {
+    let Some((certificate, key)) = args.cert.as_ref().zip(args.key.as_ref()) else {
+        let token = args
             .token
             .as_deref()
             .filter(|token| !token.trim().is_empty());
-        let nothing = || {
+        let missing = || {
             Error::invalid(
                 "the provisioning credentials",
                 "give --cert and --key, or --token",
             )
         };
-        let token = token.ok_or_else(nothing)?;
-        return Ok(if asked.est {
+        let token = token.ok_or_else(missing)?;
+        return Ok(if args.est {
             Door::est_token(token)
         } else {
             Door::token(token)
         });
     };
-    Ok(match &asked.template {
-        Some(template) => Door::claim(certificate, key, template, asked.parameter.clone()),
-        None if asked.own => Door::certificate(certificate, key),
-        None if asked.est => Door::est(certificate, key),
+
+    Ok(match &args.template {
+        Some(template) => Door::claim(certificate, key, template, args.parameter.clone()),
+        None if args.own => Door::certificate(certificate, key),
+        None if args.est => Door::est(certificate, key),
         None => Door::bootstrap(certificate, key),
     })
 }
 
-fn facts(asked: &ProvisionArgs) -> Result<Value> {
+fn facts(args: &ProvisionArgs) -> Result<Value> {
     let mut facts = folder::Object::new();
-    if let Some(path) = &asked.facts {
-        let read = serde_json::from_str(&files::read_text(path)?);
-        facts = read.map_err(|error| Error::invalid(path.display(), error))?;
+    if let Some(path) = &args.facts {
+        let parsed = serde_json::from_str(&files::read_text(path)?);
+        facts = parsed.map_err(|error| Error::invalid(path.display(), error))?;
     }
-    if let Some(kind) = &asked.kind {
+
+    if let Some(kind) = &args.kind {
         facts.insert("device_type".to_owned(), json!(kind));
     }
-    for (name, value) in [("site_id", &asked.site), ("zone", &asked.zone)] {
+    for (name, value) in [("site_id", &args.site), ("zone", &args.zone)] {
         if let Some(value) = value
-            && let Some(place) = facts
+            && let Some(location) = facts
                 .entry("location")
                 .or_insert_with(|| json!({}))
                 .as_object_mut()
         {
-            place.insert(name.to_owned(), json!(value));
+            location.insert(name.to_owned(), json!(value));
         }
     }
     Ok(facts.into())
@@ -181,14 +188,15 @@ fn status(dir: &Path, is_json: bool) -> Result<u8> {
     let status = Status::read(dir)?;
     let problems = status.problems();
     if is_json {
-        let mut all = json!(status);
-        if let Some(members) = all.as_object_mut() {
-            members.insert("problems".to_owned(), json!(problems));
+        let mut document = json!(status);
+        if let Some(fields) = document.as_object_mut() {
+            fields.insert("problems".to_owned(), json!(problems));
         }
-        print_line(format_args!("{all:#}"))?;
+        print_line(format_args!("{document:#}"))?;
     } else {
         print_line(status.to_string().trim_end())?;
     }
+
     Ok(if problems.is_empty() {
         EXIT_SUCCESS
     } else {
@@ -205,14 +213,15 @@ fn queue(dir: &Path) -> Result<Queue> {
     Queue::open(folder.file(folder::QUEUE))
 }
 
-fn dead_letters(dir: &Path, asked: &DeadLetterArgs) -> Result<()> {
+fn dead_letters(dir: &Path, args: &DeadLetterArgs) -> Result<()> {
     let queue = queue(dir)?;
-    if asked.retry {
+    if args.retry {
         return print_line(format_args!("{} queued again", queue.retry_dead_letters()?));
     }
-    if asked.clear {
+    if args.clear {
         return print_line(format_args!("{} deleted", queue.clear_dead_letters()?));
     }
+
     queue.dead_letters()?.into_iter().try_for_each(|letter| {
         let entry = letter.entry;
         let text = || String::from_utf8_lossy(&entry.payload).into();

@@ -46,23 +46,26 @@ enum CaSource {
 }
 
 impl Access {
-    pub(super) fn new(folder: &Folder, wishes: Overrides, timeout: Duration) -> Result<Self> {
-        let (own, secret) = (folder.file(folder::CERTIFICATE), wishes.secret.as_ref());
-        let is_own = wishes.certificate.is_none() && files::exists(&own)?;
-        let shown = match wishes.certificate {
+    pub(super) fn new(folder: &Folder, overrides: Overrides, timeout: Duration) -> Result<Self> {
+        let own_certificate = folder.file(folder::CERTIFICATE);
+        let secret = overrides.secret.as_ref();
+        let is_own_certificate =
+            overrides.certificate.is_none() && files::exists(&own_certificate)?;
+        let identity = match overrides.certificate {
             Some((certificate, key)) => Some((certificate, Key::read(&key, secret)?)),
-            None if is_own => Some((
-                own,
+            None if is_own_certificate => Some((
+                own_certificate,
                 Key::load_device_key(&folder.file(folder::KEY), secret)?,
             )),
-            None if wishes.device.is_some() => None,
+            None if overrides.device.is_some() => None,
             None => return Err(folder.not_provisioned("it has no certificate")),
         };
-        let chain = shown
+
+        let chain = identity
             .as_ref()
             .map(|(path, _)| Chain::read(path))
             .transpose()?;
-        if let (Some(chain), Some((path, key))) = (&chain, &shown)
+        if let (Some(chain), Some((path, key))) = (&chain, &identity)
             && !key.matches(chain)
         {
             return Err(Error::invalid(
@@ -70,39 +73,42 @@ impl Access {
                 "the key is not that of this certificate",
             ));
         }
-        let home = folder.connection_settings()?;
-        let device = wishes.device.or_else(|| home.device_id.clone());
+
+        let settings = folder.connection_settings()?;
+        let device = overrides.device.or_else(|| settings.device_id.clone());
         let device = device.or_else(|| chain?.common_name);
         let device = device.ok_or_else(|| folder.not_provisioned("it names no device"))?;
         check_name("the device id", &device)?;
 
-        let server = wishes.server.as_deref().map(Server::parse).transpose()?;
-        let server = server.or(home.server()?);
-        let broker = wishes.mqtt.as_deref().map(Broker::parse).transpose()?;
-        let broker = broker.or(home.broker()?);
+        let server = overrides.server.as_deref().map(Server::parse).transpose()?;
+        let server = server.or(settings.server()?);
+        let broker = overrides.mqtt.as_deref().map(Broker::parse).transpose()?;
+        let broker = broker.or(settings.broker()?);
         let broker = broker.or_else(|| server.as_ref().map(Broker::default_for));
-        let broker = broker.filter(|_| shown.is_some() && !wishes.is_without_mqtt);
+        let broker = broker.filter(|_| identity.is_some() && !overrides.is_without_mqtt);
         if server.is_none() && broker.is_none() {
             return Err(folder.not_provisioned("it has no server address"));
         }
-        let has_system = home.broker_ca.as_deref() == Some(folder::SYSTEM);
+
+        let has_system_cas = settings.broker_ca.as_deref() == Some(folder::SYSTEM);
         let access = Self {
-            authorities: match wishes.ca {
-                _ if wishes.is_blind => CaSource::Any,
+            authorities: match overrides.ca {
+                _ if overrides.is_blind => CaSource::Any,
                 Some(file) => CaSource::Named(file),
-                None => CaSource::Own(folder.file(folder::CA_CHAIN), has_system),
+                None => CaSource::Own(folder.file(folder::CA_CHAIN), has_system_cas),
             },
             clock: Arc::default(),
-            token: wishes.token,
+            token: overrides.token,
             http: Mutex::default(),
             device,
-            home,
+            home: settings,
             server,
             broker,
-            shown,
-            is_own,
+            shown: identity,
+            is_own: is_own_certificate,
             timeout,
         };
+
         // Fail early on an invalid file or token, instead of logging the error later.
         access.tls(access.chain()?.as_ref())?;
         if access.server.is_some() {
@@ -123,8 +129,8 @@ impl Access {
 
     /// Returns the private key if the client renews its certificate.
     pub(super) fn own_key(&self) -> Option<&Key> {
-        let shown = self.shown.as_ref().filter(|_| self.is_own);
-        shown.map(|(_, key)| key)
+        let identity = self.shown.as_ref().filter(|_| self.is_own);
+        identity.map(|(_, key)| key)
     }
 
     pub(super) fn tls(&self, chain: Option<&Chain>) -> Result<Arc<ClientConfig>> {
@@ -136,12 +142,13 @@ impl Access {
                 // system's.
                 trust.has_system = self.home.broker_ca.as_deref() != Some(folder::CA_CHAIN);
             },
-            CaSource::Own(file, has_system) => {
+            CaSource::Own(file, has_system_cas) => {
                 trust.authorities = certificate::read(file)?;
-                trust.has_system = *has_system;
+                trust.has_system = *has_system_cas;
             },
             CaSource::Named(file) => trust.authorities = certificate::read(file)?,
         }
+
         let key = self.shown.as_ref().map(|(_, key)| key);
         trust.config(&self.clock, chain.zip(key))
     }
@@ -149,12 +156,15 @@ impl Access {
     /// Returns the API client. It reuses open connections until the certificate changes.
     pub(super) fn http(&self) -> Result<Http> {
         let chain = self.chain()?;
-        let mut kept = self.http.lock();
-        if let Some((_, http)) = kept.as_ref().filter(|(shown, _)| *shown == chain) {
+        let mut cached = self.http.lock();
+        if let Some((_, http)) = cached
+            .as_ref()
+            .filter(|(cached_chain, _)| *cached_chain == chain)
+        {
             return Ok(http.clone());
         }
         let http = self.http_with(chain.as_ref())?;
-        *kept = Some((chain, http.clone()));
+        *cached = Some((chain, http.clone()));
         Ok(http)
     }
 
@@ -172,8 +182,8 @@ impl Access {
 
     /// Aborts the requests in flight.
     pub(super) fn abort_requests(&self) {
-        let kept = self.http.lock().take();
-        if let Some((_, http)) = kept {
+        let cached = self.http.lock().take();
+        if let Some((_, http)) = cached {
             http.shut_down();
         }
     }

@@ -152,8 +152,8 @@ impl ClientBuilder {
     }
 
     /// Disables verification of the server's certificate. Use this only for experiments, never in production.
-    pub fn danger_accept_any_server(mut self, is_any: bool) -> Self {
-        self.wishes.is_blind = is_any;
+    pub fn danger_accept_any_server(mut self, accept: bool) -> Self {
+        self.wishes.is_blind = accept;
         self
     }
 
@@ -172,7 +172,8 @@ impl ClientBuilder {
 
     /// Uses a certificate and private key from outside the device directory. The client does not renew this certificate.
     pub fn certificate(mut self, certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
-        let (certificate, key) = (certificate.as_ref(), key.as_ref());
+        let certificate = certificate.as_ref();
+        let key = key.as_ref();
         self.wishes.certificate = Some((certificate.to_owned(), key.to_owned()));
         self
     }
@@ -185,8 +186,8 @@ impl ClientBuilder {
 
     /// Sets the retry backoff. The interval doubles from `first` to `longest`, and each delay is a random 25% to 100% of it.
     /// Default: one second and two minutes.
-    pub fn backoff(mut self, first: Duration, longest: Duration) -> Self {
-        self.settings.backoff = Backoff::new(first.min(YEAR), longest.min(YEAR));
+    pub fn backoff(mut self, initial: Duration, max: Duration) -> Self {
+        self.settings.backoff = Backoff::new(initial.min(YEAR), max.min(YEAR));
         self
     }
 
@@ -199,14 +200,14 @@ impl ClientBuilder {
     }
 
     /// Sets the time in which a new configuration must be applied and pass its test, or be rolled back. Default: two minutes.
-    pub fn confirm_within(mut self, time: Duration) -> Self {
-        self.settings.confirm_within = time.min(YEAR);
+    pub fn confirm_within(mut self, timeout: Duration) -> Self {
+        self.settings.confirm_within = timeout.min(YEAR);
         self
     }
 
     /// Sets how long the health check must pass continuously to confirm a configuration. Default: ten seconds.
-    pub fn healthy_for(mut self, time: Duration) -> Self {
-        self.settings.healthy_for = time;
+    pub fn healthy_for(mut self, duration: Duration) -> Self {
+        self.settings.healthy_for = duration;
         self
     }
 
@@ -289,6 +290,7 @@ impl ClientBuilder {
             handlers,
             ..
         } = self;
+
         for name in handlers.deltas.keys().flatten().chain([&settings.shadow]) {
             check_name("the shadow", name)?;
         }
@@ -299,20 +301,24 @@ impl ClientBuilder {
                 reason,
             ));
         }
+
         let access = Access::new(&folder, self.wishes, settings.timeout)?;
         folder.create()?;
         let lock = folder.lock_client()?;
         Trials::restore(&folder, &access.home)?;
+
         let queue = Queue::open(folder.file(folder::QUEUE))?;
         if let Some(limits) = &self.limits {
             queue.set_limits(limits)?;
         }
+
         if let Err(error) = folder.back_up_settings(&access.home) {
             tracing::warn!(%error, "cannot save a backup copy of the server address");
         }
         if let Ok(Some(floor)) = files::read_json(&folder.file(folder::CLOCK)) {
             access.clock.set_floor(floor);
         }
+
         Client::start(Shared::new(
             (folder, lock),
             queue,
@@ -324,8 +330,8 @@ impl ClientBuilder {
 }
 
 impl fmt::Debug for ClientBuilder {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut builder = to.debug_struct("ClientBuilder");
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut builder = f.debug_struct("ClientBuilder");
         builder.field("dir", &self.folder.path());
         builder.finish_non_exhaustive()
     }

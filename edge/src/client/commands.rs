@@ -21,8 +21,8 @@ fn prefix(shared: &Shared) -> String {
 }
 
 pub(super) fn filters(shared: &Shared) -> Vec<String> {
-    let rests = ["+/response/+/json", "+/request/#"];
-    rests.map(|rest| prefix(shared) + rest).into()
+    let suffixes = ["+/response/+/json", "+/request/#"];
+    suffixes.map(|suffix| prefix(shared) + suffix).into()
 }
 
 /// Queues the message if it is a command, and returns whether it is one.
@@ -34,15 +34,17 @@ pub(super) fn receive(shared: &Shared, topic: &str, payload: &[u8]) -> bool {
     let (Some(id), Some("request")) = (levels.next(), levels.next()) else {
         return false;
     };
+
     let command = Execution {
         id: id.to_owned(),
         kind: ExecutionKind::Command,
         document: serde_json::from_slice(payload).unwrap_or_default(),
         payload: payload.to_owned(),
     };
+
     shared.state.update(|state| {
-        let is_known = state.commands.iter().any(|waiting| waiting.id == id);
-        if !is_known && state.commands.len() < WAITING_MAX {
+        let is_duplicate = state.commands.iter().any(|queued| queued.id == id);
+        if !is_duplicate && state.commands.len() < WAITING_MAX {
             state.commands.push_back(command);
         }
     });
@@ -50,12 +52,13 @@ pub(super) fn receive(shared: &Shared, topic: &str, payload: &[u8]) -> bool {
 }
 
 pub(super) fn run(shared: &Shared) {
-    let mut goes_on = execution::resume::<Commands>(shared);
-    while goes_on && shared.wait_until(Duration::MAX, |state| !state.commands.is_empty()) {
+    let mut is_running = execution::resume::<Commands>(shared);
+    while is_running && shared.wait_until(Duration::MAX, |state| !state.commands.is_empty()) {
         // Keep the command queued while it runs, so that a redelivery is deduplicated.
         if let Some(execution) = shared.state.with(|state| state.commands.front().cloned()) {
-            let (number, step) = (None, Step::Received);
-            goes_on = execution::complete::<Commands>(
+            let number = None;
+            let step = Step::Received;
+            is_running = execution::complete::<Commands>(
                 shared,
                 Record {
                     execution,
@@ -73,24 +76,26 @@ impl Protocol for Commands {
 
     fn report_status(
         shared: &Shared,
-        link: &MqttConnection,
+        connection: &MqttConnection,
         record: &Record,
         outcome: &Outcome,
     ) -> Result<()> {
         let mut body = Object::from_iter([("status".to_owned(), json!(outcome.status))]);
         if let Some(reason) = &outcome.reason {
-            let why = json!({ "reasonCode": outcome.status, "reasonDescription": reason });
-            body.insert("statusReason".to_owned(), why);
+            let status_reason =
+                json!({ "reasonCode": outcome.status, "reasonDescription": reason });
+            body.insert("statusReason".to_owned(), status_reason);
         }
         if !outcome.details.is_empty() {
             let values = outcome.details.iter();
             let values = values.map(|(name, text)| (name.clone(), json!({ "s": text })));
             body.insert("result".to_owned(), values.collect::<Value>());
         }
-        let response = format!("{}{}/response", prefix(shared), record.execution.id);
-        let answers = |word| format!("{response}/{word}/json");
-        let answer = link.request_on(&format!("{response}/json"), &body.into(), answers);
-        answer.map(drop)
+
+        let topic = format!("{}{}/response", prefix(shared), record.execution.id);
+        let reply_topic = |verdict| format!("{topic}/{verdict}/json");
+        let reply = connection.request_on(&format!("{topic}/json"), &body.into(), reply_topic);
+        reply.map(drop)
     }
 
     fn execute(shared: &Shared, command: &Execution) -> Outcome {

@@ -76,8 +76,8 @@ struct Candidate {
 impl Trials {
     fn read(folder: &Folder) -> Self {
         // Without this state, the file's configuration is tested like a new one.
-        let read = files::read_json(&folder.file(folder::TRIALS));
-        read.ok().flatten().unwrap_or_default()
+        let result = files::read_json(&folder.file(folder::TRIALS));
+        result.ok().flatten().unwrap_or_default()
     }
 
     fn write(&self, folder: &Folder) -> Result<()> {
@@ -86,31 +86,34 @@ impl Trials {
     }
 
     fn is_on_trial(&self) -> bool {
-        self.candidate.as_ref().is_some_and(|one| one.is_on_trial)
+        self.candidate
+            .as_ref()
+            .is_some_and(|candidate| candidate.is_on_trial)
     }
 
     /// Restores the last good file before the application starts, if a trial was interrupted or the file was modified.
-    pub(super) fn restore(folder: &Folder, home: &ConnectionSettings) -> Result<()> {
+    pub(super) fn restore(folder: &Folder, settings: &ConnectionSettings) -> Result<()> {
         let trials = Self::read(folder);
         if trials.is_on_trial() {
             restore_file(folder)?;
         }
         // Not fatal: the queue must still be delivered.
-        if let Err(error) = trials.rewrite(folder, home) {
+        if let Err(error) = trials.rewrite(folder, settings) {
             tracing::error!(%error, "cannot restore the confirmed configuration file");
         }
         Ok(())
     }
 
     /// Restores the confirmed version in the file. Leaves the file unchanged until a version is confirmed.
-    fn rewrite(mut self, folder: &Folder, home: &ConnectionSettings) -> Result<()> {
+    fn rewrite(mut self, folder: &Folder, settings: &ConnectionSettings) -> Result<()> {
         let Some(confirmed) = self
             .confirmed
             .clone()
-            .filter(|one| !folder.has_configuration(one))
+            .filter(|confirmed| !folder.has_configuration(confirmed))
         else {
             return Ok(());
         };
+
         tracing::warn!(
             version = version(&confirmed),
             "the configuration file is missing or modified: restoring the confirmed version"
@@ -118,10 +121,9 @@ impl Trials {
         // Rolling back a trial notifies the application anyway.
         self.is_rewritten = !self.is_on_trial();
         self.write(folder)?;
-        let (path, file) = (
-            folder.file(folder::CONFIGURATION),
-            home.file_with(&confirmed),
-        );
+
+        let path = folder.file(folder::CONFIGURATION);
+        let file = settings.file_with(&confirmed);
         folder
             .reserve()
             .retry_on_disk_full(|| files::write_json(&path, &file))
@@ -133,14 +135,16 @@ impl Trials {
             candidate,
             ..
         } = Self::read(folder);
-        let named = |desired: &Object| version(desired).map(str::to_owned);
-        let version_if =
-            |is: fn(&Candidate) -> bool| named(&candidate.as_ref().filter(|one| is(one))?.desired);
+        let version_of = |desired: &Object| version(desired).map(str::to_owned);
+        let version_if = |predicate: fn(&Candidate) -> bool| {
+            version_of(&candidate.as_ref().filter(|trial| predicate(trial))?.desired)
+        };
+
         ConfigurationStatus {
-            confirmed: confirmed.as_ref().and_then(named),
-            on_trial: version_if(|one| one.is_on_trial),
-            failed: version_if(|one| one.failure.is_some()),
-            failure: candidate.and_then(|one| one.failure),
+            confirmed: confirmed.as_ref().and_then(version_of),
+            on_trial: version_if(|trial| trial.is_on_trial),
+            failed: version_if(|trial| trial.failure.is_some()),
+            failure: candidate.and_then(|trial| trial.failure),
         }
     }
 
@@ -148,19 +152,19 @@ impl Trials {
     fn failure(&self, desired: &Object) -> Option<&str> {
         let candidate = self.candidate.as_ref();
         candidate
-            .filter(|one| one.desired == *desired)?
+            .filter(|trial| trial.desired == *desired)?
             .failure
             .as_deref()
     }
 
     /// Returns the patch that brings `reported` up to date, or `None` if it is current.
     fn report(&self, desired: &Object, reported: &Object) -> Option<Object> {
-        let mut truth = self.confirmed.clone().unwrap_or_default();
+        let mut actual = self.confirmed.clone().unwrap_or_default();
         if let Some(reason) = self.failure(desired) {
             let error = json!({ "version": version(desired), "reason": reason });
-            truth.insert(ERROR.to_owned(), error);
+            actual.insert(ERROR.to_owned(), error);
         }
-        Some(difference(reported, &truth)).filter(|patch| !patch.is_empty())
+        Some(difference(reported, &actual)).filter(|patch| !patch.is_empty())
     }
 }
 
@@ -177,10 +181,11 @@ struct ConfigurationSync<'a> {
 
 pub(super) fn run(shared: &Shared) {
     let trials = Trials::read(&shared.folder);
-    let mut keeper = ConfigurationSync { shared, trials };
+    let mut sync = ConfigurationSync { shared, trials };
     let mut backoff = shared.settings.backoff;
+
     loop {
-        let goes_on = match keeper.step() {
+        let is_running = match sync.step() {
             Ok(()) => {
                 backoff.reset();
                 shared.wait_for(&PendingFetch::Configuration)
@@ -190,7 +195,7 @@ pub(super) fn run(shared: &Shared) {
                 shared.sleep_after_error(&error, backoff.next_delay(None))
             },
         };
-        if !goes_on {
+        if !is_running {
             return;
         }
     }
@@ -204,22 +209,29 @@ impl ConfigurationSync<'_> {
             self.roll_back(RollbackReason::Interrupted)?;
         }
         self.apply_rewritten();
-        let (shared, name) = (self.shared, Some(self.shared.settings.shadow.as_str()));
+
+        let shared = self.shared;
+        let name = Some(self.shared.settings.shadow.as_str());
         loop {
-            let Some(document) = shared.with_retry(|link| shadow::get(shared, link, name)) else {
+            let Some(document) =
+                shared.with_retry(|connection| shadow::get(shared, connection, name))
+            else {
                 return Ok(());
             };
             let document = document?.unwrap_or_default();
-            let part = |pointer| {
+            let section = |pointer| {
                 document
                     .pointer(pointer)
                     .and_then(Value::as_object)
                     .cloned()
             };
             // A shadow without a version is not a managed configuration.
-            let Some(desired) = part("/state/desired").filter(|one| version(one).is_some()) else {
+            let Some(desired) =
+                section("/state/desired").filter(|desired| version(desired).is_some())
+            else {
                 return Ok(());
             };
+
             let is_confirmed = self.trials.confirmed.as_ref() == Some(&desired);
             if !is_confirmed && self.trials.failure(&desired).is_none() {
                 self.attempt(desired)?;
@@ -231,13 +243,15 @@ impl ConfigurationSync<'_> {
                 self.trials.candidate = None;
                 self.save()?;
             }
-            let reported = part("/state/reported").unwrap_or_default();
+
+            let reported = section("/state/reported").unwrap_or_default();
             let Some(patch) = self.trials.report(&desired, &reported) else {
                 return Ok(());
             };
             let state = json!({ "reported": patch });
-            let told = shared.with_retry(|link| shadow::update(shared, link, name, state.clone()));
-            return told.transpose().map(drop);
+            let result = shared
+                .with_retry(|connection| shadow::update(shared, connection, name, state.clone()));
+            return result.transpose().map(drop);
         }
     }
 
@@ -248,38 +262,44 @@ impl ConfigurationSync<'_> {
         // Try to save first, because the handler may terminate this process.
         drop(self.save());
         let confirmed = self.trials.confirmed.clone().unwrap_or_default();
-        if let Err(why) = self.apply(&confirmed, self.shared.settings.confirm_within) {
-            tracing::error!(why, "cannot reapply the confirmed configuration");
+        if let Err(error) = self.apply(&confirmed, self.shared.settings.confirm_within) {
+            tracing::error!(why = error, "cannot reapply the confirmed configuration");
         }
     }
 
     fn attempt(&mut self, desired: Object) -> Result<()> {
         let folder = &self.shared.folder;
-        let good = self.trials.confirmed.clone();
+        let last_good = self.trials.confirmed.clone();
         // The configuration from provisioning is unconfirmed, and cannot be its own rollback
         // target.
-        let good = good.or_else(|| folder.desired().ok().filter(|had| *had != desired));
-        let good = good.unwrap_or_default();
+        let last_good =
+            last_good.or_else(|| folder.desired().ok().filter(|current| *current != desired));
+        let last_good = last_good.unwrap_or_default();
         // A rollback is then a rename, which works on a full disk.
-        self.write(folder::LAST_GOOD, &good)?;
-        let before = self
+        self.write(folder::LAST_GOOD, &last_good)?;
+
+        let previous = self
             .trials
             .candidate
             .as_ref()
-            .filter(|one| one.desired == desired);
-        let mut begun = self.trials.clone();
-        begun.candidate = Some(Candidate {
-            attempts: before.map_or(0, |one| one.attempts).saturating_add(1),
+            .filter(|candidate| candidate.desired == desired);
+        let mut trials = self.trials.clone();
+        trials.candidate = Some(Candidate {
+            attempts: previous
+                .map_or(0, |candidate| candidate.attempts)
+                .saturating_add(1),
             desired: desired.clone(),
             returns: 0,
             is_on_trial: true,
             failure: None,
         });
-        self.commit(begun)?;
+        self.commit(trials)?;
+
         tracing::info!(version = version(&desired), "testing a new configuration");
-        if let Err(setback) = self.run_trial(&desired) {
-            return self.roll_back(setback);
+        if let Err(reason) = self.run_trial(&desired) {
+            return self.roll_back(reason);
         }
+
         tracing::info!(version = version(&desired), "configuration confirmed");
         self.commit(Trials {
             confirmed: Some(desired),
@@ -290,54 +310,71 @@ impl ConfigurationSync<'_> {
 
     /// Applies a configuration, then waits until the application has been healthy for long enough and the server is reachable.
     fn run_trial(&self, desired: &Object) -> Result<(), RollbackReason> {
-        let (shared, settings) = (self.shared, &self.shared.settings);
+        let shared = self.shared;
+        let settings = &self.shared.settings;
         let deadline = Instant::now() + settings.confirm_within;
-        let left = || deadline.saturating_duration_since(Instant::now());
+        let remaining = || deadline.saturating_duration_since(Instant::now());
+
         let written = self.write(folder::CONFIGURATION, desired);
         written.map_err(|error| RollbackReason::Failed(error.to_string()))?;
-        let applied = self.apply(desired, left());
-        applied.map_err(|why| RollbackReason::Failed(format!("it cannot be applied: {why}")))?;
-        let (mut well_since, mut trouble) = (None, None);
-        while !left().is_zero() {
+        let applied = self.apply(desired, remaining());
+        applied
+            .map_err(|reason| RollbackReason::Failed(format!("it cannot be applied: {reason}")))?;
+
+        let mut healthy_since = None;
+        let mut last_failure = None;
+        while !remaining().is_zero() {
             let check = shared.handlers.health.as_ref().map(Arc::clone);
-            match check.map_or(Ok(()), |check| call_with_timeout(left(), move || check())) {
+            match check.map_or(Ok(()), |check| {
+                call_with_timeout(remaining(), move || check())
+            }) {
                 // The deadline interrupted this check, so keep the previous failure as the reason.
-                Err(_) if left().is_zero() && trouble.is_some() => {},
-                Err(why) => {
-                    (well_since, trouble) = (None, Some(format!("the health check fails: {why}")));
+                Err(_) if remaining().is_zero() && last_failure.is_some() => {},
+                Err(reason) => {
+                    healthy_since = None;
+                    last_failure = Some(format!("the health check fails: {reason}"));
                 },
                 Ok(())
-                    if well_since.get_or_insert_with(Instant::now).elapsed()
+                    if healthy_since.get_or_insert_with(Instant::now).elapsed()
                         < settings.healthy_for => {},
-                Ok(()) => match check_connectivity(shared, left()) {
+                Ok(()) => match check_connectivity(shared, remaining()) {
                     Ok(()) => return Ok(()),
                     Err(error) => {
-                        trouble = Some(format!("the server is unreachable with it: {error}"));
+                        last_failure = Some(format!("the server is unreachable with it: {error}"));
                     },
                 },
             }
+
             if !shared.sleep(
                 HEALTH_CHECK_INTERVAL
                     .min(settings.confirm_within / 10)
-                    .min(left()),
+                    .min(remaining()),
             ) {
                 return Err(RollbackReason::Interrupted);
             }
         }
-        let slow = || "it did not stay healthy for long enough before the timeout".to_owned();
-        Err(RollbackReason::Failed(trouble.unwrap_or_else(slow)))
+
+        let timeout_reason =
+            || "it did not stay healthy for long enough before the timeout".to_owned();
+        Err(RollbackReason::Failed(
+            last_failure.unwrap_or_else(timeout_reason),
+        ))
     }
 
-    fn roll_back(&mut self, setback: RollbackReason) -> Result<()> {
+    fn roll_back(&mut self, cause: RollbackReason) -> Result<()> {
         let folder = &self.shared.folder;
         if let Some(candidate) = &mut self.trials.candidate {
-            let twice = || "the device stopped or lost power twice while trying it".to_owned();
-            let failure = match setback {
-                RollbackReason::Failed(why) => Some(sanitize_line(&why)),
-                RollbackReason::Interrupted => (candidate.attempts >= ATTEMPTS_MAX).then(twice),
+            let interrupted_twice =
+                || "the device stopped or lost power twice while trying it".to_owned();
+            let failure = match cause {
+                RollbackReason::Failed(error) => Some(sanitize_line(&error)),
+                RollbackReason::Interrupted => {
+                    (candidate.attempts >= ATTEMPTS_MAX).then(interrupted_twice)
+                },
             };
             candidate.returns = candidate.returns.saturating_add(1);
             candidate.failure = candidate.failure.take().or(failure);
+
             let reason = candidate
                 .failure
                 .as_deref()
@@ -348,39 +385,44 @@ impl ConfigurationSync<'_> {
                 "rolling back to the last good configuration"
             );
         }
+
         // Try to save the reason first, because the handler may terminate this process. If it does
         // so every time, it is eventually skipped.
         drop(self.save());
         restore_file(folder)?;
-        let returns = self.trials.candidate.as_ref().map_or(0, |one| one.returns);
+
+        let rollbacks = self
+            .trials
+            .candidate
+            .as_ref()
+            .map_or(0, |candidate| candidate.returns);
         let desired = folder.desired().unwrap_or_default();
-        if returns <= ROLLBACKS_MAX
-            && let Err(why) = self.apply(&desired, self.shared.settings.confirm_within)
+        if rollbacks <= ROLLBACKS_MAX
+            && let Err(error) = self.apply(&desired, self.shared.settings.confirm_within)
         {
             tracing::error!(
-                why,
+                why = error,
                 "rollback failed: cannot apply the last good configuration"
             );
         }
+
         if let Some(candidate) = &mut self.trials.candidate {
             candidate.is_on_trial = false;
         }
         self.save()
     }
 
-    fn apply(&self, desired: &Object, within: Duration) -> Result<(), String> {
+    fn apply(&self, desired: &Object, timeout: Duration) -> Result<(), String> {
         let Some(handler) = self.shared.handlers.apply.as_ref().map(Arc::clone) else {
             return Ok(());
         };
         let configuration = Configuration::from_desired(desired);
-        call_with_timeout(within, move || handler(&configuration))
+        call_with_timeout(timeout, move || handler(&configuration))
     }
 
     fn write(&self, name: &str, desired: &Object) -> Result<()> {
-        let (folder, file) = (
-            &self.shared.folder,
-            self.shared.access.home.file_with(desired),
-        );
+        let folder = &self.shared.folder;
+        let file = self.shared.access.home.file_with(desired);
         folder
             .reserve()
             .retry_on_disk_full(|| files::write_json(&folder.file(name), &file))
@@ -388,8 +430,8 @@ impl ConfigurationSync<'_> {
 
     /// Saves the new state, and keeps the old one if that fails.
     fn commit(&mut self, trials: Trials) -> Result<()> {
-        let before = std::mem::replace(&mut self.trials, trials);
-        self.save().inspect_err(|_| self.trials = before)
+        let previous = std::mem::replace(&mut self.trials, trials);
+        self.save().inspect_err(|_| self.trials = previous)
     }
 
     fn save(&self) -> Result<()> {
@@ -398,30 +440,34 @@ impl ConfigurationSync<'_> {
 }
 
 /// Checks that the server responds and accepts a new connection. An open connection survives wrong DNS or firewall settings.
-fn check_connectivity(shared: &Shared, within: Duration) -> Result<()> {
-    let link = shared.link()?;
+fn check_connectivity(shared: &Shared, time_limit: Duration) -> Result<()> {
+    let connection = shared.link()?;
     let Some(broker) = shared.access.broker.clone() else {
         return Ok(());
     };
-    let (server, timeout) = (broker.to_string(), shared.settings.timeout);
+
+    let server = broker.to_string();
+    let timeout = shared.settings.timeout;
     let (topic, body) = shadow::request(shared, (Some(&shared.settings.shadow), "get"), json!({}))?;
-    let reached = call_with_timeout(within, move || {
-        let answer = link.request(&topic, &body);
-        shadow::optional(answer).map_err(|error| error.to_string())?;
-        let found = (broker.host.as_str(), broker.port).to_socket_addrs();
-        let mut found = found.map_err(|error| error.to_string())?;
-        let is_open = found.any(|address| TcpStream::connect_timeout(&address, timeout).is_ok());
+
+    let result = call_with_timeout(time_limit, move || {
+        let response = connection.request(&topic, &body);
+        shadow::optional(response).map_err(|error| error.to_string())?;
+        let addresses = (broker.host.as_str(), broker.port).to_socket_addrs();
+        let mut addresses = addresses.map_err(|error| error.to_string())?;
+        let is_open =
+            addresses.any(|address| TcpStream::connect_timeout(&address, timeout).is_ok());
         is_open
             .then_some(())
             .ok_or_else(|| "cannot open a new connection".to_owned())
     });
-    reached.map_err(|reason| Error::Unreachable { server, reason })
+    result.map_err(|reason| Error::Unreachable { server, reason })
 }
 
 fn restore_file(folder: &Folder) -> Result<()> {
-    let good = folder.file(folder::LAST_GOOD);
-    if files::exists(&good)? {
-        files::rename(&good, &folder.file(folder::CONFIGURATION))?;
+    let last_good = folder.file(folder::LAST_GOOD);
+    if files::exists(&last_good)? {
+        files::rename(&last_good, &folder.file(folder::CONFIGURATION))?;
     }
     Ok(())
 }
@@ -432,8 +478,9 @@ fn version(desired: &Object) -> Option<&str> {
 
 /// Returns the merge patch (RFC 7396) that turns `from` into `to`.
 fn difference(from: &Object, to: &Object) -> Object {
-    let gone = from.keys().filter(|name| !to.contains_key(*name));
-    let mut patch: Object = gone.map(|name| (name.clone(), Value::Null)).collect();
+    let removed = from.keys().filter(|name| !to.contains_key(*name));
+    let mut patch: Object = removed.map(|name| (name.clone(), Value::Null)).collect();
+
     for (name, value) in to
         .iter()
         .filter(|(name, value)| from.get(*name) != Some(value))

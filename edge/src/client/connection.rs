@@ -19,33 +19,36 @@ pub(super) fn run(shared: &Arc<Shared>) {
     let Some(broker) = &shared.access.broker else {
         return;
     };
+
     let mut backoff = shared.settings.backoff;
     loop {
-        let why = match connect(shared, broker) {
-            Ok(link) => {
-                let began = Instant::now();
-                let why = serve(shared, link);
-                if began.elapsed() >= STABLE_AFTER {
+        let error = match connect(shared, broker) {
+            Ok(connection) => {
+                let connected_at = Instant::now();
+                let error = serve(shared, connection);
+                if connected_at.elapsed() >= STABLE_AFTER {
                     backoff.reset();
                 }
-                why
+                error
             },
-            Err(why) => why,
+            Err(error) => error,
         };
+
         if !shared.sleep(Duration::ZERO) {
             return;
         }
-        let why = why.to_string();
-        let is_news = |known: Option<&String>| known != Some(&why);
-        if shared
-            .state
-            .with(|state| !state.is_redial_wanted && is_news(state.live.connection_error.as_ref()))
-        {
-            tracing::warn!("{why}");
+
+        let error = error.to_string();
+        let has_changed = |previous: Option<&String>| previous != Some(&error);
+        if shared.state.with(|state| {
+            !state.is_redial_wanted && has_changed(state.live.connection_error.as_ref())
+        }) {
+            tracing::warn!("{error}");
         }
-        shared.update_status(|live| live.set_connection(Err(why)));
-        let is_wanted = |state: &mut State| std::mem::take(&mut state.is_redial_wanted);
-        if !shared.wait_until(backoff.next_delay(None), is_wanted) {
+        shared.update_status(|status| status.set_connection(Err(error)));
+
+        let should_reconnect = |state: &mut State| std::mem::take(&mut state.is_redial_wanted);
+        if !shared.wait_until(backoff.next_delay(None), should_reconnect) {
             return;
         }
     }
@@ -53,21 +56,22 @@ pub(super) fn run(shared: &Arc<Shared>) {
 
 /// Connects, with the renewed certificate if there is one. That certificate replaces the old one as soon as it works.
 fn connect(shared: &Arc<Shared>, broker: &Broker) -> Result<Arc<MqttConnection>> {
-    if let Some(next) = renewal::pending_certificate(shared) {
-        match open(shared, broker, Some(&next)) {
-            Ok(link) => {
+    if let Some(renewed) = renewal::pending_certificate(shared) {
+        match open(shared, broker, Some(&renewed)) {
+            Ok(connection) => {
                 // If this fails, the next connect still finds the renewed certificate.
-                if let Err(error) = renewal::install_certificate(shared, &next) {
+                if let Err(error) = renewal::install_certificate(shared, &renewed) {
                     tracing::warn!(%error, "cannot install the renewed certificate");
                 }
-                return Ok(link);
+                return Ok(connection);
             },
             Err(error) => {
-                let why = format!("the new certificate has not worked: {error}");
-                shared.update_status(|live| live.renewal_error = Some(why));
+                let message = format!("the new certificate has not worked: {error}");
+                shared.update_status(|status| status.renewal_error = Some(message));
             },
         }
     }
+
     open(shared, broker, shared.access.chain()?.as_ref())
 }
 
@@ -76,44 +80,49 @@ fn open(
     broker: &Broker,
     chain: Option<&Chain>,
 ) -> Result<Arc<MqttConnection>> {
-    let (access, theirs) = (&shared.access, Arc::clone(shared));
-    let inbox = Box::new(move |topic: &str, payload: &[u8]| receive(&theirs, topic, payload));
-    let link = MqttConnection::dial(
+    let access = &shared.access;
+    let handler_shared = Arc::clone(shared);
+    let on_message =
+        Box::new(move |topic: &str, payload: &[u8]| receive(&handler_shared, topic, payload));
+    let connection = MqttConnection::dial(
         (broker, access.tls(chain)?),
         &access.clock,
         &access.device,
         shared.settings.timeout,
-        inbox,
+        on_message,
     )?;
-    let link = Arc::new(link);
-    let (before, is_stopping) = shared.state.with(|state| {
-        let kept = (!state.is_stopping).then(|| Arc::clone(&link));
+    let connection = Arc::new(connection);
+
+    let (previous, is_stopping) = shared.state.with(|state| {
+        let current = (!state.is_stopping).then(|| Arc::clone(&connection));
         (
-            std::mem::replace(&mut state.dialed, kept),
+            std::mem::replace(&mut state.dialed, current),
             state.is_stopping,
         )
     });
-    drop(before);
+    drop(previous);
     if is_stopping {
-        link.close();
+        connection.close();
     }
-    link.wait_open()?;
+
+    connection.wait_open()?;
     let filters = [
         shadow::filters(shared),
         jobs::filters(shared),
         commands::filters(shared),
     ];
-    link.subscribe(&filters.concat())?;
-    Ok(link)
+    connection.subscribe(&filters.concat())?;
+    Ok(connection)
 }
 
 /// Shares a connection with the other threads until it closes.
-fn serve(shared: &Shared, link: Arc<MqttConnection>) -> Error {
+fn serve(shared: &Shared, connection: Arc<MqttConnection>) -> Error {
     // Fetch the server's time before sending timestamped items.
-    jobs::fetch_server_time(shared, &link);
+    jobs::fetch_server_time(shared, &connection);
+
     tracing::info!(device = shared.access.device, "connected");
     shared.state.update(|state| {
-        state.link = Some(Arc::clone(&link));
+        state.link = Some(Arc::clone(&connection));
         state.connects += 1;
         state.due.extend([
             PendingFetch::Configuration,
@@ -121,10 +130,11 @@ fn serve(shared: &Shared, link: Arc<MqttConnection>) -> Error {
             PendingFetch::Deltas,
         ]);
     });
-    shared.update_status(|live| live.set_connection(Ok(())));
-    let why = link.wait_closed();
-    drop((shared.state.update(|state| state.link.take()), link));
-    why
+    shared.update_status(|status| status.set_connection(Ok(())));
+
+    let error = connection.wait_closed();
+    drop((shared.state.update(|state| state.link.take()), connection));
+    error
 }
 
 /// Handles an incoming message. A notification only marks something to fetch, so notifications need no buffer.

@@ -58,24 +58,26 @@ pub(super) fn run(shared: &Shared, lane: Lane) {
         has_asked_time: false,
     };
     let mut backoff = shared.settings.backoff;
+
     loop {
-        let signals =
+        let counters =
             |state: &mut super::shared::State| (state.pushes, state.flushes, state.connects);
-        let before = shared.state.with(signals);
-        let done = delivery.step();
+        let before = shared.state.with(counters);
+        let result = delivery.step();
         if !shared.sleep(Duration::ZERO) {
             return;
         }
-        delivery.update_status(done.as_ref().copied());
-        let goes_on = match done {
+
+        delivery.update_status(result.as_ref().copied());
+        let is_running = match result {
             Ok(true) => {
                 backoff.reset();
                 true
             },
-            Ok(false) => shared.wait_until(POLL, |state| signals(state) != before),
+            Ok(false) => shared.wait_until(POLL, |state| counters(state) != before),
             Err(error) => shared.sleep_after_error(&error, backoff.next_delay(error.retry_after())),
         };
-        if !goes_on {
+        if !is_running {
             return;
         }
     }
@@ -92,8 +94,9 @@ impl Delivery<'_> {
             },
             Lane::Mqtt => TELEMETRY,
         };
-        let is_careful = self.suspects > 0 || self.refusals >= REJECTION_BACKOFF_THRESHOLD;
-        let count = if is_careful { 1 } else { count };
+        let sends_singly = self.suspects > 0 || self.refusals >= REJECTION_BACKOFF_THRESHOLD;
+        let count = if sends_singly { 1 } else { count };
+
         let now = shared.access.clock.now();
         let mut entries = shared.queue.peek_lane(self.lane, (count, bytes), now)?;
         if entries.is_empty() {
@@ -103,16 +106,20 @@ impl Delivery<'_> {
         if self.lane == Lane::Https && self.should_linger(&entries, count) {
             return Ok(false);
         }
-        let sent = match self.lane {
+
+        let result = match self.lane {
             Lane::Https if !self.has_asked_time => return self.fetch_server_time().map(|()| true),
             Lane::Https => self.post(&entries),
             Lane::Mqtt => {
-                let telemetry = entries.iter().take_while(|one| one.kind == Kind::Telemetry);
+                let telemetry = entries
+                    .iter()
+                    .take_while(|entry| entry.kind == Kind::Telemetry);
                 entries.truncate(telemetry.count().max(1));
                 self.publish(&entries).inspect(|()| self.refusals = 0)
             },
         };
-        match (sent, entries.as_slice()) {
+
+        match (result, entries.as_slice()) {
             (Ok(()), _) => shared.queue.remove(&entries)?,
             (Err(error), [first, ..]) if !is_final(first.kind, &error) => return Err(error),
             (Err(error), [entry]) => self.reject(entry, &error.to_string())?,
@@ -121,6 +128,7 @@ impl Delivery<'_> {
                 return Ok(true);
             },
         }
+
         self.suspects = self.suspects.saturating_sub(1);
         self.lingering = None;
         if self.refusals >= REJECTION_BACKOFF_THRESHOLD {
@@ -131,9 +139,9 @@ impl Delivery<'_> {
         Ok(true)
     }
 
-    fn should_linger(&mut self, entries: &[Entry], count: usize) -> bool {
-        let bytes: usize = entries.iter().map(|one| one.payload.len()).sum();
-        let is_full = entries.len() >= count || bytes >= EVENT_BYTES / 2;
+    fn should_linger(&mut self, entries: &[Entry], batch_size: usize) -> bool {
+        let bytes: usize = entries.iter().map(|entry| entry.payload.len()).sum();
+        let is_full = entries.len() >= batch_size || bytes >= EVENT_BYTES / 2;
         let is_flushed = self.shared.state.with(|state| state.flushes) != self.flushes;
         let since = self.lingering.get_or_insert_with(Instant::now);
         !is_full && !is_flushed && since.elapsed() < self.shared.settings.linger
@@ -152,34 +160,47 @@ impl Delivery<'_> {
 
     fn post(&mut self, entries: &[Entry]) -> Result<()> {
         let access = &self.shared.access;
-        let (http, device) = (access.http()?, format!("/api/v1/devices/{}", access.device));
+        let http = access.http()?;
+        let device_path = format!("/api/v1/devices/{}", access.device);
         let body = list(br#"{"events":["#, entries, b"]}");
-        let answer = http.send("POST", &format!("{device}/events"), Some((JSON, &body)))?;
-        if answer.status == 404 && access.broker.is_none() {
+        let response = http.send(
+            "POST",
+            &format!("{device_path}/events"),
+            Some((JSON, &body)),
+        )?;
+        if response.status == 404 && access.broker.is_none() {
             // The registry learns of a device when it connects, so a device without MQTT sends a
             // heartbeat.
-            http.send("POST", &format!("{device}/heartbeat"), Some((JSON, b"{}")))?;
+            http.send(
+                "POST",
+                &format!("{device_path}/heartbeat"),
+                Some((JSON, b"{}")),
+            )?;
         }
+
         // A syntax error means that an event is nested too deeply for the server to identify it.
         // Any other 400 comes from a proxy or the network.
-        let problem = (answer.status == 400).then(|| answer.json().unwrap_or_default());
-        if problem.is_some_and(|told| {
-            told.pointer("/errors/0/code")
+        let problem = (response.status == 400).then(|| response.json().unwrap_or_default());
+        if problem.is_some_and(|parsed| {
+            parsed
+                .pointer("/errors/0/code")
                 .is_none_or(|code| code != "syntax")
         }) {
-            return answer.success().map(drop).map_err(Error::protocol);
+            return response.success().map(drop).map_err(Error::protocol);
         }
+
         // A captive portal also returns 200.
-        let receipt = serde_json::from_slice::<Receipt>(&answer.success()?.body).ok();
-        let receipt =
-            receipt.filter(|told| told.accepted.saturating_add(told.errors.len()) == entries.len());
+        let receipt = serde_json::from_slice::<Receipt>(&response.success()?.body).ok();
+        let receipt = receipt
+            .filter(|parsed| parsed.accepted.saturating_add(parsed.errors.len()) == entries.len());
         let receipt = receipt
             .ok_or_else(|| Error::protocol("it does not acknowledge or reject every event"))?;
-        for refusal in receipt.errors {
-            let entry = entries.get(refusal.index);
+
+        for rejection in receipt.errors {
+            let entry = entries.get(rejection.index);
             let entry =
                 entry.ok_or_else(|| Error::protocol("it rejects an event that was not sent"))?;
-            self.reject(entry, &refusal.error)?;
+            self.reject(entry, &rejection.error)?;
         }
         if receipt.accepted > 0 {
             self.refusals = 0;
@@ -189,23 +210,25 @@ impl Delivery<'_> {
 
     fn publish(&self, entries: &[Entry]) -> Result<()> {
         let shared = self.shared;
-        let (link, Some(first)) = (shared.link()?, entries.first()) else {
+        let (connection, Some(first)) = (shared.link()?, entries.first()) else {
             return Ok(());
         };
+
         let topic = first.topic.as_deref();
         match first.kind {
             Kind::Telemetry => {
                 let topic = format!("umbel/devices/{}/telemetry", shared.access.device);
-                let alone = (entries.len() == 1).then(|| first.payload.clone());
-                link.publish(&topic, alone.unwrap_or_else(|| list(b"[", entries, b"]")))
+                let single = (entries.len() == 1).then(|| first.payload.clone());
+                connection.publish(&topic, single.unwrap_or_else(|| list(b"[", entries, b"]")))
             },
             Kind::Report => {
                 let reported = serde_json::from_slice::<Value>(&first.payload);
                 let reported = reported.map_err(|error| Error::invalid("the report", error))?;
-                shadow::update(shared, &link, topic, json!({ "reported": reported })).map(drop)
+                shadow::update(shared, &connection, topic, json!({ "reported": reported }))
+                    .map(drop)
             },
             Kind::Message | Kind::Event => {
-                link.publish(topic.unwrap_or_default(), first.payload.clone())
+                connection.publish(topic.unwrap_or_default(), first.payload.clone())
             },
         }
     }
@@ -220,19 +243,21 @@ impl Delivery<'_> {
         self.shared.queue.reject(entry, reason)
     }
 
-    fn update_status(&self, done: Result<bool, &Error>) {
-        let why = done.err().map(ToString::to_string);
-        let is_only_line = self.lane == Lane::Https && self.shared.access.broker.is_none();
-        let known = |state: &mut super::shared::State| state.live.delivery_error(self.lane).clone();
-        let is_news = self.shared.state.with(known) != why;
-        if let Some(why) = why.as_ref().filter(|_| is_news) {
-            tracing::warn!("queue delivery is delayed: {why}");
+    fn update_status(&self, result: Result<bool, &Error>) {
+        let error = result.err().map(ToString::to_string);
+        let is_only_transport = self.lane == Lane::Https && self.shared.access.broker.is_none();
+        let last_error =
+            |state: &mut super::shared::State| state.live.delivery_error(self.lane).clone();
+        let has_changed = self.shared.state.with(last_error) != error;
+
+        if let Some(error) = error.as_ref().filter(|_| has_changed) {
+            tracing::warn!("queue delivery is delayed: {error}");
         }
-        if is_news || matches!(done, Ok(true)) {
-            self.shared.update_status(|live| {
-                live.delivery_error(self.lane).clone_from(&why);
-                if is_only_line {
-                    live.set_connection(why.map_or(Ok(()), Err));
+        if has_changed || matches!(result, Ok(true)) {
+            self.shared.update_status(|status| {
+                status.delivery_error(self.lane).clone_from(&error);
+                if is_only_transport {
+                    status.set_connection(error.map_or(Ok(()), Err));
                 }
             });
         }
@@ -252,7 +277,10 @@ fn is_final(kind: Kind, error: &Error) -> bool {
 }
 
 /// Joins the JSON payloads with commas.
-fn list(before: &[u8], entries: &[Entry], after: &[u8]) -> Vec<u8> {
-    let payloads: Vec<&[u8]> = entries.iter().map(|one| one.payload.as_slice()).collect();
-    [before, &payloads.join(&b','), after].concat()
+fn list(prefix: &[u8], entries: &[Entry], suffix: &[u8]) -> Vec<u8> {
+    let payloads: Vec<&[u8]> = entries
+        .iter()
+        .map(|entry| entry.payload.as_slice())
+        .collect();
+    [prefix, &payloads.join(&b','), suffix].concat()
 }

@@ -137,7 +137,7 @@ pub(super) trait Protocol {
     /// Reports the status to the server.
     fn report_status(
         shared: &Shared,
-        link: &MqttConnection,
+        connection: &MqttConnection,
         record: &Record,
         outcome: &Outcome,
     ) -> Result<()>;
@@ -163,7 +163,8 @@ pub(super) fn resume<P: Protocol>(shared: &Shared) -> bool {
 
 /// Runs an execution from its current step to the end. Returns false if the client stops.
 pub(super) fn complete<P: Protocol>(shared: &Shared, mut record: Record) -> bool {
-    let (kind, id) = (P::KIND, record.execution.id.clone());
+    let kind = P::KIND;
+    let id = record.execution.id.clone();
     let outcome = match &record.step {
         Step::Finished(outcome) => Ok(outcome.clone()),
         Step::Started
@@ -176,24 +177,27 @@ pub(super) fn complete<P: Protocol>(shared: &Shared, mut record: Record) -> bool
             None => return false,
         },
     };
-    let told = match outcome {
+
+    let report_result = match outcome {
         Ok(outcome) => {
             tracing::info!(?kind, id, status = ?outcome.status, reason = outcome.reason, "execution finished");
             record.step = Step::Finished(outcome.clone());
             if let Err(error) = save(shared, &record) {
                 tracing::warn!(%error, "cannot save the outcome of the execution");
             }
-            shared.with_retry(|link| P::report_status(shared, link, &record, &outcome))
+            shared.with_retry(|connection| P::report_status(shared, connection, &record, &outcome))
         },
-        Err(refusal) => Some(Err(refusal)),
+        Err(rejection) => Some(Err(rejection)),
     };
-    match told {
+
+    match report_result {
         None => return false,
         Some(Ok(())) => {},
         Some(Err(error)) => {
             tracing::warn!(?kind, id, %error, "the server rejected the status update of an execution");
         },
     }
+
     if let Err(error) = files::remove(&shared.folder.file(file(kind))) {
         tracing::warn!(%error, "cannot delete the record of a finished execution");
     }
@@ -202,21 +206,24 @@ pub(super) fn complete<P: Protocol>(shared: &Shared, mut record: Record) -> bool
 
 /// Returns the outcome, or the server's reason for rejecting the start. Returns `None` if the client stops.
 fn begin<P: Protocol>(shared: &Shared, record: &mut Record) -> Option<Result<Outcome>> {
-    let unsafe_to_run = |error| Ok(Outcome::failed(format!("it was not started: {error}")));
+    let not_started = |error| Ok(Outcome::failed(format!("it was not started: {error}")));
     // Save first, because the server does not resend a command that has a response.
     if let Err(error) = save(shared, record) {
-        return Some(unsafe_to_run(error));
+        return Some(not_started(error));
     }
-    let working = Outcome::from_status(OutcomeStatus::InProgress, "");
-    if let Err(refusal) =
-        shared.with_retry(|link| P::report_status(shared, link, record, &working))?
+
+    let in_progress = Outcome::from_status(OutcomeStatus::InProgress, "");
+    if let Err(error) = shared
+        .with_retry(|connection| P::report_status(shared, connection, record, &in_progress))?
     {
-        return Some(Err(refusal));
+        return Some(Err(error));
     }
+
     record.step = Step::Started;
     if let Err(error) = save(shared, record) {
-        return Some(unsafe_to_run(error));
+        return Some(not_started(error));
     }
+
     if is_firmware::<P>(shared, record) {
         return firmware::execute(shared, &record.execution, record.number).map(Ok);
     }

@@ -63,12 +63,12 @@ struct Progress<'a> {
 }
 
 impl Progress<'_> {
-    fn report(&mut self, shared: &Shared, link: &MqttConnection, step: &str) -> Result<()> {
+    fn report(&mut self, shared: &Shared, connection: &MqttConnection, step: &str) -> Result<()> {
         let topic = super::jobs::topic(shared, &format!("{}/update", self.job.id));
         let status = shadow::with_token(
             json!({"status": "IN_PROGRESS", "statusDetails": {"step": step}, "executionNumber": self.number}),
         );
-        let response = link.request(&topic, &status);
+        let response = connection.request(&topic, &status);
         self.reported_at = Instant::now();
         self.is_rejected =
             matches!(&response, Err(error @ Error::Refused { .. }) if !error.is_transient());
@@ -93,36 +93,39 @@ pub(super) fn report_version(shared: &Shared) {
     let Some(handlers) = &shared.handlers.firmware else {
         return;
     };
-    let reported = call(&handlers.version).flatten().and_then(|version| {
+
+    let result = call(&handlers.version).flatten().and_then(|version| {
         let state = json!({"reported": {"firmware_version": version}});
         shared
-            .with_retry(|link| shadow::update(shared, link, Some("registration"), state.clone()))
+            .with_retry(|connection| {
+                shadow::update(shared, connection, Some("registration"), state.clone())
+            })
             .transpose()
             .map_err(|error| error.to_string())
     });
-    if let Err(error) = reported {
+    if let Err(error) = result {
         tracing::warn!(error, "cannot report the firmware version");
     }
 }
 
 /// Starts or continues a job. Returns `None` if the client stops before the result is known.
 pub(super) fn execute(shared: &Shared, job: &Execution, number: Option<u64>) -> Option<Outcome> {
-    let (handlers, directory) = (
-        shared.handlers.firmware.as_ref()?,
-        shared.folder.file(DIRECTORY),
-    );
+    let handlers = shared.handlers.firmware.as_ref()?;
+    let directory = shared.folder.file(DIRECTORY);
     let mut progress = Progress {
         job,
         number,
         reported_at: Instant::now(),
         is_rejected: false,
     };
+
     let outcome = match update(shared, handlers, &mut progress, &directory) {
         Ok(version) => Outcome::succeeded().with("version", version),
         // A reboot stops this client, and may kill the install handler. The next start decides.
         Err(_) if shared.state.with(|state| state.is_stopping) => return None,
         Err(reason) => Outcome::failed(reason),
     };
+
     report_version(shared);
     // The retry of a job that timed out resumes the download. A job with another file deletes it.
     if !progress.is_rejected {
@@ -149,24 +152,29 @@ fn update(
     {
         return Err("invalid firmware job: `sha256` must have 64 hexadecimal digits".to_owned());
     }
+
     firmware.path = directory.join(&firmware.sha256);
-    let (marker, attempt) = (directory.join("installing.json"), json!([job.id, number]));
+    let marker = directory.join("installing.json");
+    let attempt = json!([job.id, number]);
     let was_started = files::read_json(&marker)
         .map_err(|error| error.to_string())?
         .as_ref()
         == Some(&attempt);
-    let running = || call(&handlers.version).flatten();
+
+    let running_version = || call(&handlers.version).flatten();
     let is_forced = job.document.get("force") == Some(&Value::Bool(true));
     if !was_started
-        && let before = running()?
-        && (is_forced || !is_same_version(&before, &firmware.version))
+        && let old_version = running_version()?
+        && (is_forced || !is_same_version(&old_version, &firmware.version))
     {
         download(shared, &firmware, progress)
             .map_err(|error| format!("the download failed: {error}"))?;
         if !is_forced {
-            check_unchanged(&before, &running()?, &firmware.version)?;
+            check_unchanged(&old_version, &running_version()?, &firmware.version)?;
         }
-        let confirmed = shared.with_retry(|link| progress.report(shared, link, "installing"));
+
+        let confirmed =
+            shared.with_retry(|connection| progress.report(shared, connection, "installing"));
         confirmed
             .ok_or("stopped")?
             .and_then(|()| files::write_json(&marker, &attempt))
@@ -177,40 +185,41 @@ fn update(
             return Err(reason);
         }
     }
-    let mut polls = shared.settings.confirm_within.as_secs();
+
+    let mut polls_left = shared.settings.confirm_within.as_secs();
     loop {
-        match running() {
+        match running_version() {
             Ok(version) if is_same_version(&version, &firmware.version) => return Ok(version),
-            other if polls == 0 || !shared.sleep(POLL_INTERVAL) => {
+            other if polls_left == 0 || !shared.sleep(POLL_INTERVAL) => {
                 return Err(format!(
                     "the device runs version {} after the installation of {}",
                     other?, firmware.version
                 ));
             },
-            _ => polls -= 1,
+            _ => polls_left -= 1,
         }
     }
 }
 
 /// Protects another version that was installed during the download, which can take hours.
-fn check_unchanged(before: &str, running: &str, target: &str) -> Result<(), String> {
-    if is_same_version(running, before) || is_same_version(running, target) {
+fn check_unchanged(old_version: &str, running: &str, target: &str) -> Result<(), String> {
+    if is_same_version(running, old_version) || is_same_version(running, target) {
         return Ok(());
     }
     Err(format!(
-        "the device changed from version {before} to {running} during the download"
+        "the device changed from version {old_version} to {running} during the download"
     ))
 }
 
 /// Applies the server's rule: `v2.1` is `2.1.0`, but `2.1+7` is not `2.1+8`.
-fn is_same_version(one: &str, other: &str) -> bool {
-    let [one, other] = [one, other].map(|version| {
+fn is_same_version(left: &str, right: &str) -> bool {
+    let [left, right] = [left, right].map(|version| {
         version
             .trim_matches([' ', '\t', '\r', '\n', '\0'])
             .trim_end_matches("+0")
     });
-    version_parts(one) == version_parts(other)
-        && one.split('+').skip(1).eq(other.split('+').skip(1))
+    version_parts(left) == version_parts(right)
+        && left.split('+').skip(1).eq(right.split('+').skip(1))
 }
 
 /// Splits a version into runs of letters and of digits. Leading zeros are removed, so the number 0 is an empty part.
@@ -234,6 +243,7 @@ fn version_parts(version: &str) -> Vec<Vec<u8>> {
                 .collect()
         })
         .collect();
+
     while parts.last().is_some_and(Vec::is_empty) {
         parts.pop();
     }
@@ -247,28 +257,32 @@ fn download(shared: &Shared, firmware: &Firmware, progress: &mut Progress<'_>) -
         drop(std::fs::remove_dir_all(directory));
     }
     files::create_folder(directory).map_err(io::Error::other)?;
+
     let mut file = File::options()
         .create(true)
         .append(true)
         .read(true)
         .open(&firmware.path)?;
-    let stored = file.metadata()?.len().min(firmware.size);
-    let mut first = stored - stored % BLOCK_BYTES_MIN;
+    let stored_bytes = file.metadata()?.len().min(firmware.size);
+    let mut start_offset = stored_bytes - stored_bytes % BLOCK_BYTES_MIN;
+
     loop {
-        file.set_len(first)?;
+        file.set_len(start_offset)?;
         tracing::info!(
             artifact = firmware.artifact,
-            offset = first,
+            offset = start_offset,
             "downloading firmware"
         );
-        let mut block = Block::at(first);
+
+        let mut block = Block::at(start_offset);
         while block.offset < firmware.size {
-            let fetched = shared.with_retry(|link| {
+            let fetched = shared.with_retry(|connection| {
                 if progress.reported_at.elapsed() >= REPORT_INTERVAL {
-                    progress.report(shared, link, "downloading")?;
+                    progress.report(shared, connection, "downloading")?;
                 }
+
                 let started = Instant::now();
-                match fetch_block(shared, link, &firmware.artifact, block) {
+                match fetch_block(shared, connection, &firmware.artifact, block) {
                     Err(error) if error.is_transient() => {
                         block = Block::at(block.offset);
                         Err(error)
@@ -285,14 +299,15 @@ fn download(shared: &Shared, firmware: &Firmware, progress: &mut Progress<'_>) -
         }
 
         file.sync_all()?;
-        let found = sha256(&mut file)?;
-        if found.eq_ignore_ascii_case(&firmware.sha256) {
+        let digest = sha256(&mut file)?;
+        if digest.eq_ignore_ascii_case(&firmware.sha256) {
             return Ok(());
         }
+
         // A power cut can damage the part from an earlier start.
-        if std::mem::take(&mut first) == 0 {
+        if std::mem::take(&mut start_offset) == 0 {
             return Err(io::Error::other(format!(
-                "the file has the SHA-256 {found}, not {}",
+                "the file has the SHA-256 {digest}, not {}",
                 firmware.sha256
             )));
         }
@@ -325,6 +340,7 @@ impl Block {
         } else {
             self.length
         };
+
         Self {
             offset,
             length: length.clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX),
@@ -334,7 +350,7 @@ impl Block {
 
 fn fetch_block(
     shared: &Shared,
-    link: &MqttConnection,
+    connection: &MqttConnection,
     artifact: &str,
     Block { offset, length }: Block,
 ) -> Result<Vec<u8>> {
@@ -344,12 +360,18 @@ fn fetch_block(
             shared.access.device
         )
     };
+
     // A late response to a larger request at this offset must not match.
     let token = format!("{offset}+{length}");
     let request = json!({"c": token, "f": 0, "l": length, "o": offset / length, "n": 1});
-    let response = link.request_on(&topic("get"), &request, |word| {
-        topic(if word == "accepted" { "data" } else { word })
+    let response = connection.request_on(&topic("get"), &request, |outcome| {
+        topic(if outcome == "accepted" {
+            "data"
+        } else {
+            outcome
+        })
     })?;
+
     STANDARD
         .decode(
             response
@@ -361,11 +383,13 @@ fn fetch_block(
 }
 
 fn sha256(file: &mut File) -> io::Result<String> {
-    let (mut hash, mut buffer) = (Context::new(&SHA256), [0; 8192]);
+    let mut hash = Context::new(&SHA256);
+    let mut buffer = [0; 8192];
     file.rewind()?;
     while let count @ 1.. = file.read(&mut buffer)? {
         hash.update(buffer.split_at(count).0);
     }
+
     Ok(hash
         .finish()
         .as_ref()

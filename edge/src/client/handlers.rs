@@ -37,13 +37,13 @@ pub(super) fn call<T>(handler: impl FnOnce() -> T) -> Result<T, String> {
 
 /// Calls a handler on its own thread, which is abandoned on timeout.
 pub(super) fn call_with_timeout(
-    within: Duration,
+    timeout: Duration,
     handler: impl FnOnce() -> Result<(), String> + Send + 'static,
 ) -> Result<(), String> {
-    let (tell, told) = mpsc::sync_channel(1);
+    let (sender, receiver) = mpsc::sync_channel(1);
     let thread = thread::Builder::new().name("umbel-handler".to_owned());
-    let spawned = thread.spawn(move || drop(tell.send(call(handler).flatten())));
+    let spawned = thread.spawn(move || drop(sender.send(call(handler).flatten())));
     spawned.map_err(|error| error.to_string())?;
-    let late = |_late| Err("no answer in time".to_owned());
-    told.recv_timeout(within).unwrap_or_else(late)
+    let timed_out = |_error| Err("no answer in time".to_owned());
+    receiver.recv_timeout(timeout).unwrap_or_else(timed_out)
 }

@@ -13,30 +13,31 @@ use crate::{Result, mqtt::MqttConnection};
 
 struct Jobs;
 
-pub(super) fn topic(shared: &Shared, rest: &str) -> String {
-    format!("$aws/things/{}/jobs/{rest}", shared.access.device)
+pub(super) fn topic(shared: &Shared, suffix: &str) -> String {
+    format!("$aws/things/{}/jobs/{suffix}", shared.access.device)
 }
 
 pub(super) fn filters(shared: &Shared) -> Vec<String> {
-    let rests = ["notify-next", "+/+/accepted", "+/+/rejected"];
-    rests.map(|rest| topic(shared, rest)).into()
+    let suffixes = ["notify-next", "+/+/accepted", "+/+/rejected"];
+    suffixes.map(|suffix| topic(shared, suffix)).into()
 }
 
 pub(super) fn run(shared: &Shared) {
     super::firmware::report_version(shared);
-    let mut goes_on = execution::resume::<Jobs>(shared);
-    while goes_on && shared.wait_for(&PendingFetch::Jobs) {
-        goes_on = run_pending(shared);
+    let mut is_running = execution::resume::<Jobs>(shared);
+    while is_running && shared.wait_for(&PendingFetch::Jobs) {
+        is_running = run_pending(shared);
     }
 }
 
 /// Runs all pending jobs. Returns false if the client stops.
 fn run_pending(shared: &Shared) -> bool {
-    let (mut last, mut backoff) = (None, shared.settings.backoff);
+    let mut last_job = None;
+    let mut backoff = shared.settings.backoff;
     loop {
-        let record = match shared.with_retry(|link| next(shared, link)) {
+        let record = match shared.with_retry(|connection| next(shared, connection)) {
             None => return false,
-            Some(Ok(answer)) => answer.get("execution").and_then(record),
+            Some(Ok(response)) => response.get("execution").and_then(record),
             Some(Err(error)) => {
                 tracing::warn!(%error, "cannot fetch the next job");
                 None
@@ -45,12 +46,14 @@ fn run_pending(shared: &Shared) -> bool {
         let Some(record) = record else {
             return true;
         };
+
         // If the server rejects every update of a job, it stays the next job, so back off.
-        let this = Some((record.execution.id.clone(), record.number));
-        if this == last && !shared.sleep(backoff.next_delay(None)) {
+        let current_job = Some((record.execution.id.clone(), record.number));
+        if current_job == last_job && !shared.sleep(backoff.next_delay(None)) {
             return false;
         }
-        last = this;
+        last_job = current_job;
+
         if !execution::complete::<Jobs>(shared, record) {
             return false;
         }
@@ -58,29 +61,29 @@ fn run_pending(shared: &Shared) -> bool {
 }
 
 /// Fetches the server's time unless it is known. Every job response has a timestamp, even if there are no jobs.
-pub(super) fn fetch_server_time(shared: &Shared, link: &MqttConnection) {
+pub(super) fn fetch_server_time(shared: &Shared, connection: &MqttConnection) {
     if !shared.access.clock.is_fresh() {
-        drop(next(shared, link));
+        drop(next(shared, connection));
     }
 }
 
-fn next(shared: &Shared, link: &MqttConnection) -> Result<Value> {
-    link.request(&topic(shared, "$next/get"), &with_token(json!({})))
+fn next(shared: &Shared, connection: &MqttConnection) -> Result<Value> {
+    connection.request(&topic(shared, "$next/get"), &with_token(json!({})))
 }
 
-fn record(told: &Value) -> Option<Record> {
-    let document = told.get("jobDocument").cloned().unwrap_or_default();
+fn record(execution: &Value) -> Option<Record> {
+    let document = execution.get("jobDocument").cloned().unwrap_or_default();
     Some(Record {
         execution: Execution {
-            id: told.get("jobId")?.as_str()?.to_owned(),
+            id: execution.get("jobId")?.as_str()?.to_owned(),
             kind: ExecutionKind::Job,
             payload: document.to_string().into_bytes(),
             document,
         },
-        number: told.get("executionNumber").and_then(Value::as_u64),
+        number: execution.get("executionNumber").and_then(Value::as_u64),
         // A job that is in progress without a local record was started by a run whose state is
         // lost.
-        step: if told.get("status")? == "QUEUED" {
+        step: if execution.get("status")? == "QUEUED" {
             Step::Received
         } else {
             Step::Started
@@ -93,7 +96,7 @@ impl Protocol for Jobs {
 
     fn report_status(
         shared: &Shared,
-        link: &MqttConnection,
+        connection: &MqttConnection,
         record: &Record,
         outcome: &Outcome,
     ) -> Result<()> {
@@ -104,10 +107,11 @@ impl Protocol for Jobs {
                 .clone()
                 .map(|reason| ("reason".to_owned(), reason)),
         );
+
         // The execution number keeps a repeated failure report from applying to the next attempt.
         let body = json!({ "status": outcome.status, "statusDetails": details, "executionNumber": record.number });
         let topic = topic(shared, &format!("{}/update", record.execution.id));
-        link.request(&topic, &with_token(body)).map(drop)
+        connection.request(&topic, &with_token(body)).map(drop)
     }
 
     fn execute(shared: &Shared, job: &Execution) -> Outcome {

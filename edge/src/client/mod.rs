@@ -79,16 +79,18 @@ impl Client {
             shared: Arc::new(shared),
             threads: Mutex::default(),
         };
+
         client.spawn("umbel-events", |shared| delivery::run(shared, Lane::Https))?;
         client.spawn("umbel-messages", |shared| delivery::run(shared, Lane::Mqtt))?;
         client.spawn("umbel-renewal", |shared| renewal::run(shared))?;
+
         if client.shared.access.broker.is_some() {
             client.spawn("umbel-connect", connection::run)?;
-            let wait_for = |thread| client.threads.lock().push(thread);
-            wait_for(client.spawn("umbel-config", |shared| configuration::run(shared))?);
-            wait_for(client.spawn("umbel-commands", |shared| commands::run(shared))?);
-            wait_for(client.spawn("umbel-jobs", |shared| jobs::run(shared))?);
-            wait_for(client.spawn("umbel-deltas", |shared| shadow::run(shared))?);
+            let join_on_stop = |thread| client.threads.lock().push(thread);
+            join_on_stop(client.spawn("umbel-config", |shared| configuration::run(shared))?);
+            join_on_stop(client.spawn("umbel-commands", |shared| commands::run(shared))?);
+            join_on_stop(client.spawn("umbel-jobs", |shared| jobs::run(shared))?);
+            join_on_stop(client.spawn("umbel-deltas", |shared| shadow::run(shared))?);
         }
         Ok(client)
     }
@@ -111,12 +113,13 @@ impl Client {
     }
 
     /// Waits until the queue is empty. After [`Error::Timeout`], the remaining items stay queued and are sent later.
-    pub fn flush(&self, within: Duration) -> Result<()> {
-        let (shared, began) = (&self.shared, Instant::now());
+    pub fn flush(&self, timeout: Duration) -> Result<()> {
+        let shared = &self.shared;
+        let started_at = Instant::now();
         shared.state.update(|state| state.flushes += 1);
         while shared.queue.stats()?.items > 0 {
-            let left = within.saturating_sub(began.elapsed());
-            if left.is_zero() || !shared.sleep(left.min(FLUSH_POLL)) {
+            let remaining = timeout.saturating_sub(started_at.elapsed());
+            if remaining.is_zero() || !shared.sleep(remaining.min(FLUSH_POLL)) {
                 return Err(Error::timeout("the queue to be empty"));
             }
         }
@@ -124,8 +127,8 @@ impl Client {
     }
 
     /// Waits until MQTT is connected. On timeout, the error gives the reason.
-    pub fn wait_connected(&self, within: Duration) -> Result<()> {
-        self.shared.wait_for_link(within).map(drop)
+    pub fn wait_connected(&self, timeout: Duration) -> Result<()> {
+        self.shared.wait_for_link(timeout).map(drop)
     }
 
     /// Reads a named shadow, or the classic shadow for `None`. The document has `state`, `metadata` and `version`.
@@ -141,9 +144,9 @@ impl Client {
 
     /// Deletes a shadow, if it exists.
     pub fn delete_shadow(&self, name: Option<&str>) -> Result<()> {
-        let link = self.shared.link()?;
-        let done = shadow::send_request(&self.shared, &link, (name, "delete"), json!({}));
-        shadow::optional(done).map(drop)
+        let connection = self.shared.link()?;
+        let result = shadow::send_request(&self.shared, &connection, (name, "delete"), json!({}));
+        shadow::optional(result).map(drop)
     }
 
     /// Returns the current configuration. This needs no network.
@@ -169,14 +172,15 @@ impl Client {
     /// Returns the device's status.
     pub fn status(&self) -> Result<Status> {
         let shared = &self.shared;
-        let live = |state: &mut shared::State| (!state.is_stopping).then(|| state.live.clone());
+        let live_status =
+            |state: &mut shared::State| (!state.is_stopping).then(|| state.live.clone());
         let chain = shared.access.chain()?;
         let identity = chain.map(|chain| chain.identity(self.device_id()));
-        let known = (Some(self.device_id().to_owned()), identity);
+        let device = (Some(self.device_id().to_owned()), identity);
         Status::from_parts(
             &shared.folder,
-            known,
-            shared.state.with(live),
+            device,
+            shared.state.with(live_status),
             Some(&shared.queue),
         )
     }
@@ -211,8 +215,8 @@ impl Drop for Client {
 }
 
 impl fmt::Debug for Client {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut client = to.debug_struct("Client");
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut client = f.debug_struct("Client");
         client.field("device_id", &self.device_id());
         client.finish_non_exhaustive()
     }

@@ -25,84 +25,91 @@ const RETRY_FIRST: Duration = Duration::from_secs(10);
 
 pub(super) fn run(shared: &Shared) {
     let mut backoff = Backoff::new(RETRY_FIRST, CHECK_INTERVAL);
-    let mut noted = 0;
+    let mut clock_saved_at = 0;
     loop {
         if shared.access.broker.is_some() && shared.wait_for_link(Duration::MAX).is_err() {
             return;
         }
-        let goes_on = match renew_if_due(shared, &mut noted) {
-            Ok(rest) => {
+
+        let is_running = match renew_if_due(shared, &mut clock_saved_at) {
+            Ok(delay) => {
                 backoff.reset();
-                shared.sleep(rest)
+                shared.sleep(delay)
             },
             Err(_) if !shared.sleep(Duration::ZERO) => false,
             Err(error) => {
                 tracing::warn!(%error, "cannot renew the certificate");
-                shared.update_status(|live| {
-                    live.renewal_error = Some(sanitize_line(&error.to_string()));
+                shared.update_status(|status| {
+                    status.renewal_error = Some(sanitize_line(&error.to_string()));
                 });
                 shared.sleep(backoff.next_delay(error.retry_after()))
             },
         };
-        if !goes_on {
+        if !is_running {
             return;
         }
     }
 }
 
 /// Renews the certificate if it is due, and returns the delay until the next check.
-fn renew_if_due(shared: &Shared, noted: &mut i64) -> Result<Duration> {
+fn renew_if_due(shared: &Shared, clock_saved_at: &mut i64) -> Result<Duration> {
     let access = &shared.access;
     if access.own_key().is_none() {
         return Ok(Duration::MAX);
     }
+
     if access.broker.is_none() {
         // A concurrent renewal by the application installs its own certificate.
-        let _alone = shared.renewing.lock();
-        if let Some(next) =
-            pending_certificate(shared).filter(|next| try_over_https(shared, Some(next)).is_ok())
+        let _guard = shared.renewing.lock();
+        if let Some(renewed) = pending_certificate(shared)
+            .filter(|renewed| try_over_https(shared, Some(renewed)).is_ok())
         {
-            install_certificate(shared, &next)?;
+            install_certificate(shared, &renewed)?;
         }
     }
-    if let Ok(link) = shared.link() {
-        jobs::fetch_server_time(shared, &link);
+
+    if let Ok(connection) = shared.link() {
+        jobs::fetch_server_time(shared, &connection);
     }
     if access.server.is_some() && !access.clock.is_fresh() {
         try_over_https(shared, access.chain()?.as_ref())?;
     }
     let now = access.clock.now();
     if access.clock.is_fresh()
-        && (now - *noted).abs() > clock::DAY
+        && (now - *clock_saved_at).abs() > clock::DAY
         && files::write_json(&shared.folder.file(folder::CLOCK), &now).is_ok()
     {
-        *noted = now;
+        *clock_saved_at = now;
     }
-    let due = access.chain()?.map_or(i64::MAX, |chain| chain.renew_at());
-    if now < due {
-        return Ok(clock::duration(due - now).min(CHECK_INTERVAL));
+
+    let renew_at = access.chain()?.map_or(i64::MAX, |chain| chain.renew_at());
+    if now < renew_at {
+        return Ok(clock::duration(renew_at - now).min(CHECK_INTERVAL));
     }
     renew(shared).map(|_| CHECK_INTERVAL)
 }
 
 pub(super) fn renew(shared: &Shared) -> Result<Identity> {
-    let foreign = || {
+    let not_renewable = || {
         Error::invalid(
             "the certificate",
             "only the certificate in the device's folder can be renewed",
         )
     };
-    let key = shared.access.own_key().ok_or_else(foreign)?;
-    let _alone = shared.renewing.lock();
+    let key = shared.access.own_key().ok_or_else(not_renewable)?;
+
+    let _guard = shared.renewing.lock();
     let grant = request_certificate(shared, key)?;
     if !shared.sleep(Duration::ZERO) {
         return Err(Error::timeout("a renewal before the client stopped"));
     }
+
     shared
         .folder
         .reserve()
         .retry_on_disk_full(|| store(shared, &grant))?;
-    shared.update_status(|live| live.renewal_error = None);
+    shared.update_status(|status| status.renewal_error = None);
+
     if shared.access.broker.is_some() {
         try_over_mqtt(shared, &grant.chain)?;
     } else {
@@ -125,12 +132,13 @@ pub(super) fn install_certificate(shared: &Shared, chain: &Chain) -> Result<()> 
     files::rename(&file(folder::NEXT_CERTIFICATE), &file(folder::CERTIFICATE))?;
     let until = clock::rfc3339(chain.not_after);
     tracing::info!(until, "certificate renewed");
-    shared.update_status(|live| live.renewal_error = None);
+    shared.update_status(|status| status.renewal_error = None);
     Ok(())
 }
 
 fn request_certificate(shared: &Shared, key: &Key) -> Result<Grant> {
     let access = &shared.access;
+
     match &access.home.broker_door {
         Some(RenewalMethod::Est) => {
             est::request_certificate(&access.http()?, est::RENEW, &access.device, key)
@@ -139,9 +147,10 @@ fn request_certificate(shared: &Shared, key: &Key) -> Result<Grant> {
             template,
             parameters,
         }) if access.server.is_none() => {
-            let (link, device) = (&*shared.link()?, Some(access.device.as_str()));
+            let connection = &*shared.link()?;
+            let device = Some(access.device.as_str());
             Claim {
-                link,
+                link: connection,
                 template,
                 parameters,
                 device,
@@ -162,9 +171,9 @@ fn store(shared: &Shared, grant: &Grant) -> Result<()> {
     // Merge the CAs: the server's next certificate may come from a new CA, and its current one from
     // a CA that the response omits.
     let file = shared.folder.file(folder::CA_CHAIN);
-    let known = certificate::read(&file).unwrap_or_default();
-    if grant.authorities.iter().any(|one| !known.contains(one)) {
-        certificate::write(&file, &[grant.authorities.clone(), known].concat())?;
+    let trusted = certificate::read(&file).unwrap_or_default();
+    if grant.authorities.iter().any(|ca| !trusted.contains(ca)) {
+        certificate::write(&file, &[grant.authorities.clone(), trusted].concat())?;
     }
     certificate::write(
         &shared.folder.file(folder::NEXT_CERTIFICATE),
@@ -174,20 +183,23 @@ fn store(shared: &Shared, grant: &Grant) -> Result<()> {
 
 /// Forces a reconnect, which tries the new certificate first.
 fn try_over_mqtt(shared: &Shared, chain: &Chain) -> Result<()> {
-    let (link, before) = shared.state.update(|state| {
+    let (connection, connects_before) = shared.state.update(|state| {
         state.is_redial_wanted = true;
         (state.dialed.take(), state.connects)
     });
-    if let Some(link) = link {
-        link.close();
+    if let Some(connection) = connection {
+        connection.close();
     }
-    let (began, patience) = (Instant::now(), shared.settings.timeout * 2);
-    shared.wait_until(patience, |state| state.connects > before);
+
+    let started_at = Instant::now();
+    let timeout = shared.settings.timeout * 2;
+    shared.wait_until(timeout, |state| state.connects > connects_before);
     if shared.access.chain()?.as_ref() == Some(chain) {
         return Ok(());
     }
-    let why = shared.state.with(|state| state.live.renewal_error.clone());
-    Err(match why.filter(|_| began.elapsed() < patience) {
+
+    let error = shared.state.with(|state| state.live.renewal_error.clone());
+    Err(match error.filter(|_| started_at.elapsed() < timeout) {
         Some(reason) => Error::Protocol { reason },
         None => Error::timeout("a connection with the new certificate"),
     })
@@ -196,9 +208,9 @@ fn try_over_mqtt(shared: &Shared, chain: &Chain) -> Result<()> {
 /// Checks that the server accepts a certificate. The response also provides the server's time.
 fn try_over_https(shared: &Shared, chain: Option<&Chain>) -> Result<()> {
     let path = format!("/api/v1/devices/{}", shared.access.device);
-    let answer = shared.access.http_with(chain)?.send("GET", &path, None)?;
-    if answer.status != 404 {
-        answer.success()?;
+    let response = shared.access.http_with(chain)?.send("GET", &path, None)?;
+    if response.status != 404 {
+        response.success()?;
     }
     Ok(())
 }

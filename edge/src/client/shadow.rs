@@ -8,11 +8,11 @@ use super::{
 };
 use crate::{Result, address::check_name, folder::Object, mqtt::MqttConnection};
 
-fn topic(shared: &Shared, name: Option<&str>, rest: &str) -> String {
+fn topic(shared: &Shared, name: Option<&str>, suffix: &str) -> String {
     let device = &shared.access.device;
     match name {
-        None => format!("$aws/things/{device}/shadow/{rest}"),
-        Some(name) => format!("$aws/things/{device}/shadow/name/{name}/{rest}"),
+        None => format!("$aws/things/{device}/shadow/{suffix}"),
+        Some(name) => format!("$aws/things/{device}/shadow/name/{name}/{suffix}"),
     }
 }
 
@@ -22,81 +22,85 @@ fn delta_topic(shared: &Shared, name: Option<&str>) -> String {
 
 pub(super) fn filters(shared: &Shared) -> Vec<String> {
     let mut filters = vec![delta_topic(shared, Some(&shared.settings.shadow))];
-    let heard = shared.handlers.deltas.keys();
-    filters.extend(heard.map(|name| delta_topic(shared, name.as_deref())));
+    let watched = shared.handlers.deltas.keys();
+    filters.extend(watched.map(|name| delta_topic(shared, name.as_deref())));
     for name in [None, Some("+")] {
-        filters.extend(["+/accepted", "+/rejected"].map(|rest| topic(shared, name, rest)));
+        filters.extend(["+/accepted", "+/rejected"].map(|suffix| topic(shared, name, suffix)));
     }
     filters
 }
 
 /// Returns the work that a message on this topic triggers.
 pub(super) fn due(shared: &Shared, topic: &str) -> Vec<PendingFetch> {
-    let is_of = |name| topic == delta_topic(shared, name);
-    let is_heard = shared
+    let is_delta_of = |name| topic == delta_topic(shared, name);
+    let has_handler = shared
         .handlers
         .deltas
         .keys()
-        .any(|name| is_of(name.as_deref()));
-    let configuration = is_of(Some(&shared.settings.shadow)).then_some(PendingFetch::Configuration);
-    let all = configuration.into_iter();
-    all.chain(is_heard.then_some(PendingFetch::Deltas))
+        .any(|name| is_delta_of(name.as_deref()));
+    let configuration =
+        is_delta_of(Some(&shared.settings.shadow)).then_some(PendingFetch::Configuration);
+    let fetches = configuration.into_iter();
+    fetches
+        .chain(has_handler.then_some(PendingFetch::Deltas))
         .collect()
 }
 
 /// Passes deltas to the application. Reads the shadow each time, so that a late notification is never treated as current.
 pub(super) fn run(shared: &Shared) {
     let handlers = &shared.handlers.deltas;
-    let mut told = vec![None; handlers.len()];
+    let mut delivered = vec![None; handlers.len()];
     while !handlers.is_empty() && shared.wait_for(&PendingFetch::Deltas) {
-        for ((name, handler), told) in handlers.iter().zip(&mut told) {
-            let document = match shared.with_retry(|link| get(shared, link, name.as_deref())) {
-                None => return,
-                Some(Ok(document)) => document.unwrap_or_default(),
-                Some(Err(error)) => {
-                    tracing::warn!(shadow = name.as_deref(), %error, "cannot read the shadow");
-                    continue;
-                },
-            };
+        for ((name, handler), delivered) in handlers.iter().zip(&mut delivered) {
+            let document =
+                match shared.with_retry(|connection| get(shared, connection, name.as_deref())) {
+                    None => return,
+                    Some(Ok(document)) => document.unwrap_or_default(),
+                    Some(Err(error)) => {
+                        tracing::warn!(shadow = name.as_deref(), %error, "cannot read the shadow");
+                        continue;
+                    },
+                };
+
             let connects = shared.state.with(|state| state.connects);
-            let now = Some((connects, document.get("version").cloned()));
+            let current = Some((connects, document.get("version").cloned()));
             if let Some(delta) = document.pointer("/state/delta")
-                && *told != now
-                && let Err(why) = call(|| handler(delta))
+                && *delivered != current
+                && let Err(error) = call(|| handler(delta))
             {
-                tracing::error!(shadow = name.as_deref(), "{why}");
+                tracing::error!(shadow = name.as_deref(), "{error}");
             }
-            *told = now;
+            *delivered = current;
         }
     }
 }
 
 pub(super) fn get(
     shared: &Shared,
-    link: &MqttConnection,
+    connection: &MqttConnection,
     name: Option<&str>,
 ) -> Result<Option<Value>> {
-    optional(send_request(shared, link, (name, "get"), json!({})))
+    optional(send_request(shared, connection, (name, "get"), json!({})))
 }
 
 pub(super) fn update(
     shared: &Shared,
-    link: &MqttConnection,
+    connection: &MqttConnection,
     name: Option<&str>,
     state: Value,
 ) -> Result<Value> {
     let body = Object::from_iter([("state".to_owned(), state)]);
-    send_request(shared, link, (name, "update"), body.into())
+    send_request(shared, connection, (name, "update"), body.into())
 }
 
 pub(super) fn send_request(
     shared: &Shared,
-    link: &MqttConnection,
-    what: (Option<&str>, &str),
+    connection: &MqttConnection,
+    operation: (Option<&str>, &str),
     body: Value,
 ) -> Result<Value> {
-    let (topic, body) = request(shared, what, body)?;
-    link.request(&topic, &body)
+    let (topic, body) = request(shared, operation, body)?;
+    connection.request(&topic, &body)
 }
 
 /// Builds the topic and body of a request from the shadow name and the operation.
@@ -112,18 +116,18 @@ pub(super) fn request(
 }
 
 /// Converts "not found" to `None`.
-pub(super) fn optional(answer: Result<Value>) -> Result<Option<Value>> {
-    match answer {
+pub(super) fn optional(response: Result<Value>) -> Result<Option<Value>> {
+    match response {
         Err(error) if error.status() == Some(404) => Ok(None),
-        answer => answer.map(Some),
+        response => response.map(Some),
     }
 }
 
 /// Adds a client token, which matches the response to the request.
 pub(super) fn with_token(mut body: Value) -> Value {
-    if let Some(members) = body.as_object_mut() {
+    if let Some(fields) = body.as_object_mut() {
         let token = format!("{:016x}", rand::random::<u64>());
-        members.insert("clientToken".to_owned(), token.into());
+        fields.insert("clientToken".to_owned(), token.into());
     }
     body
 }

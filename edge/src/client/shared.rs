@@ -75,9 +75,10 @@ impl Shared {
             renewing: Mutex::default(),
             lock: Mutex::new(Some(lock)),
         };
+
         let broker = shared.access.broker.as_ref().map(ToString::to_string);
         let server = shared.access.server.as_ref().map(|server| &server.url);
-        shared.update_status(|live| live.server = broker.or_else(|| server.cloned()));
+        shared.update_status(|status| status.server = broker.or_else(|| server.cloned()));
         shared
     }
 
@@ -86,46 +87,51 @@ impl Shared {
         self.wait_for_link(Duration::ZERO)
     }
 
-    pub(super) fn wait_for_link(&self, within: Duration) -> Result<Arc<MqttConnection>> {
-        let not = |reason: &str| Error::NotConnected {
+    pub(super) fn wait_for_link(&self, timeout: Duration) -> Result<Arc<MqttConnection>> {
+        let not_connected = |reason: &str| Error::NotConnected {
             reason: reason.to_owned(),
         };
         if self.access.broker.is_none() {
-            return Err(not("this client speaks no MQTT"));
+            return Err(not_connected("this client speaks no MQTT"));
         }
-        let found = self.state.wait(within, |state| {
+
+        let result = self.state.wait(timeout, |state| {
             let stopped = state
                 .is_stopping
-                .then(|| Err(not("the client has stopped")));
+                .then(|| Err(not_connected("the client has stopped")));
             stopped.or_else(|| state.link.clone().map(Ok))
         });
-        found.unwrap_or_else(|| {
-            let why = self.state.with(|state| state.live.connection_error.clone());
-            Err(not(why.as_deref().unwrap_or("it is connecting")))
+        result.unwrap_or_else(|| {
+            let error = self.state.with(|state| state.live.connection_error.clone());
+            Err(not_connected(
+                error.as_deref().unwrap_or("it is connecting"),
+            ))
         })
     }
 
     /// Waits until `is_over` returns true or the time runs out. Returns false if the client stops.
     pub(super) fn wait_until(
         &self,
-        within: Duration,
-        mut is_over: impl FnMut(&mut State) -> bool,
+        timeout: Duration,
+        mut condition: impl FnMut(&mut State) -> bool,
     ) -> bool {
-        let is_stopping = self.state.wait(within, |state| {
-            (state.is_stopping || is_over(state)).then_some(state.is_stopping)
+        let is_stopping = self.state.wait(timeout, |state| {
+            (state.is_stopping || condition(state)).then_some(state.is_stopping)
         });
         is_stopping != Some(true)
     }
 
-    pub(super) fn sleep(&self, time: Duration) -> bool {
-        self.wait_until(time, |_| false)
+    pub(super) fn sleep(&self, duration: Duration) -> bool {
+        self.wait_until(duration, |_| false)
     }
 
     /// Waits after a failure. A new connection ends the wait early, unless the server requested the delay.
-    pub(super) fn sleep_after_error(&self, error: &Error, time: Duration) -> bool {
-        let before = self.state.with(|state| state.connects);
-        let is_asked = error.retry_after().is_some();
-        self.wait_until(time, |state| !is_asked && state.connects > before)
+    pub(super) fn sleep_after_error(&self, error: &Error, delay: Duration) -> bool {
+        let connects_before = self.state.with(|state| state.connects);
+        let has_retry_after = error.retry_after().is_some();
+        self.wait_until(delay, |state| {
+            !has_retry_after && state.connects > connects_before
+        })
     }
 
     /// Retries an operation on the connection until it succeeds or fails permanently. Returns `None` if the client stops.
@@ -135,22 +141,22 @@ impl Shared {
     ) -> Option<Result<T>> {
         let mut backoff = self.settings.backoff;
         loop {
-            let link = self.wait_for_link(Duration::MAX).ok()?;
-            match work(&link) {
+            let connection = self.wait_for_link(Duration::MAX).ok()?;
+            match work(&connection) {
                 Err(error) if error.is_transient() || matches!(error, Error::Denied { .. }) => {
                     tracing::debug!(%error, "trying again");
                     if !self.sleep_after_error(&error, backoff.next_delay(None)) {
                         return None;
                     }
                 },
-                done => return Some(done),
+                result => return Some(result),
             }
         }
     }
 
     /// Waits until work is due. Returns false if the client stops.
-    pub(super) fn wait_for(&self, due: &PendingFetch) -> bool {
-        self.wait_until(POLL_INTERVAL, |state| state.due.remove(due))
+    pub(super) fn wait_for(&self, fetch: &PendingFetch) -> bool {
+        self.wait_until(POLL_INTERVAL, |state| state.due.remove(fetch))
     }
 
     /// Updates the status, which other processes can also read.
@@ -162,8 +168,8 @@ impl Shared {
             state.live.set_booted_at(self.access.clock.booted_at());
             (state.live != before).then(|| state.live.clone())
         });
-        if let (Some(file), Some(live)) = (&*lock, changed) {
-            live.write(file);
+        if let (Some(file), Some(status)) = (&*lock, changed) {
+            status.write(file);
         }
     }
 

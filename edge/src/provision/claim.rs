@@ -55,27 +55,30 @@ impl Claim<'_> {
         self.subscribe()?;
         let mut tickets: Vec<Ticket> = files::read_json(file).ok().flatten().unwrap_or_default();
         tickets.retain(|ticket| ticket.chain().is_some_and(|chain| self.key.matches(&chain)));
+
         for ticket in &tickets {
             match self.redeem(ticket) {
                 Err(error) if error.status().is_some() && !error.is_transient() => {},
-                done => return done,
+                result => return result,
             }
             // The token has expired, possibly after a successful registration.
             if let Some(name) = ticket.chain().as_ref().and_then(&name_of) {
                 return self.grant(&name, ticket);
             }
         }
+
         tickets.truncate(TICKETS_MAX - 1);
         tickets.insert(0, self.create()?);
         files::write_json(file, &tickets)?;
-        let given = self.redeem(&tickets.remove(0));
-        if given
+
+        let result = self.redeem(&tickets.remove(0));
+        if result
             .as_ref()
             .is_err_and(|error| error.status().is_some() && !error.is_transient())
         {
             files::write_json(file, &tickets)?;
         }
-        given
+        result
     }
 
     fn topic(&self) -> String {
@@ -86,27 +89,30 @@ impl Claim<'_> {
     }
 
     fn subscribe(&self) -> Result<()> {
-        let answers = |topic: &str| ["accepted", "rejected"].map(|word| format!("{topic}/{word}"));
+        let response_topics =
+            |topic: &str| ["accepted", "rejected"].map(|outcome| format!("{topic}/{outcome}"));
         self.link
-            .subscribe(&[answers(CREATE), answers(&self.topic())].concat())
+            .subscribe(&[response_topics(CREATE), response_topics(&self.topic())].concat())
     }
 
     fn create(&self) -> Result<Ticket> {
-        let request = self.key.csr_pem(self.device.unwrap_or("device"))?;
-        let made = self
+        let csr = self.key.csr_pem(self.device.unwrap_or("device"))?;
+        let response = self
             .link
-            .request(CREATE, &json!({ "certificateSigningRequest": request }))?;
-        serde_json::from_value(made)
-            .map_err(|_odd| Error::protocol("it has no certificate and token"))
+            .request(CREATE, &json!({ "certificateSigningRequest": csr }))?;
+        serde_json::from_value(response)
+            .map_err(|_error| Error::protocol("it has no certificate and token"))
     }
 
     fn redeem(&self, ticket: &Ticket) -> Result<Grant> {
         let token = &ticket.certificate_ownership_token;
         let body = json!({ "certificateOwnershipToken": token, "parameters": self.parameters });
-        let given = self.link.request(&self.topic(), &body)?;
-        let name = given.get("thingName").and_then(Value::as_str);
+        let response = self.link.request(&self.topic(), &body)?;
+        let name = response.get("thingName").and_then(Value::as_str);
         let name = name.ok_or_else(|| Error::protocol("it has no thingName"))?;
-        let configuration = given.get("deviceConfiguration").and_then(Value::as_object);
+        let configuration = response
+            .get("deviceConfiguration")
+            .and_then(Value::as_object);
         Ok(Grant {
             configuration: configuration.cloned().unwrap_or_default(),
             ..self.grant(name, ticket)?
@@ -114,7 +120,7 @@ impl Claim<'_> {
     }
 
     fn grant(&self, name: &str, ticket: &Ticket) -> Result<Grant> {
-        if self.device.is_some_and(|asked| asked != name) {
+        if self.device.is_some_and(|expected| expected != name) {
             let reason = format!("the template names this device {name:?}");
             return Err(Error::invalid("the device id", reason));
         }

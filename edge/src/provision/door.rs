@@ -99,10 +99,8 @@ impl CertificateFiles {
     }
 
     pub(super) fn read(&self, secret: Option<&Secret>) -> Result<(Chain, Key)> {
-        let (chain, key) = (
-            Chain::read(&self.certificate)?,
-            Key::read(&self.key, secret)?,
-        );
+        let chain = Chain::read(&self.certificate)?;
+        let key = Key::read(&self.key, secret)?;
         if !key.matches(&chain) {
             let reason = format!("it is not the key of {}", self.certificate.display());
             return Err(Error::invalid(self.key.display(), reason));
@@ -112,10 +110,10 @@ impl CertificateFiles {
 }
 
 impl fmt::Debug for Credential {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Certificate(pair) => pair.fmt(to),
-            Self::Token(_) => to.write_str("Token(..)"),
+            Self::Certificate(files) => files.fmt(f),
+            Self::Token(_) => f.write_str("Token(..)"),
         }
     }
 }

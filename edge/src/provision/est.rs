@@ -21,24 +21,26 @@ pub(crate) fn request_certificate(
     device: &str,
     key: &Key,
 ) -> Result<Grant> {
-    let authorities = certificates(http.send("GET", CA_CERTS, None)?)?;
-    let request = BASE64.encode(key.csr(device)?.der());
-    let body = Some(("application/pkcs10", request.as_bytes()));
+    let cas = certificates(http.send("GET", CA_CERTS, None)?)?;
+    let csr = BASE64.encode(key.csr(device)?.der());
+    let body = Some(("application/pkcs10", csr.as_bytes()));
     let mut chain = certificates(http.send("POST", path, body)?)?;
+
     // The certificates are unordered, and TLS needs the device certificate first.
-    chain.sort_by_key(|one| {
-        !Chain::from_certificates(vec![one.clone()]).is_some_and(|one| key.matches(&one))
+    chain.sort_by_key(|certificate| {
+        !Chain::from_certificates(vec![certificate.clone()])
+            .is_some_and(|certificate| key.matches(&certificate))
     });
     Ok(Grant {
-        authorities,
+        authorities: cas,
         ..Grant::new(device, key, chain)?
     })
 }
 
-fn certificates(answer: Response) -> Result<Vec<Der>> {
-    let der = decode_base64(&String::from_utf8_lossy(&answer.success()?.body));
-    let all = der.and_then(|der| signed_data(&der).ok());
-    all.ok_or_else(|| Error::protocol("it is not PKCS #7 in base64"))
+fn certificates(response: Response) -> Result<Vec<Der>> {
+    let der = decode_base64(&String::from_utf8_lossy(&response.success()?.body));
+    let certificates = der.and_then(|der| signed_data(&der).ok());
+    certificates.ok_or_else(|| Error::protocol("it is not PKCS #7 in base64"))
 }
 
 /// Extracts the certificates from a `SignedData` (RFC 5652, section 5.1).
@@ -52,15 +54,17 @@ fn signed_data(der: &[u8]) -> ASN1Result<Vec<Der>> {
                     for _ in 0..3 {
                         data.next().read_der()?;
                     }
-                    let all = data.next().read_tagged_implicit(Tag::context(0), |set| {
-                        set.collect_set_of(|one| one.read_der().map(Der::from))
-                    })?;
+                    let certificates =
+                        data.next().read_tagged_implicit(Tag::context(0), |set| {
+                            set.collect_set_of(|item| item.read_der().map(Der::from))
+                        })?;
+
                     #[expect(
                         clippy::redundant_closure_for_method_calls,
                         reason = "the method is not general over its lifetimes"
                     )]
                     while data.read_optional(|rest| rest.read_der())?.is_some() {}
-                    Ok(all)
+                    Ok(certificates)
                 })
             })
         })

@@ -55,10 +55,10 @@ impl Grant {
     /// Fails unless the first certificate matches the key.
     fn new(device: &str, key: &Key, certificates: Vec<Der>) -> Result<Self> {
         let chain = Chain::from_certificates(certificates).filter(|chain| key.matches(chain));
-        let wrong = || Error::protocol("it has no certificate for this device's key");
+        let key_mismatch = || Error::protocol("it has no certificate for this device's key");
         Ok(Self {
             device: device.to_owned(),
-            chain: chain.ok_or_else(wrong)?,
+            chain: chain.ok_or_else(key_mismatch)?,
             authorities: Vec::new(),
             configuration: Object::new(),
             endpoints: Object::new(),
@@ -106,25 +106,25 @@ struct Route {
 }
 
 impl Route {
-    fn connect(&self, shown: (&Chain, &Key), client_id: &str) -> Result<MqttConnection> {
-        let tls = self.trust.config(&self.clock, Some(shown))?;
-        let link = MqttConnection::dial(
+    fn connect(&self, identity: (&Chain, &Key), client_id: &str) -> Result<MqttConnection> {
+        let tls = self.trust.config(&self.clock, Some(identity))?;
+        let connection = MqttConnection::dial(
             (&self.broker, tls),
             &self.clock,
             client_id,
             TIMEOUT,
             Box::new(|_, _| {}),
         )?;
-        link.wait_open().map(|()| link)
+        connection.wait_open().map(|()| connection)
     }
 }
 
 impl Provisioning {
     /// Prepares to provision the device in `dir`. The directory does not need to exist.
-    pub fn new(dir: impl AsRef<Path>, door: Door) -> Self {
+    pub fn new(dir: impl AsRef<Path>, method: Door) -> Self {
         Self {
             folder: Folder::new(dir.as_ref()),
-            door,
+            door: method,
             device: None,
             server: None,
             mqtt: None,
@@ -175,8 +175,8 @@ impl Provisioning {
 
     /// Provisions a device that already has a certificate: after revocation or expiry, to replace a damaged key, or to change the
     /// server or the CAs.
-    pub fn again(mut self, is_again: bool) -> Self {
-        self.is_again = is_again;
+    pub fn again(mut self, reprovision: bool) -> Self {
+        self.is_again = reprovision;
         self
     }
 
@@ -192,17 +192,20 @@ impl Provisioning {
             check_name("the device id", device)?;
         }
         let route = self.route()?;
+
         self.folder.create()?;
-        let _alone = self.folder.lock(folder::PROVISIONING_LOCK)?;
+        let _provisioning_lock = self.folder.lock(folder::PROVISIONING_LOCK)?;
         if let Some(identity) = self.existing_identity()?.filter(|_| !self.is_again) {
             return Ok((identity, false));
         }
-        let _no_client = self.folder.lock_client()?;
+
+        let _client_lock = self.folder.lock_client()?;
         if self.replaces_key() {
             let key = self.folder.file(folder::KEY);
             tracing::warn!(path = %key.display(), "the private key is damaged; moving it aside");
             files::rename(&key, &files::with_suffix(&key, ".damaged"))?;
         }
+
         let grant = self.request_certificate(&route)?;
         check_name("the device id", &grant.device)?;
         let identity = grant.chain.identity(&grant.device);
@@ -222,15 +225,17 @@ impl Provisioning {
         if server.as_ref().is_some_and(|server| !server.is_tls) {
             return Err(Error::invalid("the server", "it must begin with https://"));
         }
+
         let broker = self.mqtt.as_deref().map(Broker::parse).transpose()?;
         let broker = broker.or_else(|| server.as_ref().map(Broker::default_for));
-        let authorities = self.ca.as_deref().map(certificate::read).transpose()?;
+        let cas = self.ca.as_deref().map(certificate::read).transpose()?;
+
         Ok(Route {
             server,
             broker: broker.ok_or_else(|| missing("the server"))?,
             trust: Trust {
-                has_system: authorities.is_none(),
-                authorities: authorities.unwrap_or_default(),
+                has_system: cas.is_none(),
+                authorities: cas.unwrap_or_default(),
                 is_blind: false,
             },
             clock: Arc::default(),
@@ -243,54 +248,70 @@ impl Provisioning {
         let Ok(chain) = Chain::read(&file(folder::CERTIFICATE)) else {
             return Ok(None);
         };
-        let Ok(Some(device)) = self.folder.connection_settings().map(|home| home.device_id) else {
+        let Ok(Some(device)) = self
+            .folder
+            .connection_settings()
+            .map(|settings| settings.device_id)
+        else {
             return Ok(None);
         };
-        if self.device.as_ref().is_some_and(|asked| *asked != device) {
+
+        if self
+            .device
+            .as_ref()
+            .is_some_and(|requested| *requested != device)
+        {
             let reason = format!("it is the folder of {device}; choose another one");
             return Err(Error::invalid(self.folder.path().display(), reason));
         }
-        let is_whole = files::exists(&file(folder::KEY))?
+
+        let has_matching_key = files::exists(&file(folder::KEY))?
             && !self.replaces_key()
             && Key::load_device_key(&file(folder::KEY), self.secret.as_ref())?.matches(&chain);
-        Ok(is_whole.then(|| chain.identity(&device)))
+        Ok(has_matching_key.then(|| chain.identity(&device)))
     }
 
     fn request_certificate(&self, route: &Route) -> Result<Grant> {
-        let (secret, key_file) = (self.secret.as_ref(), self.folder.file(folder::KEY));
+        let secret = self.secret.as_ref();
+        let key_file = self.folder.file(folder::KEY);
         let device = self.device.as_deref();
-        let named = || device.ok_or_else(|| missing("the device id"));
+        let required_device = || device.ok_or_else(|| missing("the device id"));
+
         match &self.door.0 {
-            ProvisioningMethod::Register(proof) => {
-                let (device, http) = (named()?, self.http(route, proof)?);
+            ProvisioningMethod::Register(credential) => {
+                let device = required_device()?;
+                let http = self.http(route, credential)?;
                 let key = Key::load_or_generate(&key_file, secret)?;
                 retry_while_busy(|| register::request_certificate(&http, device, &key, &self.facts))
             },
-            ProvisioningMethod::Est(proof) => {
-                let (device, http) = (named()?, self.http(route, proof)?);
+            ProvisioningMethod::Est(credential) => {
+                let device = required_device()?;
+                let http = self.http(route, credential)?;
                 let key = Key::load_or_generate(&key_file, secret)?;
                 retry_while_busy(|| est::request_certificate(&http, est::ENROL, device, &key))
             },
-            ProvisioningMethod::Claim(pair, template, parameters) => {
+            ProvisioningMethod::Claim(files, template, parameters) => {
                 check_name("the template", template)?;
-                let (chain, claim_key) = pair.read(secret)?;
+                let (chain, claim_key) = files.read(secret)?;
                 let key = &Key::load_or_generate(&key_file, secret)?;
+
                 let client_id = format!("claim-{:016x}", rand::random::<u64>());
-                let link = &route.connect((&chain, &claim_key), &client_id)?;
+                let connection = &route.connect((&chain, &claim_key), &client_id)?;
                 let claim = Claim {
-                    link,
+                    link: connection,
                     template,
                     parameters,
                     device,
                     key,
                 };
+
                 // The server assigns the device ID to a client that connects with an empty client
                 // ID.
                 let name_of = |chain: &Chain| route.connect((chain, key), "").ok()?.assigned_id();
                 retry_while_busy(|| claim.enrol(&self.folder.file(folder::CLAIMS), name_of))
             },
-            ProvisioningMethod::Certificate(pair) => {
-                let (chain, key) = pair.read(secret)?;
+            ProvisioningMethod::Certificate(files) => {
+                let (chain, key) = files.read(secret)?;
                 let device = device.or(chain.common_name.as_deref());
                 let device = device.ok_or_else(|| missing("the device id"))?;
                 check_name("the device id", device)?;
@@ -300,16 +321,16 @@ impl Provisioning {
         }
     }
 
-    fn http(&self, route: &Route, proof: &Credential) -> Result<Http> {
+    fn http(&self, route: &Route, credential: &Credential) -> Result<Http> {
         let server = route.server.as_ref().ok_or_else(|| missing("the server"))?;
-        let over = |tls| Http::new(server, tls, &route.clock, TIMEOUT);
-        match proof {
+        let client_with = |tls| Http::new(server, tls, &route.clock, TIMEOUT);
+        match credential {
             Credential::Token(token) => {
-                over(route.trust.config(&route.clock, None)?).with_token(token)
+                client_with(route.trust.config(&route.clock, None)?).with_token(token)
             },
-            Credential::Certificate(pair) => {
-                let (chain, key) = pair.read(self.secret.as_ref())?;
-                Ok(over(
+            Credential::Certificate(files) => {
+                let (chain, key) = files.read(self.secret.as_ref())?;
+                Ok(client_with(
                     route.trust.config(&route.clock, Some((&chain, &key)))?,
                 ))
             },
@@ -322,12 +343,13 @@ impl Provisioning {
             let broker = route.broker.to_string().into();
             grant.endpoints.insert("mqtt".to_owned(), broker);
         }
+
         let ca = if route.trust.has_system {
             folder::SYSTEM
         } else {
             folder::CA_CHAIN
         };
-        let home = ConnectionSettings {
+        let settings = ConnectionSettings {
             device_id: Some(grant.device),
             broker_url: route.server.as_ref().map(|server| server.url.clone()),
             broker_ca: Some(ca.to_owned()),
@@ -346,45 +368,48 @@ impl Provisioning {
                 | ProvisioningMethod::Certificate(_) => None,
             },
         };
+
         // Keep the existing configuration. The client tests new ones.
-        let had = self.folder.desired().unwrap_or_default();
-        let desired = if had.is_empty() {
+        let existing = self.folder.desired().unwrap_or_default();
+        let desired = if existing.is_empty() {
             grant.configuration
         } else {
-            had
+            existing
         };
+
         grant.authorities.extend(route.trust.authorities.clone());
         if !grant.authorities.is_empty() {
             certificate::write(&file(folder::CA_CHAIN), &grant.authorities)?;
         }
-        files::write_json(&file(folder::CONFIGURATION), &home.file_with(&desired))?;
-        self.folder.back_up_settings(&home)?;
+        files::write_json(&file(folder::CONFIGURATION), &settings.file_with(&desired))?;
+        self.folder.back_up_settings(&settings)?;
         files::remove(&file(folder::NEXT_CERTIFICATE))?;
         certificate::write(&file(folder::CERTIFICATE), &grant.chain.all)?;
         files::remove(&file(folder::CLAIMS))
     }
 }
 
-fn missing(what: &str) -> Error {
-    Error::invalid(what, "it is required")
+fn missing(setting: &str) -> Error {
+    Error::invalid(setting, "it is required")
 }
 
 /// Retries while the server reports that it is busy.
-fn retry_while_busy(mut ask: impl FnMut() -> Result<Grant>) -> Result<Grant> {
+fn retry_while_busy(mut request: impl FnMut() -> Result<Grant>) -> Result<Grant> {
     let mut backoff = Backoff::new(Duration::from_secs(1), RETRY_DELAY_MAX);
     for _ in 1..TRIES {
-        match ask() {
+        match request() {
             Err(error)
                 if matches!(error.status(), Some(429 | 503))
                     && error
                         .retry_after()
-                        .is_none_or(|rest| rest <= RETRY_DELAY_MAX) =>
+                        .is_none_or(|delay| delay <= RETRY_DELAY_MAX) =>
             {
                 tracing::info!(%error, "the server is busy; will retry");
                 sleep(backoff.next_delay(error.retry_after()));
             },
-            done => return done,
+            result => return result,
         }
     }
-    ask()
+
+    request()
 }

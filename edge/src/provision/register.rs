@@ -17,21 +17,23 @@ pub(crate) fn request_certificate(
     key: &Key,
     facts: &Value,
 ) -> Result<Grant> {
-    let none = facts.is_null().then(Object::new);
-    let body = facts.as_object().cloned().or(none);
+    let empty = facts.is_null().then(Object::new);
+    let body = facts.as_object().cloned().or(empty);
     let mut body = body.ok_or_else(|| Error::invalid("the facts", "they must be a JSON object"))?;
     body.insert("device_id".to_owned(), device.into());
     body.insert("csr".to_owned(), key.csr_pem(device)?.into());
+
     let body = Value::Object(body).to_string();
     let body = Some((JSON, body.as_bytes()));
-    let answer = http.send("POST", "/api/v1/devices/register", body)?;
-    let answer = answer.success()?.json()?;
+    let response = http.send("POST", "/api/v1/devices/register", body)?;
+    let response = response.success()?.json()?;
+
     let certificates = |pointer| {
-        let text = answer.pointer(pointer).and_then(Value::as_str);
+        let text = response.pointer(pointer).and_then(Value::as_str);
         let text = text.and_then(decode_base64).unwrap_or_default();
         certificate::parse(&String::from_utf8_lossy(&text))
     };
-    let object = |name| answer.get(name).and_then(Value::as_object).cloned();
+    let object = |name| response.get(name).and_then(Value::as_object).cloned();
     Ok(Grant {
         authorities: certificates("/certificate/ca_chain"),
         configuration: object("config").unwrap_or_default(),

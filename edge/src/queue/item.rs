@@ -90,42 +90,48 @@ impl Item {
     /// assert!(Item::event(json!("door opened")).is_err());
     /// ```
     pub fn event(event: Value) -> Result<Self> {
-        let wrong = |reason: &str| Error::invalid("the event", reason);
-        let mut members = object("the event", event)?;
-        let mut data = match members.remove("data") {
+        let invalid = |reason: &str| Error::invalid("the event", reason);
+        let mut fields = object("the event", event)?;
+        let mut data = match fields.remove("data") {
             None | Some(Value::Null) => Object::new(),
             Some(data) => object("`data` of the event", data)?,
         };
+
         let mut event = Object::new();
-        for (name, value) in members {
+        for (name, value) in fields {
             if !EVENT_FIELDS.contains(&name.as_str()) {
-                if data.get(&name).is_some_and(|inside| *inside != value) {
-                    return Err(wrong(&format!("`{name}` is both in `data` and beside it")));
+                if data.get(&name).is_some_and(|existing| *existing != value) {
+                    return Err(invalid(&format!(
+                        "`{name}` is both in `data` and beside it"
+                    )));
                 }
                 data.insert(name, value);
             } else if !value.is_null() {
                 if let Some(rule) = broken_rule(&name, &value) {
-                    return Err(wrong(&format!("`{name}` must be {rule}")));
+                    return Err(invalid(&format!("`{name}` must be {rule}")));
                 }
                 event.insert(name, value);
             }
         }
+
         let id = match event.remove("id") {
             None => None,
             Some(Value::String(id)) if is_id(&id) => Some(id),
             Some(Value::Number(id)) => Some(id.to_string()),
-            Some(_) => return Err(wrong("`id` must be one line of 1 to 128 bytes")),
+            Some(_) => return Err(invalid("`id` must be one line of 1 to 128 bytes")),
         };
+
         let data = Value::Object(data);
         if data.to_string().len() > DATA_BYTES_MAX {
-            return Err(wrong(
+            return Err(invalid(
                 "its data has more than 8 KiB; send large data as `attachments`",
             ));
         }
         event.insert("data".to_owned(), data);
+
         let item = Self::json(Kind::Event, None, event)?;
         if item.payload.len() > EVENT_BYTES_MAX {
-            return Err(wrong("it has more than 3 MiB"));
+            return Err(invalid("it has more than 3 MiB"));
         }
         Ok(Self { id, ..item })
     }
@@ -145,19 +151,19 @@ impl Item {
 
     /// Creates an MQTT message, which is sent unchanged with QoS 1.
     pub fn message(topic: &str, payload: impl Into<Vec<u8>>) -> Result<Self> {
-        let is_odd = |c: char| c.is_control() || matches!(c, '+' | '#');
-        if !(1..=1024).contains(&topic.len()) || topic.contains(is_odd) {
+        let is_forbidden = |c: char| c.is_control() || matches!(c, '+' | '#');
+        if !(1..=1024).contains(&topic.len()) || topic.contains(is_forbidden) {
             let rule = "it must have 1 to 1,024 bytes, and no +, # or control character";
             return Err(Error::invalid("the topic", rule));
         }
         Self::new(Kind::Message, Some(topic), payload.into())
     }
 
-    fn json(kind: Kind, topic: Option<&str>, members: Object) -> Result<Self> {
-        let text = Value::Object(members).to_string();
+    fn json(kind: Kind, topic: Option<&str>, fields: Object) -> Result<Self> {
+        let text = Value::Object(fields).to_string();
         // The queue parses the item again later, and the parser limits the nesting depth.
-        let again = serde_json::from_str::<Value>(&text);
-        again.map_err(|error| Error::invalid("the item", error))?;
+        let reparsed = serde_json::from_str::<Value>(&text);
+        reparsed.map_err(|error| Error::invalid("the item", error))?;
         Self::new(kind, topic, text.into_bytes())
     }
 
@@ -186,47 +192,51 @@ impl Kind {
     }
 
     pub(super) fn from_code(code: u8) -> Option<Self> {
-        let all = [Self::Event, Self::Telemetry, Self::Report, Self::Message];
-        all.into_iter().find(|kind| kind.code() == code)
+        let kinds = [Self::Event, Self::Telemetry, Self::Report, Self::Message];
+        kinds.into_iter().find(|kind| kind.code() == code)
     }
 
     /// Adds the ID and timestamp to a payload. Omits the timestamp if the clock was never set, so that the arrival time applies.
-    pub(super) fn stamp(self, payload: Vec<u8>, id: &str, at: i64) -> Vec<u8> {
+    pub(super) fn stamp(self, payload: Vec<u8>, id: &str, queued_at: i64) -> Vec<u8> {
         let name = match self {
             Self::Event => "at",
             Self::Telemetry => "timestamp",
             Self::Report | Self::Message => return payload,
         };
-        let Ok(mut members) = serde_json::from_slice::<Object>(&payload) else {
+        let Ok(mut fields) = serde_json::from_slice::<Object>(&payload) else {
             return payload;
         };
+
         if self == Self::Event {
-            members.insert("id".to_owned(), id.into());
+            fields.insert("id".to_owned(), id.into());
         }
-        if at >= clock::EARLIEST_VALID_TIME {
-            let time = || clock::rfc3339(at).into();
-            members.entry(name).or_insert_with(time);
+        if queued_at >= clock::EARLIEST_VALID_TIME {
+            let time = || clock::rfc3339(queued_at).into();
+            fields.entry(name).or_insert_with(time);
         }
-        Value::Object(members).to_string().into_bytes()
+        Value::Object(fields).to_string().into_bytes()
     }
 }
 
-fn object(what: &str, value: Value) -> Result<Object> {
-    let Value::Object(members) = value else {
-        return Err(Error::invalid(what, "it must be a JSON object"));
+fn object(label: &str, value: Value) -> Result<Object> {
+    let Value::Object(fields) = value else {
+        return Err(Error::invalid(label, "it must be a JSON object"));
     };
-    Ok(members)
+    Ok(fields)
 }
 
 /// Returns the rule that an event field clearly violates, if any. The server validates the rest.
 fn broken_rule(name: &str, value: &Value) -> Option<&'static str> {
-    let (fits, rule) = match name {
+    let (is_valid, rule) = match name {
         "kind" | "person" => (value.is_string(), "a string, in quotes"),
         "confidence" => {
             // Same tolerance as the server: a confidence computed as 1 - distance can be slightly
             // out of range.
-            let is_near = |number: f64| (-0.01..=1.01).contains(&number);
-            (value.as_f64().is_some_and(is_near), "a number from 0 to 1")
+            let is_in_range = |number: f64| (-0.01..=1.01).contains(&number);
+            (
+                value.as_f64().is_some_and(is_in_range),
+                "a number from 0 to 1",
+            )
         },
         "at" | "ended_at" => {
             let is_dated = |text: &str| text.trim().starts_with(|c: char| c.is_ascii_digit());
@@ -236,7 +246,8 @@ fn broken_rule(name: &str, value: &Value) -> Option<&'static str> {
         "attachments" => (value.is_array(), "a list"),
         _ => return None,
     };
-    (!fits).then_some(rule)
+
+    (!is_valid).then_some(rule)
 }
 
 fn is_id(id: &str) -> bool {

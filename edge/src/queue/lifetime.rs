@@ -29,10 +29,13 @@ impl Lifetime {
             return;
         }
         let counted = self.until(now);
-        (self.counted, self.boot, self.uptime) = (counted, now.boot, now.uptime);
+        self.counted = counted;
+        self.boot = now.boot;
+        self.uptime = now.uptime;
         self.marks.retain(|(position, _)| *position >= first);
         let newest = self.marks.last().copied();
-        if newest.is_none_or(|(position, then)| position < last && counted - then >= step) {
+        if newest.is_none_or(|(position, marked_at)| position < last && counted - marked_at >= step)
+        {
             self.marks.push((last, counted));
         }
     }
@@ -43,7 +46,7 @@ impl Lifetime {
             return now.uptime - queued.uptime;
         }
         let mark = self.marks.iter().find(|(last, _)| *last >= position);
-        mark.map_or(0, |(_, then)| self.until(now) - *then)
+        mark.map_or(0, |(_, marked_at)| self.until(now) - *marked_at)
     }
 
     fn until(&self, now: Moment) -> i64 {

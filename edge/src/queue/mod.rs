@@ -161,7 +161,7 @@ impl Queue {
 
     /// Removes delivered items. Ignores items that were already removed.
     pub fn remove(&self, entries: &[Entry]) -> Result<()> {
-        let removed = self.transact_with_reserve(|db, ledger| {
+        let result = self.transact_with_reserve(|db, ledger| {
             for entry in entries {
                 if let Some(row) = Row::find(db, entry)? {
                     ledger.delete(db, &row)?;
@@ -170,12 +170,13 @@ impl Queue {
             }
             Ok(())
         });
-        if matches!(removed, Err(Error::DiskFull { .. })) && entries.len() > 1 {
+
+        if matches!(result, Err(Error::DiskFull { .. })) && entries.len() > 1 {
             // Smaller transactions need less space, and each frees some.
             let (front, back) = entries.split_at(entries.len() / 2);
             return self.remove(front).and_then(|()| self.remove(back));
         }
-        removed
+        result
     }
 
     /// Moves an item to the dead letters, so that delivery continues with the next one. The queue keeps the last 1,000 dead
@@ -187,8 +188,9 @@ impl Queue {
             };
             ledger.delete(db, &row)?;
             ledger.rejected += 1;
-            let room = (ledger.limits.max_bytes / 8).saturating_sub(row.bytes());
-            while (ledger.dead >= DEAD_LETTERS_MAX || ledger.dead_bytes > room)
+
+            let bytes_max = (ledger.limits.max_bytes / 8).saturating_sub(row.bytes());
+            while (ledger.dead >= DEAD_LETTERS_MAX || ledger.dead_bytes > bytes_max)
                 && let Some(oldest) = oldest_dead(db)?
             {
                 ledger.delete(db, &oldest)?;
@@ -236,6 +238,7 @@ impl Queue {
                 "they must be greater than 0",
             ));
         }
+
         self.transact_with_reserve(|_, ledger| {
             ledger.limits = limits.clone();
             Ok(())
@@ -249,6 +252,7 @@ impl Queue {
         self.transact(|db, ledger| {
             let oldest = Row::first(db, OLDEST)?;
             let age = oldest.map(|row| row.queued.age(now, ledger.credible_age()));
+
             Ok(QueueStats {
                 items: ledger.items,
                 bytes: ledger.bytes,
@@ -270,17 +274,17 @@ impl Queue {
     pub(crate) fn peek_lane(
         &self,
         lane: Lane,
-        most: (usize, usize),
+        limits: (usize, usize),
         now: i64,
     ) -> Result<Vec<Entry>> {
-        self.peek_at(Some(lane), most, Moment::now(now))
+        self.peek_at(Some(lane), limits, Moment::now(now))
     }
 
     fn push_at(&self, items: &[Item], now: Moment) -> Result<Vec<String>> {
         let mut rows: Vec<Row> = items.iter().map(|item| Row::new(item, now)).collect();
-        let pushed = self.expire(now).and_then(|()| self.insert(&mut rows));
+        let result = self.expire(now).and_then(|()| self.insert(&mut rows));
         if matches!(
-            pushed,
+            result,
             Err(Error::QueueFull { .. } | Error::DiskFull { .. })
         ) {
             // Best effort: the caller gets the error in any case.
@@ -289,7 +293,7 @@ impl Queue {
                 Ok(())
             }));
         }
-        pushed.map(|()| rows.into_iter().map(|row| row.id).collect())
+        result.map(|()| rows.into_iter().map(|row| row.id).collect())
     }
 
     fn insert(&self, rows: &mut [Row]) -> Result<()> {
@@ -297,7 +301,8 @@ impl Queue {
             let path = self.0.lock().path().to_owned();
             return Err(Error::DiskFull { path });
         }
-        let (dropped, before) = self.transact(|db, ledger| {
+
+        let (dropped, dropped_before) = self.transact(|db, ledger| {
             for row in &mut *rows {
                 if row.bytes() > ledger.limits.max_bytes {
                     return Err(Error::QueueFull {}.into());
@@ -305,7 +310,8 @@ impl Queue {
                 row.position = ledger.last_position + 1;
                 ledger.insert(db, row)?;
             }
-            let before = ledger.dropped_full;
+
+            let dropped_before = ledger.dropped_full;
             while ledger.is_over() {
                 if ledger.limits.overflow == Overflow::RefuseNew {
                     return Err(Error::QueueFull {}.into());
@@ -314,20 +320,26 @@ impl Queue {
                 ledger.delete(db, &oldest.ok_or_else(miscounted)?)?;
                 ledger.dropped_full += 1;
             }
-            Ok((ledger.dropped_full, before))
+            Ok((ledger.dropped_full, dropped_before))
         })?;
+
         // Log only at powers of two, so that a full queue does not flood the log.
-        if dropped.checked_ilog2() != before.checked_ilog2() {
+        if dropped.checked_ilog2() != dropped_before.checked_ilog2() {
             tracing::warn!(dropped, "the queue is full: dropping the oldest items");
         }
         Ok(())
     }
 
-    fn peek_at(&self, of: Option<Lane>, most: (usize, usize), now: Moment) -> Result<Vec<Entry>> {
+    fn peek_at(
+        &self,
+        only_lane: Option<Lane>,
+        limits: (usize, usize),
+        now: Moment,
+    ) -> Result<Vec<Entry>> {
         // If the disk is too full to drop expired items, send them instead.
         drop(self.expire(now));
         let rows = self.transact_with_reserve(|db, ledger| {
-            let rows = lane(db, of.map(|lane| lane as u8), most)?;
+            let rows = lane(db, only_lane.map(|lane| lane as u8), limits)?;
             if rows.is_empty() && ledger.items > 0 {
                 // A damaged index can hide rows without any error.
                 Row::first(db, &format!("WHERE lane < {DEAD_LETTER_LANE}"))?
@@ -344,6 +356,7 @@ impl Queue {
                 if let Some(first) = Row::first(db, OLDEST)? {
                     ledger.count_time(&first, now);
                 }
+
                 let mut dropped = 0;
                 while dropped < EXPIRY_BATCH_SIZE
                     && let Some(row) = Row::first(db, OLDEST)?.filter(|row| ledger.is_old(row, now))
@@ -354,6 +367,7 @@ impl Queue {
                 ledger.dropped_old += dropped;
                 Ok(dropped)
             })?;
+
             if dropped > 0 {
                 tracing::warn!(dropped, "dropped queue items that exceeded the maximum age");
             }
@@ -409,10 +423,12 @@ fn lane(
     lane: Option<u8>,
     (count, bytes): (usize, usize),
 ) -> rusqlite::Result<Vec<Row>> {
-    let rest = lane.map(|lane| format!("WHERE lane = {lane} ORDER BY position"));
-    let rest = rest.as_deref().unwrap_or(OLDEST);
-    let mut query = db.prepare_cached(&format!("SELECT * FROM queue_items {rest}"))?;
-    let (mut rows, mut size) = (Vec::new(), 0);
+    let clause = lane.map(|lane| format!("WHERE lane = {lane} ORDER BY position"));
+    let clause = clause.as_deref().unwrap_or(OLDEST);
+    let mut query = db.prepare_cached(&format!("SELECT * FROM queue_items {clause}"))?;
+
+    let mut rows = Vec::new();
+    let mut size = 0;
     for row in query.query_map([], Row::read)?.take(count) {
         let row = row?;
         size += row.bytes();

@@ -44,47 +44,53 @@ pub(super) fn finish(path: &Path) -> Result<(), StoreError> {
     if !files::exists(&salvage)? {
         return Ok(());
     }
-    let log = with_suffix(path, "-wal");
-    if !files::exists(path)? && files::exists(&log)? {
-        files::rename(&log, &with_suffix(&salvage, "-wal"))?;
+
+    let wal = with_suffix(path, "-wal");
+    if !files::exists(path)? && files::exists(&wal)? {
+        files::rename(&wal, &with_suffix(&salvage, "-wal"))?;
     }
-    for ending in ["-wal", "-shm", "-journal", ""] {
-        files::remove(&with_suffix(path, ending))?;
+    for suffix in ["-wal", "-shm", "-journal", ""] {
+        files::remove(&with_suffix(path, suffix))?;
     }
+
     drop(connect(path)?);
-    let old = match open(&salvage) {
-        Ok(old) => Some(old),
+    let old_db = match open(&salvage) {
+        Ok(old_db) => Some(old_db),
         Err(_unreadable) => {
             graft_first_page(path, &salvage)?;
             open(&salvage).ok()
         },
     };
-    let was = old.as_ref().and_then(|old| Ledger::read(old).ok());
-    let was = was.unwrap_or_default();
+
+    let old_ledger = old_db.as_ref().and_then(|old_db| Ledger::read(old_db).ok());
+    let old_ledger = old_ledger.unwrap_or_default();
     let mut ledger = Ledger {
         format: FORMAT,
         items: 0,
         bytes: 0,
         dead: 0,
         dead_bytes: 0,
-        repairs: was.repairs + 1,
-        ..was.clone()
+        repairs: old_ledger.repairs + 1,
+        ..old_ledger.clone()
     };
-    let mut new = connect(path)?;
-    let transaction = new.transaction()?;
-    if let Some(old) = old {
-        copy(&old, &mut |row| ledger.insert(&transaction, row))?;
+
+    let mut new_db = connect(path)?;
+    let transaction = new_db.transaction()?;
+    if let Some(old_db) = old_db {
+        copy(&old_db, &mut |row| ledger.insert(&transaction, row))?;
     }
-    let (saved, lost) = (ledger.items, was.items.saturating_sub(ledger.items));
+    let saved = ledger.items;
+    let lost = old_ledger.items.saturating_sub(ledger.items);
     ledger.dropped_damaged += lost;
     ledger.write(&transaction)?;
     transaction.commit()?;
-    for ending in ["-wal", "-shm"] {
-        files::remove_quietly(&with_suffix(path, &format!(".damaged{ending}")));
+
+    for suffix in ["-wal", "-shm"] {
+        files::remove_quietly(&with_suffix(path, &format!(".damaged{suffix}")));
     }
     files::rename(&salvage, &with_suffix(path, ".damaged"))?;
-    for ending in ["-wal", "-shm"] {
-        files::remove(&with_suffix(&salvage, ending))?;
+    for suffix in ["-wal", "-shm"] {
+        files::remove(&with_suffix(&salvage, suffix))?;
     }
     tracing::warn!(saved, lost, "queue file repaired");
     Ok(())
@@ -108,24 +114,28 @@ fn graft_first_page(empty: &Path, damaged: &Path) -> Result<()> {
         count.fill(0);
     }
     let file = OpenOptions::new().write(true).open(damaged);
-    let written = file.and_then(|file| file.write_all_at(&page, 0));
-    written.map_err(|error| Error::file(damaged, error))
+    let result = file.and_then(|file| file.write_all_at(&page, 0));
+    result.map_err(|error| Error::file(damaged, error))
 }
 
 type Keep<'a> = dyn FnMut(&Row) -> rusqlite::Result<()> + 'a;
 
 /// Reads forward to a damaged page, skips ahead in growing steps until reads succeed, and then reads backward to the damage.
-fn copy(old: &Connection, keep: &mut Keep<'_>) -> rusqlite::Result<()> {
+fn copy(old: &Connection, on_row: &mut Keep<'_>) -> rusqlite::Result<()> {
     const FORWARD: &str = "SELECT * FROM queue_items WHERE position > ? ORDER BY position";
     const BACK: &str = "SELECT * FROM queue_items WHERE position <= ? ORDER BY position DESC";
-    let (mut from, mut jump) = (0_i64, 1_i64);
+
+    let mut from = 0_i64;
+    let mut jump = 1_i64;
     loop {
-        let (last, is_end) = scan(old, FORWARD, from, keep)?;
+        let (last, is_end) = scan(old, FORWARD, from, on_row)?;
         if from > 0 && (last.is_some() || is_end) {
-            scan(old, BACK, from, keep)?;
+            scan(old, BACK, from, on_row)?;
         }
+
         if let Some(last) = last.filter(|last| *last > from) {
-            (from, jump) = (last, 1);
+            from = last;
+            jump = 1;
         }
         match from.checked_add(jump) {
             Some(next) if !is_end => (from, jump) = (next, jump.saturating_add(jump / 8 + 1)),
@@ -139,17 +149,19 @@ fn scan(
     old: &Connection,
     sql: &str,
     from: i64,
-    keep: &mut Keep<'_>,
+    on_row: &mut Keep<'_>,
 ) -> rusqlite::Result<(Option<i64>, bool)> {
     let Ok(mut query) = old.prepare_cached(sql) else {
         return Ok((None, true));
     };
-    let (mut rows, mut last) = (query.query([from])?, None);
+
+    let mut rows = query.query([from])?;
+    let mut last = None;
     loop {
         match rows.next() {
             Ok(Some(columns)) => {
                 if let Ok(row) = Row::read(columns) {
-                    keep(&row)?;
+                    on_row(&row)?;
                     last = Some(row.position);
                 }
             },

@@ -56,19 +56,19 @@ impl Moment {
 
     /// Returns this time by the wall clock of `now`, which may have been adjusted since.
     fn seen_from(self, now: Self) -> i64 {
-        let counted = now.at - (now.uptime - self.uptime);
-        let was_wrong = self.boot == now.boot && (counted - self.at).abs() >= TOLERANCE;
-        if was_wrong { counted } else { self.at }
+        let corrected = now.at - (now.uptime - self.uptime);
+        let was_wrong = self.boot == now.boot && (corrected - self.at).abs() >= TOLERANCE;
+        if was_wrong { corrected } else { self.at }
     }
 
     /// Estimates the age for display. It is never used to drop items. A wall clock age above `credible` is ignored.
-    pub(super) fn age(self, now: Self, credible: i64) -> i64 {
+    pub(super) fn age(self, now: Self, credible_age: i64) -> i64 {
         if self.boot == now.boot {
             return now.uptime - self.uptime;
         }
-        let claimed = now.at - self.at;
-        let is_credible = self.at >= EARLIEST_VALID_TIME && claimed <= credible;
-        now.uptime.max(if is_credible { claimed } else { 0 })
+        let wall_age = now.at - self.at;
+        let is_credible = self.at >= EARLIEST_VALID_TIME && wall_age <= credible_age;
+        now.uptime.max(if is_credible { wall_age } else { 0 })
     }
 }
 
@@ -97,7 +97,7 @@ impl Ledger {
     pub(super) fn read(db: &Connection) -> rusqlite::Result<Self> {
         let mut query = db.prepare_cached("SELECT ledger FROM queue_ledger")?;
         let text: String = query.query_row([], |row| row.get(0))?;
-        serde_json::from_str(&text).map_err(|_odd| corruption_error("the ledger cannot be read"))
+        serde_json::from_str(&text).map_err(|_error| corruption_error("the ledger cannot be read"))
     }
 
     pub(super) fn write(&self, db: &Connection) -> rusqlite::Result<()> {
@@ -108,22 +108,22 @@ impl Ledger {
 
     /// Returns the maximum plausible age by the wall clock.
     pub(super) fn credible_age(&self) -> i64 {
-        let most = self.limits.max_age.map_or(0, clock::millis);
-        most.saturating_add(365 * DAY)
+        let max_age = self.limits.max_age.map_or(0, clock::millis);
+        max_age.saturating_add(365 * DAY)
     }
 
     /// Advances the age of the rows, starting from `first`.
     pub(super) fn count_time(&mut self, first: &Row, now: Moment) {
-        if let Some(most) = self.limits.max_age {
-            let waiting = (first.position, self.last_position);
-            self.lifetime.count(now, waiting, clock::millis(most));
+        if let Some(max_age) = self.limits.max_age {
+            let positions = (first.position, self.last_position);
+            self.lifetime.count(now, positions, clock::millis(max_age));
         }
     }
 
     pub(super) fn is_old(&self, row: &Row, now: Moment) -> bool {
         let age = self.lifetime.waited(row.position, row.queued, now);
-        let most = self.limits.max_age;
-        most.is_some_and(|most| age > clock::millis(most))
+        let max_age = self.limits.max_age;
+        max_age.is_some_and(|max_age| age > clock::millis(max_age))
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -132,7 +132,7 @@ impl Ledger {
             max_items,
             ..
         } = self.limits;
-        self.bytes > max_bytes || max_items.is_some_and(|most| self.items > most)
+        self.bytes > max_bytes || max_items.is_some_and(|limit| self.items > limit)
     }
 
     pub(super) fn insert(&mut self, db: &Connection, row: &Row) -> rusqlite::Result<()> {
@@ -143,8 +143,9 @@ impl Ledger {
         } else {
             lane
         };
+
         let sql = "INSERT OR IGNORE INTO queue_items VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
-        let added = db.prepare_cached(sql)?.execute(params![
+        let inserted = db.prepare_cached(sql)?.execute(params![
             row.position,
             lane,
             row.reason,
@@ -157,10 +158,12 @@ impl Ledger {
             row.crc(),
             row.payload
         ])?;
-        if added > 0 {
+
+        if inserted > 0 {
             self.last_position = self.last_position.max(row.position);
             let (count, bytes) = self.totals(row);
-            (*count, *bytes) = (*count + 1, *bytes + row.bytes());
+            *count = *count + 1;
+            *bytes = *bytes + row.bytes();
         }
         Ok(())
     }
@@ -171,7 +174,8 @@ impl Ledger {
             return Err(corruption_error("a row cannot be found again"));
         }
         let (count, bytes) = self.totals(row);
-        (*count, *bytes) = (count.saturating_sub(1), bytes.saturating_sub(row.bytes()));
+        *count = count.saturating_sub(1);
+        *bytes = bytes.saturating_sub(row.bytes());
         Ok(())
     }
 
@@ -201,11 +205,11 @@ impl Row {
     pub(super) fn new(item: &Item, now: Moment) -> Self {
         // The random part makes the ID unique, even with a wrong clock or lost state. The time is
         // only for readability.
-        let made = || format!("{}-{:016x}", now.at, rand::random::<u64>());
+        let generate_id = || format!("{}-{:016x}", now.at, rand::random::<u64>());
         Self {
             position: 0,
             reason: None,
-            id: item.id.clone().unwrap_or_else(made),
+            id: item.id.clone().unwrap_or_else(generate_id),
             kind: item.kind,
             topic: item.topic.clone(),
             queued: now,
@@ -229,6 +233,7 @@ impl Row {
             },
             payload: columns.get(10)?,
         };
+
         if row.crc() != columns.get::<_, u32>(9)? {
             return Err(corruption_error("an item does not match its checksum"));
         }
@@ -236,8 +241,9 @@ impl Row {
     }
 
     /// Returns the first row of a `SELECT` that ends with the clauses in `rest`.
-    pub(super) fn first(db: &Connection, rest: &str) -> rusqlite::Result<Option<Self>> {
-        let mut query = db.prepare_cached(&format!("SELECT * FROM queue_items {rest} LIMIT 1"))?;
+    pub(super) fn first(db: &Connection, clause: &str) -> rusqlite::Result<Option<Self>> {
+        let mut query =
+            db.prepare_cached(&format!("SELECT * FROM queue_items {clause} LIMIT 1"))?;
         query.query_map([], Self::read)?.next().transpose()
     }
 
@@ -255,32 +261,32 @@ impl Row {
     }
 
     pub(super) fn entry(self, now: Moment) -> Entry {
-        let at = self.queued.seen_from(now);
+        let queued_at = self.queued.seen_from(now);
         Entry {
-            payload: self.kind.stamp(self.payload, &self.id, at),
+            payload: self.kind.stamp(self.payload, &self.id, queued_at),
             id: self.id,
             kind: self.kind,
             topic: self.topic,
-            queued_at: clock::to_system_time(at),
+            queued_at: clock::to_system_time(queued_at),
             position: self.position,
         }
     }
 
     fn crc(&self) -> u32 {
-        let mut sum = crc32fast::Hasher::new();
+        let mut hasher = crc32fast::Hasher::new();
         let Moment { at, boot, uptime } = self.queued;
         for number in [self.position, self.kind.code().into(), at, boot, uptime] {
-            sum.update(&number.to_le_bytes());
+            hasher.update(&number.to_le_bytes());
         }
-        sum.update(self.id.as_bytes());
-        sum.update(self.topic.as_deref().unwrap_or_default().as_bytes());
-        sum.update(&self.payload);
-        sum.finalize()
+        hasher.update(self.id.as_bytes());
+        hasher.update(self.topic.as_deref().unwrap_or_default().as_bytes());
+        hasher.update(&self.payload);
+        hasher.finalize()
     }
 }
 
 /// Reports corruption that this crate detected as an SQLite corruption error.
-pub(super) fn corruption_error(what: &str) -> rusqlite::Error {
+pub(super) fn corruption_error(message: &str) -> rusqlite::Error {
     let code = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_CORRUPT);
-    rusqlite::Error::SqliteFailure(code, Some(what.to_owned()))
+    rusqlite::Error::SqliteFailure(code, Some(message.to_owned()))
 }

@@ -62,6 +62,7 @@ impl Store {
                 "a queue is a file, and this is a folder",
             ));
         }
+
         files::create_folder(files::parent(&path))?;
         Ok(Self {
             lock: files::open(&files::with_suffix(&path, ".lock"))?,
@@ -78,11 +79,11 @@ impl Store {
     /// Runs `work` and its ledger changes in one transaction. `work` can be called more than once.
     pub(super) fn transact<T>(
         &mut self,
-        may_spend: bool,
+        may_use_reserve: bool,
         mut work: impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
     ) -> Result<T> {
         self.lock.lock().map_err(|e| Error::file(&self.path, e))?;
-        let done = if may_spend {
+        let result = if may_use_reserve {
             self.reserve
                 .clone()
                 .retry_on_disk_full(|| self.run_with_repair(&mut work))
@@ -90,34 +91,35 @@ impl Store {
             self.run_with_repair(&mut work)
         };
         self.lock.unlock().map_err(|e| Error::file(&self.path, e))?;
-        done
+        result
     }
 
     fn run_with_repair<T>(
         &mut self,
         work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
     ) -> Result<T> {
-        let mut done = self.run_once(work);
-        if let Err(StoreError::Sqlite(error)) = &done
+        let mut outcome = self.run_once(work);
+        if let Err(StoreError::Sqlite(error)) = &outcome
             && is_damage(error)
         {
             tracing::error!(path = %self.path.display(), %error, "the queue file is damaged; repairing it");
             self.connection = None;
             repair::begin(&self.path)?;
-            done = self.run_once(work);
+            outcome = self.run_once(work);
         }
-        let done = done.map_err(|fault| match fault {
+
+        let outcome = outcome.map_err(|store_error| match store_error {
             StoreError::Other(error) => error,
             StoreError::Sqlite(error) => self.failed(&error),
         });
-        if matches!(done, Err(Error::DiskFull { .. }))
+        if matches!(outcome, Err(Error::DiskFull { .. }))
             && self.connection.is_none()
             && !repair::has_begun(&self.path)?
             && let Ok(result) = self.run_exclusive(work)
         {
             return Ok(result);
         }
-        done
+        outcome
     }
 
     /// Runs `work` in exclusive locking mode. SQLite needs disk space to share a file, but not to read it exclusively.
@@ -136,17 +138,18 @@ impl Store {
     fn reconnect(&self) -> Result<Connection, StoreError> {
         // The lock file is non-empty once the queue has been initialized. A power failure during
         // creation is not corruption.
-        let was_whole = self.lock.metadata().is_ok_and(|lock| lock.len() > 0);
+        let was_initialized = self.lock.metadata().is_ok_and(|lock| lock.len() > 0);
         let is_empty = fs::metadata(&self.path).is_ok_and(|file| file.len() == 0);
         let is_lost = is_empty || !files::exists(&self.path)?;
-        if was_whole && is_lost && !repair::has_begun(&self.path)? {
+        if was_initialized && is_lost && !repair::has_begun(&self.path)? {
             tracing::error!(path = %self.path.display(), "the queue file was emptied or deleted: its items are lost");
             files::open(&self.path)?;
             repair::begin(&self.path)?;
         }
+
         repair::finish(&self.path)?;
         let db = connect(&self.path)?;
-        if !was_whole {
+        if !was_initialized {
             drop(self.lock.set_len(1));
         }
         Ok(db)
@@ -157,10 +160,11 @@ impl Store {
         work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let inode = |path: &Path| fs::metadata(path).map(|file| file.ino());
-        let open = self.connection.take();
-        let open = open.filter(|(_, was)| inode(&self.path).is_ok_and(|is| is == *was));
-        let open = if let Some(open) = open {
-            open
+        let connection = self.connection.take();
+        let connection = connection
+            .filter(|(_, old_inode)| inode(&self.path).is_ok_and(|current| current == *old_inode));
+        let connection = if let Some(connection) = connection {
+            connection
         } else {
             let db = self.reconnect()?;
             (
@@ -168,7 +172,8 @@ impl Store {
                 inode(&self.path).map_err(|e| Error::file(&self.path, e))?,
             )
         };
-        let (db, _) = self.connection.insert(open);
+
+        let (db, _) = self.connection.insert(connection);
         commit(db, &self.path, work)
     }
 
@@ -182,6 +187,7 @@ impl Store {
             }
             return Error::DiskFull { path };
         }
+
         self.connection = None;
         let reason = error.to_string();
         Error::Database { path, reason }
@@ -199,6 +205,7 @@ fn commit<T>(
         let reason = "a later version of umbel-edge has written it";
         return Err(Error::invalid(path.display(), reason).into());
     }
+
     let before = ledger.clone();
     let result = work(&transaction, &mut ledger)?;
     if ledger != before {
@@ -216,11 +223,13 @@ pub(super) fn connect(path: &Path) -> Result<Connection, StoreError> {
         files::open(path)?;
         files::sync_folder(path)?;
     }
+
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let mut db = Connection::open_with_flags(path, flags)?;
     db.execute_batch(SETTINGS)?;
-    let ours = "SELECT count(*) FROM sqlite_schema WHERE name LIKE 'queue%'";
-    if db.query_row(ours, [], |row| row.get::<_, i64>(0))? == 0 {
+
+    let count_tables = "SELECT count(*) FROM sqlite_schema WHERE name LIKE 'queue%'";
+    if db.query_row(count_tables, [], |row| row.get::<_, i64>(0))? == 0 {
         db.execute_batch(FIRST_SETTINGS)?;
         let transaction = db.transaction()?;
         transaction.execute_batch(SCHEMA)?;
@@ -232,6 +241,7 @@ pub(super) fn connect(path: &Path) -> Result<Connection, StoreError> {
         .write(&transaction)?;
         transaction.commit()?;
     }
+
     db.execute_batch("PRAGMA journal_mode = WAL")?;
     Ok(db)
 }
