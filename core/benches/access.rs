@@ -30,36 +30,41 @@ fn main() {
         let tags = &mut record.attributes.tags;
         tags.insert(format!("tag-{tag}"), format!("value-{tag}"));
     }
-    let twelve: Vec<_> = (0..12).map(|n| format!("tags.tag-{n}:value-{n}")).collect();
-    for (who, query) in [
+
+    let terms: Vec<_> = (0..12).map(|n| format!("tags.tag-{n}:value-{n}")).collect();
+    for (label, query) in [
         ("somebody who may do it everywhere", String::new()),
         ("somebody who is there for a site", "site:hq".to_owned()),
-        ("a query of twelve terms, all looked at", twelve.join(" ")),
+        ("a query of twelve terms, all looked at", terms.join(" ")),
     ] {
-        let mut rights = Permissions::built_in("operator").unwrap();
+        let mut permissions = Permissions::built_in("operator").unwrap();
         if !query.is_empty() {
-            rights = rights.scoped_to(&Selector::parse(&query).unwrap());
+            permissions = permissions.scoped_to(&Selector::parse(&query).unwrap());
         }
         let device = QueryableDevice {
             id: "camera-7",
             record: &record,
             flapping: false,
         };
-        let took = (0..ROUNDS).map(|_| round(&rights, &device)).min().unwrap();
-        println!("{who}: {} ns", (took / CHECKS).as_nanos());
+
+        let elapsed = (0..ROUNDS)
+            .map(|_| round(&permissions, &device))
+            .min()
+            .unwrap();
+        println!("{label}: {} ns", (elapsed / CHECKS).as_nanos());
     }
 }
 
-fn round(rights: &Permissions, device: &QueryableDevice<'_>) -> Duration {
-    let began = Instant::now();
+fn round(permissions: &Permissions, device: &QueryableDevice<'_>) -> Duration {
+    let started_at = Instant::now();
     for _ in 0..CHECKS {
-        let reach = black_box(rights).scope(Area::Devices, Verb::Write);
-        let may = match &reach {
+        let scope = black_box(permissions).scope(Area::Devices, Verb::Write);
+        let is_allowed = match &scope {
             AccessScope::Nothing => false,
             AccessScope::Devices(devices) => devices.matches(black_box(device)),
             AccessScope::Everything => true,
         };
-        assert!(black_box(may));
+        assert!(black_box(is_allowed));
     }
-    began.elapsed()
+    started_at.elapsed()
 }

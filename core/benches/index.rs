@@ -33,10 +33,11 @@ fn device(number: usize) -> (DeviceId, DeviceRecord) {
     let id = DeviceId::parse(&format!("controller-{number:09}")).unwrap();
     let mut record = DeviceRecord::new(Kind::Device, Timestamp::from_millis(1));
     record.presence = Presence::ALL[number % 4];
-    let said = &mut record.attributes;
-    said.device_type = Some(["camera", "controller", "lamp"][number % 3].to_owned());
-    said.site = Some(format!("site-{:03}", number % 400));
-    said.region = Some(format!("region-{}", number % 12));
+
+    let attributes = &mut record.attributes;
+    attributes.device_type = Some(["camera", "controller", "lamp"][number % 3].to_owned());
+    attributes.site = Some(format!("site-{:03}", number % 400));
+    attributes.region = Some(format!("region-{}", number % 12));
     for (name, value) in [
         ("model", format!("X{}", 100 + number % 9)),
         ("firmware", format!("2.{}.0", number % 14)),
@@ -44,18 +45,18 @@ fn device(number: usize) -> (DeviceId, DeviceRecord) {
         ("floor", (number % 7).to_string()),
         ("serial", format!("SN{number:08}")),
     ] {
-        said.free.insert(name.to_owned(), value);
+        attributes.free.insert(name.to_owned(), value);
     }
     (id, record)
 }
 
 fn put(index: &mut Index, id: &DeviceId, record: &DeviceRecord) {
-    let known = QueryableDevice {
+    let device = QueryableDevice {
         id: id.as_str(),
         record,
         flapping: false,
     };
-    index.put(id, &known);
+    index.put(id, &device);
 }
 
 fn build(shards: &[Vec<(DeviceId, DeviceRecord)>]) -> Vec<Index> {
@@ -74,18 +75,20 @@ fn main() {
     for (id, record) in (0..DEVICES).map(device) {
         shards[usize::from(ShardId::for_key(id.as_str(), SHARDS).0)].push((id, record));
     }
-    let began = Instant::now();
+
+    let started_at = Instant::now();
     let mut indexes = Vec::new();
     let memory = allocation_counter::measure(|| indexes = build(&shards));
-    println!("to build it: {} ms", began.elapsed().as_millis());
+    println!("to build it: {} ms", started_at.elapsed().as_millis());
     let devices = i64::try_from(DEVICES).unwrap();
-    let told: usize = indexes.iter().map(Index::bytes).sum();
+    let reported_bytes: usize = indexes.iter().map(Index::bytes).sum();
     println!(
         "a device: {} bytes, {} by its own account",
         memory.bytes_current / devices,
-        told / DEVICES
+        reported_bytes / DEVICES
     );
-    for (what, query) in [
+
+    for (label, query) in [
         ("all", "*"),
         ("one site", "site:site-007 state:offline type:camera"),
         ("one serial number", "attributes.serial:sn00123456"),
@@ -98,12 +101,14 @@ fn main() {
         let page = time(|| indexes.iter().map(page).sum::<usize>());
         let count = |index: &Index| index.find(&query).tally(None).0.count;
         let count = time(|| indexes.iter().map(count).sum::<u64>());
-        println!("{what}: a page {page:?}, a count {count:?}");
+        println!("{label}: a page {page:?}, a count {count:?}");
     }
+
     let site = Field::parse_grouping("site").unwrap();
     let by_site = |index: &Index| index.all().tally(Some(&site)).0.count;
     let sites = time(|| indexes.iter().map(by_site).sum::<u64>());
     println!("all by site: {sites:?}");
+
     bench_alert_rule(&indexes);
     bench_updates(&mut indexes, &mut shards);
 }
@@ -115,39 +120,38 @@ fn bench_alert_rule(indexes: &[Index]) {
         by: None,
         concern: DeviceCondition::Offline,
     };
+
     for name in ["region", "site"] {
-        let (by, now) = (
-            Field::parse_grouping(name).unwrap(),
-            Timestamp::from_millis(2),
-        );
-        let took = time(|| {
+        let group_by = Field::parse_grouping(name).unwrap();
+        let now = Timestamp::from_millis(2);
+        let elapsed = time(|| {
             let mut groups = GroupCounts::default();
             for index in indexes {
                 index.evaluate_probe(
                     &probe,
-                    (Some(&by), now),
+                    (Some(&group_by), now),
                     &|_, _| DeviceVerdict::Healthy,
                     &mut groups,
                 );
             }
             groups
         });
-        println!("an alert rule by {name}: {took:?}");
+        println!("an alert rule by {name}: {elapsed:?}");
     }
 }
 
 /// Returns the mean duration of a query on all shards.
-fn time<T>(ask: impl Fn() -> T) -> Duration {
-    let began = Instant::now();
+fn time<T>(query: impl Fn() -> T) -> Duration {
+    let started_at = Instant::now();
     for _ in 0..ROUNDS {
-        drop(black_box(ask()));
+        drop(black_box(query()));
     }
-    began.elapsed() / ROUNDS
+    started_at.elapsed() / ROUNDS
 }
 
 fn bench_updates(indexes: &mut [Index], shards: &mut [Vec<(DeviceId, DeviceRecord)>]) {
-    for (what, site) in [("a connection", None), ("another site", Some("site-399"))] {
-        let began = Instant::now();
+    for (label, site) in [("a connection", None), ("another site", Some("site-399"))] {
+        let started_at = Instant::now();
         for (index, devices) in indexes.iter_mut().zip(shards.iter_mut()) {
             for (id, record) in devices {
                 record.presence = Presence::Online;
@@ -157,7 +161,8 @@ fn bench_updates(indexes: &mut [Index], shards: &mut [Vec<(DeviceId, DeviceRecor
                 put(index, id, record);
             }
         }
-        let took = began.elapsed() / u32::try_from(DEVICES).unwrap();
-        println!("{what}: {took:?}");
+
+        let elapsed = started_at.elapsed() / u32::try_from(DEVICES).unwrap();
+        println!("{label}: {elapsed:?}");
     }
 }

@@ -29,6 +29,7 @@ pub fn read(format: Format, payload: &Bytes) -> Result<Map<String, Value>, Strin
     if payload.len() > LIMITS.bytes {
         return Err(format!("longer than {} bytes", LIMITS.bytes));
     }
+
     let value = match format {
         Format::Json => json::parse(payload, &LIMITS).map_err(|error| error.to_string())?,
         Format::Cbor => {
@@ -37,7 +38,7 @@ pub fn read(format: Format, payload: &Bytes) -> Result<Map<String, Value>, Strin
         },
     };
     match value {
-        Value::Object(members) => Ok(members),
+        Value::Object(fields) => Ok(fields),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
             Err("it is not an object".to_owned())
         },
@@ -46,12 +47,12 @@ pub fn read(format: Format, payload: &Bytes) -> Result<Map<String, Value>, Strin
 
 /// Encodes a response. CBOR maps have a definite length and string keys, which constrained clients
 /// require.
-pub fn write(format: Format, answer: &Value) -> Bytes {
+pub fn write(format: Format, response: &Value) -> Bytes {
     match format {
-        Format::Json => answer.to_string().into(),
+        Format::Json => response.to_string().into(),
         Format::Cbor => {
             let mut bytes = Vec::new();
-            encode_cbor(&mut Encoder::new(&mut bytes), answer)
+            encode_cbor(&mut Encoder::new(&mut bytes), response)
                 .expect("writing to a Vec cannot fail");
             bytes.into()
         },
@@ -77,24 +78,26 @@ fn decode_cbor(decoder: &mut Decoder<'_>, depth: usize) -> Result<Value, decode:
     if kind == Type::Null {
         return decoder.null().map(|()| Value::Null);
     }
+
     if !matches!(kind, Type::Map | Type::MapIndef) || depth == 0 {
-        let wrong = decode::Error::type_mismatch(kind);
-        return Err(wrong.with_message(
+        let error = decode::Error::type_mismatch(kind);
+        return Err(error.with_message(
             "only strings, bytes, unsigned integers, booleans and maps of them are allowed here",
         ));
     }
-    let mut members = Map::new();
-    let mut left = decoder.map()?;
-    while left != Some(0) {
-        if left.is_none() && decoder.datatype()? == Type::Break {
+
+    let mut fields = Map::new();
+    let mut remaining = decoder.map()?;
+    while remaining != Some(0) {
+        if remaining.is_none() && decoder.datatype()? == Type::Break {
             decoder.skip()?;
             break;
         }
         let name = decoder.str()?.to_owned();
-        members.insert(name, decode_cbor(decoder, depth - 1)?);
-        left = left.map(|left| left - 1);
+        fields.insert(name, decode_cbor(decoder, depth - 1)?);
+        remaining = remaining.map(|remaining| remaining - 1);
     }
-    Ok(Value::Object(members))
+    Ok(Value::Object(fields))
 }
 
 fn encode_cbor(
@@ -105,7 +108,7 @@ fn encode_cbor(
         Value::Null => encoder.null()?,
         Value::Bool(flag) => encoder.bool(*flag)?,
         Value::Number(number) => match (number.as_u64(), number.as_i64()) {
-            (Some(whole), _) => encoder.u64(whole)?,
+            (Some(unsigned), _) => encoder.u64(unsigned)?,
             (None, Some(negative)) => encoder.i64(negative)?,
             (None, None) => encoder.f64(number.as_f64().unwrap_or(f64::NAN))?,
         },
@@ -114,11 +117,11 @@ fn encode_cbor(
             encoder.array(items.len() as u64)?;
             return items.iter().try_for_each(|item| encode_cbor(encoder, item));
         },
-        Value::Object(members) => {
-            encoder.map(members.len() as u64)?;
-            return members.iter().try_for_each(|(name, member)| {
+        Value::Object(fields) => {
+            encoder.map(fields.len() as u64)?;
+            return fields.iter().try_for_each(|(name, field)| {
                 encoder.str(name)?;
-                encode_cbor(encoder, member)
+                encode_cbor(encoder, field)
             });
         },
     };
@@ -133,15 +136,15 @@ mod tests {
 
     #[test]
     fn json_and_cbor_round_trip() {
-        let said =
+        let value =
             json!({ "certificateOwnershipToken": "t", "parameters": { "SerialNumber": "1" } });
         for format in [Format::Json, Format::Cbor] {
-            let read = read(format, &write(format, &said)).unwrap();
-            assert_eq!(Value::Object(read), said);
+            let read = read(format, &write(format, &value)).unwrap();
+            assert_eq!(Value::Object(read), value);
             assert!(super::read(format, &Bytes::new()).unwrap().is_empty());
         }
         // A map with two entries, then a 25-byte string.
-        assert_eq!(write(Format::Cbor, &said)[..3], [0xa2, 0x78, 25]);
+        assert_eq!(write(Format::Cbor, &value)[..3], [0xa2, 0x78, 25]);
     }
 
     #[test]

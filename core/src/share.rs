@@ -99,16 +99,17 @@ impl<P> Default for MemberSearch<P> {
 impl<P: Copy> MemberSearch<P> {
     /// Starts a round of offers. The random `draw` picks the first location, so that each connected
     /// member is equally likely.
-    pub fn begin(&mut self, places: &[MemberPlacement<P>], draw: u64) {
+    pub fn begin(&mut self, placements: &[MemberPlacement<P>], seed: u64) {
         self.next.clear();
         self.verdict = SearchOutcome::NoMember;
-        let order = order_locations(places, draw);
-        let connected = order.iter().filter(|place| place.connected > 0);
-        let free = connected.map(|place| (place.at, MemberReadiness::Free));
-        let all = order
+
+        let order = order_locations(placements, seed);
+        let connected = order.iter().filter(|placement| placement.connected > 0);
+        let first_pass = connected.map(|placement| (placement.at, MemberReadiness::Free));
+        let second_pass = order
             .iter()
-            .map(|place| (place.at, MemberReadiness::Offline));
-        self.next.extend(free.chain(all));
+            .map(|placement| (placement.at, MemberReadiness::Offline));
+        self.next.extend(first_pass.chain(second_pass));
     }
 
     /// Returns the next location and the worst acceptable readiness. `None` ends the round; see
@@ -118,12 +119,12 @@ impl<P: Copy> MemberSearch<P> {
     }
 
     /// Records the result of an offer.
-    pub fn record_result(&mut self, worst: MemberReadiness, result: OfferResult) {
+    pub fn record_result(&mut self, min_readiness: MemberReadiness, result: OfferResult) {
         if matches!(result, OfferResult::Taken | OfferResult::Unknown) {
             self.next.clear();
         }
         // The second pass offers the message to all members of a full location.
-        let is_last_pass = worst != MemberReadiness::Free;
+        let is_last_pass = min_readiness != MemberReadiness::Free;
         self.verdict = match result {
             OfferResult::Taken => SearchOutcome::Taken,
             OfferResult::Unknown => SearchOutcome::Unconfirmed,
@@ -142,22 +143,32 @@ impl<P: Copy> MemberSearch<P> {
 }
 
 /// Orders the locations from a random start. Locations with connected members come first.
-fn order_locations<P: Copy>(places: &[MemberPlacement<P>], draw: u64) -> Vec<MemberPlacement<P>> {
-    let (mut near, mut rest): (Vec<MemberPlacement<P>>, Vec<MemberPlacement<P>>) =
-        places.iter().partition(|place| place.connected > 0);
-    let members: u64 = near.iter().map(|place| u64::from(place.connected)).sum();
-    let mut left = mix(draw, 0).checked_rem(members).unwrap_or_default();
-    let first = near.iter().position(|place| {
-        let is_it = left < u64::from(place.connected);
-        left = left.saturating_sub(u64::from(place.connected));
-        is_it
+fn order_locations<P: Copy>(
+    placements: &[MemberPlacement<P>],
+    seed: u64,
+) -> Vec<MemberPlacement<P>> {
+    let (mut online, mut offline): (Vec<MemberPlacement<P>>, Vec<MemberPlacement<P>>) = placements
+        .iter()
+        .partition(|placement| placement.connected > 0);
+
+    let members: u64 = online
+        .iter()
+        .map(|placement| u64::from(placement.connected))
+        .sum();
+    let mut remaining = mix(seed, 0).checked_rem(members).unwrap_or_default();
+    let first = online.iter().position(|placement| {
+        let is_chosen = remaining < u64::from(placement.connected);
+        remaining = remaining.saturating_sub(u64::from(placement.connected));
+        is_chosen
     });
-    near.rotate_left(first.unwrap_or_default());
-    let count = rest.len() as u64;
-    let first = mix(draw, 1).checked_rem(count).unwrap_or_default();
-    rest.rotate_left(usize::try_from(first).unwrap_or_default());
-    near.append(&mut rest);
-    near
+    online.rotate_left(first.unwrap_or_default());
+
+    let count = offline.len() as u64;
+    let first = mix(seed, 1).checked_rem(count).unwrap_or_default();
+    offline.rotate_left(usize::try_from(first).unwrap_or_default());
+
+    online.append(&mut offline);
+    online
 }
 
 /// Returns whether an unacknowledged message goes to another member when its session ends.

@@ -27,7 +27,7 @@ pub enum Area {
 
 impl Area {
     pub fn all() -> impl Iterator<Item = Self> {
-        let own = [
+        let fixed_areas = [
             Self::Devices,
             Self::Shadows,
             Self::Clients,
@@ -38,7 +38,7 @@ impl Area {
             Self::Audit,
             Self::Alerts,
         ];
-        own.into_iter().chain(Kind::ALL.map(Self::Catalog))
+        fixed_areas.into_iter().chain(Kind::ALL.map(Self::Catalog))
     }
 
     /// Returns the name used in roles.

@@ -60,16 +60,17 @@ impl Permissions {
     /// Returns the permissions of a built-in role: `viewer`, `operator` or `admin`.
     pub fn built_in(name: &str) -> Option<Self> {
         // Enrollment lists contain biometric data, and events contain pictures of persons.
-        let is_seen = |area: Area| {
+        let is_viewable = |area: Area| {
             area.audience() < Audience::Administrators
                 && !matches!(area, Area::Enrollments | Area::Events)
         };
+
         match name {
             "viewer" => Some(Self::from_predicate(|area, verb| {
-                verb == Verb::Read && is_seen(area)
+                verb == Verb::Read && is_viewable(area)
             })),
             "operator" => Some(Self::from_predicate(|area, verb| {
-                verb == Verb::Read && is_seen(area)
+                verb == Verb::Read && is_viewable(area)
                     || OPERATOR_WRITABLE_AREAS.contains(&area.as_str())
             })),
             "admin" => Some(Self::all()),
@@ -80,14 +81,14 @@ impl Permissions {
     /// Returns the union of the roles' permissions. An unknown role grants nothing.
     pub fn from_roles(catalog: &Catalog, roles: &[Name]) -> Self {
         let roles = roles.iter().take(ROLES_MAX);
-        roles.fold(Self::none(), |rights, role| {
-            rights.union(Self::from_role(catalog, role))
+        roles.fold(Self::none(), |permissions, role| {
+            permissions.union(Self::from_role(catalog, role))
         })
     }
 
     fn from_role(catalog: &Catalog, name: &Name) -> Self {
-        if let Some(rights) = Self::built_in(name.as_str()) {
-            return rights;
+        if let Some(permissions) = Self::built_in(name.as_str()) {
+            return permissions;
         }
         let Some(role) = catalog.get(Kind::Role, name) else {
             return Self::none();
@@ -96,73 +97,75 @@ impl Permissions {
     }
 
     pub(crate) fn from_role_spec(catalog: &Catalog, role: &JsonObject) -> Self {
-        let rights = role.get("rights").map_or(&[][..], Json::one_or_more);
-        let names = |right: &JsonObject, member: &str, word: &str| {
-            let words = right.get(member).map_or(&[][..], Json::one_or_more);
-            let mut words = words.iter().filter_map(Json::as_str);
-            words.any(|named| named == word || named == "*")
+        let permissions = role.get("rights").map_or(&[][..], Json::one_or_more);
+        let lists = |permission: &JsonObject, field: &str, keyword: &str| {
+            let keywords = permission.get(field).map_or(&[][..], Json::one_or_more);
+            let mut keywords = keywords.iter().filter_map(Json::as_str);
+            keywords.any(|listed| listed == keyword || listed == "*")
         };
-        let given = Self::from_predicate(|area, verb| {
-            let mut rights = rights.iter().filter_map(Json::as_object);
-            rights.any(|right| {
-                names(right, "kinds", area.as_str()) && names(right, "verbs", verb.as_str())
+        let granted = Self::from_predicate(|area, verb| {
+            let mut permissions = permissions.iter().filter_map(Json::as_object);
+            permissions.any(|permission| {
+                lists(permission, "kinds", area.as_str())
+                    && lists(permission, "verbs", verb.as_str())
             })
         });
+
         match role.get("devices").map(|devices| devices.as_str()) {
-            None => given,
+            None => granted,
             // Fail closed if the query no longer parses.
             Some(text) => match text.map(|text| catalog.selector(text)) {
                 // Also fail closed on shadow fields, because nodes may index different ones.
                 Some(Ok(devices)) if devices.check_indexed(&ShadowFields::default()).is_ok() => {
-                    given.scoped_to(&devices)
+                    granted.scoped_to(&devices)
                 },
                 Some(_) | None => Self::none(),
             },
         }
     }
 
-    pub(crate) fn from_predicate(has: impl Fn(Area, Verb) -> bool) -> Self {
+    pub(crate) fn from_predicate(is_granted: impl Fn(Area, Verb) -> bool) -> Self {
         let all = Area::all().flat_map(|area| Verb::ALL.map(|verb| (area, verb)));
-        let given = all.filter(|(area, verb)| has(*area, *verb));
+        let granted = all.filter(|(area, verb)| is_granted(*area, *verb));
         Self(
-            given
-                .map(|right| (right, AccessScope::Everything))
+            granted
+                .map(|permission| (permission, AccessScope::Everything))
                 .collect(),
         )
     }
 
     #[must_use]
     pub fn union(mut self, other: Self) -> Self {
-        for (right, more) in other.0 {
-            let reach = self.0.entry(right).or_insert(AccessScope::Nothing);
-            *reach = reach.union(&more);
+        for (permission, other_scope) in other.0 {
+            let scope = self.0.entry(permission).or_insert(AccessScope::Nothing);
+            *scope = scope.union(&other_scope);
         }
         self
     }
 
     /// Keeps only the permissions in both sets. A token never has more permissions than its owner.
     #[must_use]
-    pub fn intersection(self, mut scope: Self) -> Self {
-        let both = self.0.into_iter().filter_map(|(right, reach)| {
-            let both = reach.intersection(&scope.0.remove(&right)?);
-            (both != AccessScope::Nothing).then_some((right, both))
+    pub fn intersection(self, mut other: Self) -> Self {
+        let common = self.0.into_iter().filter_map(|(permission, scope)| {
+            let common = scope.intersection(&other.0.remove(&permission)?);
+            (common != AccessScope::Nothing).then_some((permission, common))
         });
-        Self(both.collect())
+        Self(common.collect())
     }
 
     /// Applies a device scope. Resources that belong to no device become read-only.
     #[must_use]
     pub fn scoped_to(self, devices: &Selector) -> Self {
-        self.map(|area, verb, reach| {
-            reach.intersection(&AccessScope::for_device_scope(area, verb, devices))
+        self.map(|area, verb, scope| {
+            scope.intersection(&AccessScope::for_device_scope(area, verb, devices))
         })
     }
 
     fn map(self, next: impl Fn(Area, Verb, &AccessScope) -> AccessScope) -> Self {
-        let reaches = self.0.into_iter();
-        let next = reaches.map(|((area, verb), reach)| ((area, verb), next(area, verb, &reach)));
+        let scopes = self.0.into_iter();
+        let next = scopes.map(|((area, verb), scope)| ((area, verb), next(area, verb, &scope)));
         Self(
-            next.filter(|(_, reach)| *reach != AccessScope::Nothing)
+            next.filter(|(_, scope)| *scope != AccessScope::Nothing)
                 .collect(),
         )
     }
@@ -175,21 +178,23 @@ impl Permissions {
 
     /// The first permission of `others` that these do not cover.
     pub(crate) fn first_missing(&self, others: &Self) -> Option<(Area, Verb)> {
-        let is_covered = |(area, verb), reach: &AccessScope| match (self.scope(area, verb), reach) {
+        let is_covered = |(area, verb), scope: &AccessScope| match (self.scope(area, verb), scope) {
             (AccessScope::Everything, _) | (_, AccessScope::Nothing) => true,
-            (AccessScope::Devices(mine), AccessScope::Devices(others)) => mine == *others,
+            (AccessScope::Devices(own_selector), AccessScope::Devices(others)) => {
+                own_selector == *others
+            },
             (AccessScope::Nothing | AccessScope::Devices(_), _) => false,
         };
         let mut others = others.0.iter();
         let (permission, _) =
-            others.find(|(permission, reach)| !is_covered(**permission, reach))?;
+            others.find(|(permission, scope)| !is_covered(**permission, scope))?;
         Some(*permission)
     }
 
     /// The permissions that have a device scope.
     pub(crate) fn scopes(&self) -> impl Iterator<Item = ((Area, Verb), &Selector)> {
-        self.0.iter().filter_map(|(permission, reach)| match reach {
-            AccessScope::Devices(scope) => Some((*permission, scope)),
+        self.0.iter().filter_map(|(permission, scope)| match scope {
+            AccessScope::Devices(selector) => Some((*permission, selector)),
             AccessScope::Nothing | AccessScope::Everything => None,
         })
     }
@@ -209,7 +214,7 @@ impl Permissions {
 
     /// Returns the scope of the permission for `verb` in `area`.
     pub fn scope(&self, area: Area, verb: Verb) -> AccessScope {
-        let reach = self.0.get(&(area, verb));
-        reach.cloned().unwrap_or(AccessScope::Nothing)
+        let scope = self.0.get(&(area, verb));
+        scope.cloned().unwrap_or(AccessScope::Nothing)
     }
 }

@@ -19,25 +19,28 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, In
         let detail = format!("the role `{name}` is built in; choose another name");
         return Err(InvalidField::new("/name", detail));
     }
+
     spec.deny_unknown_fields(&["description", "rights", "devices", "policy"])?;
     spec.text("description")?;
     check_devices(spec)?;
+
     let kinds: Vec<_> = iter::once("*")
         .chain(Area::all().map(Area::as_str))
         .collect();
     let verbs: Vec<_> = iter::once("*").chain(Verb::ALL.map(Verb::as_str)).collect();
-    for right in spec.objects("rights", PERMISSIONS_MAX)? {
-        right.deny_unknown_fields(&["kinds", "verbs"])?;
-        right.check_keywords("kinds", &kinds)?;
-        right.check_keywords("verbs", &verbs)?;
+    for permission in spec.objects("rights", PERMISSIONS_MAX)? {
+        permission.deny_unknown_fields(&["kinds", "verbs"])?;
+        permission.check_keywords("kinds", &kinds)?;
+        permission.check_keywords("verbs", &verbs)?;
     }
+
     let policy = spec.name("policy")?;
-    let used = policy.map(|name| ResourceRef {
+    let dependency = policy.map(|name| ResourceRef {
         kind: Kind::Policy,
         name,
         pointer: spec.pointer("policy"),
     });
-    Ok(used.into_iter().collect())
+    Ok(dependency.into_iter().collect())
 }
 
 /// Rejects a query that cannot serve as a device scope.
@@ -51,8 +54,8 @@ pub(crate) fn check_devices(spec: &Spec<'_>) -> Result<(), InvalidField> {
     {
         return Err(spec.error("devices", "permissions cannot depend on shadow fields"));
     }
-    let answerable = devices.check_supported();
-    answerable.map_err(|error| spec.error("devices", error.to_string()))
+    let supported = devices.check_supported();
+    supported.map_err(|error| spec.error("devices", error.to_string()))
 }
 
 /// The policy that a role gives MQTT clients.
@@ -62,13 +65,13 @@ pub fn policy_of_role(role: &Resource) -> Option<Name> {
 }
 
 /// Returns the dependencies on those of `roles` that are not built in.
-pub(crate) fn dependencies(spec: &Spec<'_>, member: &str, roles: &[Name]) -> Vec<ResourceRef> {
+pub(crate) fn dependencies(spec: &Spec<'_>, field: &str, roles: &[Name]) -> Vec<ResourceRef> {
     let roles = roles.iter().enumerate();
-    let own = roles.filter(|(_, role)| Permissions::built_in(role.as_str()).is_none());
-    let used = own.map(|(at, role)| ResourceRef {
+    let custom_roles = roles.filter(|(_, role)| Permissions::built_in(role.as_str()).is_none());
+    let references = custom_roles.map(|(index, role)| ResourceRef {
         kind: Kind::Role,
         name: role.clone(),
-        pointer: format!("{}/{at}", spec.pointer(member)),
+        pointer: format!("{}/{index}", spec.pointer(field)),
     });
-    used.collect()
+    references.collect()
 }

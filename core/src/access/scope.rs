@@ -24,16 +24,16 @@ impl AccessScope {
     pub(crate) fn union(&self, other: &Self) -> Self {
         match (self, other) {
             (Self::Everything, _) | (_, Self::Everything) => Self::Everything,
-            (Self::Nothing, reach) | (reach, Self::Nothing) => reach.clone(),
-            (Self::Devices(some), Self::Devices(others)) => Self::Devices(some.or(others)),
+            (Self::Nothing, scope) | (scope, Self::Nothing) => scope.clone(),
+            (Self::Devices(left), Self::Devices(right)) => Self::Devices(left.or(right)),
         }
     }
 
     pub(crate) fn intersection(&self, other: &Self) -> Self {
         match (self, other) {
             (Self::Nothing, _) | (_, Self::Nothing) => Self::Nothing,
-            (Self::Everything, reach) | (reach, Self::Everything) => reach.clone(),
-            (Self::Devices(some), Self::Devices(others)) => Self::Devices(some.and(others)),
+            (Self::Everything, scope) | (scope, Self::Everything) => scope.clone(),
+            (Self::Devices(left), Self::Devices(right)) => Self::Devices(left.and(right)),
         }
     }
 
@@ -76,7 +76,7 @@ impl AccessScope {
 struct AnyDeviceAtSite<'a>(&'a str);
 
 impl FieldValues for AnyDeviceAtSite<'_> {
-    fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
-        (*field == Field::Site).then(|| passes(Value::Text(self.0)))
+    fn any(&self, field: &Field, predicate: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
+        (*field == Field::Site).then(|| predicate(Value::Text(self.0)))
     }
 }

@@ -34,12 +34,12 @@ pub struct Channel {
 impl Channel {
     /// Returns whether the channel receives the alerts of `rule`.
     pub(super) fn accepts_rule(&self, rule: &Rule) -> bool {
-        let is_meant = if rule.channels.is_empty() {
+        let is_selected = if rule.channels.is_empty() {
             !self.is_only_named
         } else {
             rule.channels.contains(&self.name)
         };
-        is_meant && rule.severity >= self.min_severity
+        is_selected && rule.severity >= self.min_severity
     }
 }
 

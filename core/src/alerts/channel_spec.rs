@@ -39,10 +39,13 @@ pub(super) const TYPES: [(&str, DestinationParser); 5] = [
 impl Catalog {
     /// Returns the enabled channels, with their secrets still encrypted.
     pub fn channels(&self) -> BTreeMap<Name, Channel> {
-        let all = self.list(Kind::Channel, None);
-        let read = all.filter_map(|(name, resource)| Channel::from_resource(name, resource).ok());
-        let on = read.filter(|channel| !channel.is_disabled);
-        on.map(|channel| (channel.name.clone(), channel)).collect()
+        let resources = self.list(Kind::Channel, None);
+        let channels =
+            resources.filter_map(|(name, resource)| Channel::from_resource(name, resource).ok());
+        let enabled = channels.filter(|channel| !channel.is_disabled);
+        enabled
+            .map(|channel| (channel.name.clone(), channel))
+            .collect()
     }
 }
 
@@ -57,7 +60,7 @@ impl Channel {
 
 pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Channel, InvalidField> {
     spec.deny_unknown_fields(&CHANNEL.names())?;
-    let destination = spec.required("type", |spec, member| spec.choice(member, &TYPES))?;
+    let destination = spec.required("type", |spec, field| spec.choice(field, &TYPES))?;
     spec.deny_fields_of_other_types(&CHANNEL.common_names(), &CHANNEL.specific_names(spec))?;
     let complete = CHANNEL.complete(spec)?;
     let spec = &spec.with(&complete);
@@ -71,6 +74,7 @@ pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Channel, InvalidField
         Some(_) | None => spec.duration("repeat")?,
     };
     let destination = destination(spec)?;
+
     Ok(Channel {
         name: name.clone(),
         revision: 0,
@@ -92,25 +96,26 @@ fn cameras(
     spec: &Spec<'_>,
     destination: &Destination,
 ) -> Result<Vec<CameraEventKind>, InvalidField> {
-    let usual = CameraEventKind::ALL
+    let defaults = CameraEventKind::ALL
         .into_iter()
-        .filter(|one| one.is_enabled_by_default());
+        .filter(|kind| kind.is_enabled_by_default());
     let switches = match spec.fields().get("cameras") {
         _ if !matches!(destination, Destination::Telegram { .. }) => return Ok(Vec::new()),
         None if spec.flag("only_named")? => return Ok(Vec::new()),
         Some(Json::Bool(false)) => return Ok(Vec::new()),
-        None | Some(Json::Bool(true)) => return Ok(usual.collect()),
+        None | Some(Json::Bool(true)) => return Ok(defaults.collect()),
         Some(_) => spec.required("cameras", Spec::object)?,
     };
     switches.deny_unknown_fields(&CameraEventKind::ALL.map(CameraEventKind::as_str))?;
-    let mut wanted = Vec::new();
-    for occasion in CameraEventKind::ALL {
-        let is_said = switches.fields().get(occasion.as_str()).is_some();
-        if switches.flag(occasion.as_str())? || (!is_said && occasion.is_enabled_by_default()) {
-            wanted.push(occasion);
+
+    let mut enabled = Vec::new();
+    for kind in CameraEventKind::ALL {
+        let is_set = switches.fields().get(kind.as_str()).is_some();
+        if switches.flag(kind.as_str())? || (!is_set && kind.is_enabled_by_default()) {
+            enabled.push(kind);
         }
     }
-    Ok(wanted)
+    Ok(enabled)
 }
 
 fn webhook(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
@@ -125,6 +130,7 @@ fn webhook(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
             "must be one line of ASCII, like `Bearer …`",
         ));
     }
+
     let endpoint = match (text(spec, "url")?, secret(spec, "webhook_url")?) {
         (Some(url), None) => endpoint(spec, "url", url)?,
         (None, Some(url)) => endpoint(spec, "webhook_url", url)?,
@@ -141,6 +147,7 @@ fn webhook(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
             ));
         },
     };
+
     Ok(Destination::Webhook {
         endpoint,
         secret: secret(spec, "secret")?,
@@ -155,13 +162,14 @@ fn slack(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
 
 fn telegram(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
     let token = spec.required("token", secret)?;
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b":_-".contains(&byte);
-    if is_plaintext(&token) && !(token.bytes().all(fits) && token.contains(':')) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b":_-".contains(&byte);
+    if is_plaintext(&token) && !(token.bytes().all(is_allowed) && token.contains(':')) {
         return Err(spec.error(
             "token",
             "must be a bot token from @BotFather, like `123456:ABC-def`",
         ));
     }
+
     let chat = match spec.fields().get("chat_id") {
         Some(number @ Json::Number(_)) => number.to_text(),
         Some(_) | None => spec.required("chat_id", text)?,
@@ -181,13 +189,14 @@ fn telegram(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
 fn email(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
     let (tls, port) = spec.required("tls", |spec, name| spec.choice(name, &SMTP_MODES))?;
     let host = spec.required("host", text)?;
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    if !host.bytes().all(fits) && host.parse::<IpAddr>().is_err() {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if !host.bytes().all(is_allowed) && host.parse::<IpAddr>().is_err() {
         return Err(spec.error(
             "host",
             "must be a host name or an IP address; put the port in `port`",
         ));
     }
+
     let login = match (text(spec, "username")?, spec.secret("password")?) {
         (Some(_), Some(_)) if tls == SmtpTls::None && !is_loopback_host(&host) => {
             return Err(spec.error("tls", "is required: the password would be sent unencrypted"));
@@ -197,13 +206,15 @@ fn email(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
         (Some(_), None) => return Err(spec.error("password", "is required with `username`")),
         (None, Some(_)) => return Err(spec.error("username", "is required with `password`")),
     };
+
     let to = spec.fields().get("to").map_or(&[][..], Json::one_or_more);
     if !(1..=RECIPIENTS_MAX).contains(&to.len()) {
         return Err(spec.error("to", format!("must be 1 to {RECIPIENTS_MAX} addresses")));
     }
     let to = to
         .iter()
-        .map(|one| mailbox(spec, "to", one.as_str().unwrap_or_default()));
+        .map(|address| mailbox(spec, "to", address.as_str().unwrap_or_default()));
+
     Ok(Destination::Email(Smtp {
         host,
         port: spec.declared_integer("port")?.unwrap_or(port),
@@ -217,23 +228,25 @@ fn email(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
 
 fn mqtt(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
     let topic = spec.required("topic", text)?;
-    check_name(&topic, &Limits::default()).map_err(|why| spec.error("topic", why.to_string()))?;
+    check_name(&topic, &Limits::default())
+        .map_err(|error| spec.error("topic", error.to_string()))?;
     if topic.starts_with('$') || topic.starts_with("umbel/devices/") {
         return Err(spec.error("topic", "is reserved: choose one like `alerts/ops`"));
     }
     Ok(Destination::Mqtt(topic))
 }
 
-fn endpoint(spec: &Spec<'_>, member: &str, url: String) -> Result<Endpoint, InvalidField> {
+fn endpoint(spec: &Spec<'_>, field: &str, url: String) -> Result<Endpoint, InvalidField> {
     let allows_http = spec.flag("allow_http")?;
     // An encrypted URL cannot be validated. Only secret fields can be encrypted.
-    if is_plaintext(&url) || !CHANNEL.secret_names().contains(&member) {
-        let host = host_of(spec, member, &url)?;
+    if is_plaintext(&url) || !CHANNEL.secret_names().contains(&field) {
+        let host = host_of(spec, field, &url)?;
         if url.starts_with("http://") && !allows_http && !is_loopback_host(host) {
             let detail = "is not encrypted: use `https://`, or set `allow_http: true`";
-            return Err(spec.error(member, detail));
+            return Err(spec.error(field, detail));
         }
     }
+
     Ok(Endpoint {
         url,
         ca: ca(spec)?,
@@ -242,27 +255,29 @@ fn endpoint(spec: &Spec<'_>, member: &str, url: String) -> Result<Endpoint, Inva
 }
 
 /// Validates an HTTP URL and returns its host.
-fn host_of<'a>(spec: &Spec<'_>, member: &str, url: &'a str) -> Result<&'a str, InvalidField> {
+fn host_of<'a>(spec: &Spec<'_>, field: &str, url: &'a str) -> Result<&'a str, InvalidField> {
     let rest = url
         .strip_prefix("https://")
         .or_else(|| url.strip_prefix("http://"));
     let authority = rest.and_then(|rest| rest.split(['/', '?', '#']).next());
-    let fits = |byte: u8| byte.is_ascii_graphic() && !b"<>\"|\\".contains(&byte);
-    let Some(authority) = authority.filter(|one| !one.is_empty() && url.bytes().all(fits)) else {
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"<>\"|\\".contains(&byte);
+    let Some(authority) =
+        authority.filter(|authority| !authority.is_empty() && url.bytes().all(is_allowed))
+    else {
         return Err(spec.error(
-            member,
+            field,
             "must be a URL like `https://example.com/path`, in ASCII",
         ));
     };
     if authority.contains('@') {
-        return Err(spec.error(member, "must contain no user name and no password"));
+        return Err(spec.error(field, "must contain no user name and no password"));
     }
+
     let host = match authority.rsplit_once(':') {
         Some((host, port)) if !port.contains(']') => port.parse::<u16>().ok().map(|_| host),
         Some(_) | None => Some(authority),
     };
-    let host =
-        host.ok_or_else(|| spec.error(member, "must have a port number of at most 65535"))?;
+    let host = host.ok_or_else(|| spec.error(field, "must have a port number of at most 65535"))?;
     Ok(host.trim_matches(['[', ']']))
 }
 
@@ -271,23 +286,24 @@ fn is_loopback_host(host: &str) -> bool {
 }
 
 /// `anna@example.com`, or `Anna <anna@example.com>`.
-fn mailbox(spec: &Spec<'_>, member: &str, said: &str) -> Result<String, InvalidField> {
-    let said = said.trim();
-    let named = said
+fn mailbox(spec: &Spec<'_>, field: &str, text: &str) -> Result<String, InvalidField> {
+    let text = text.trim();
+    let name_and_address = text
         .strip_suffix('>')
         .and_then(|rest| rest.rsplit_once('<'));
-    let address = named.map_or(said, |(_, address)| address);
-    let is_part = |part: &str| {
+    let address = name_and_address.map_or(text, |(_, address)| address);
+
+    let is_valid_part = |part: &str| {
         !part.is_empty() && !part.contains(|c: char| c.is_whitespace() || "<>@,;\"".contains(c))
     };
     let parts = address.split_once('@');
-    if said.contains(char::is_control)
-        || !parts.is_some_and(|(user, host)| is_part(user) && is_part(host))
+    if text.contains(char::is_control)
+        || !parts.is_some_and(|(user, host)| is_valid_part(user) && is_valid_part(host))
     {
         let detail = "must be like `ops@example.com` or `Ops <ops@example.com>`; use a list for several addresses";
-        return Err(spec.error(member, detail));
+        return Err(spec.error(field, detail));
     }
-    Ok(said.to_owned())
+    Ok(text.to_owned())
 }
 
 fn ca(spec: &Spec<'_>) -> Result<Option<String>, InvalidField> {
@@ -301,10 +317,10 @@ fn ca(spec: &Spec<'_>) -> Result<Option<String>, InvalidField> {
 }
 
 /// Reads a string and trims it, because files and YAML blocks leave a trailing newline.
-fn text(spec: &Spec<'_>, member: &str) -> Result<Option<String>, InvalidField> {
-    Ok(spec.text(member)?.map(|text| text.trim().to_owned()))
+fn text(spec: &Spec<'_>, field: &str) -> Result<Option<String>, InvalidField> {
+    Ok(spec.text(field)?.map(|text| text.trim().to_owned()))
 }
 
-fn secret(spec: &Spec<'_>, member: &str) -> Result<Option<String>, InvalidField> {
-    Ok(spec.secret(member)?.map(|text| text.trim().to_owned()))
+fn secret(spec: &Spec<'_>, field: &str) -> Result<Option<String>, InvalidField> {
+    Ok(spec.secret(field)?.map(|text| text.trim().to_owned()))
 }

@@ -147,20 +147,21 @@ impl Delivery {
 
     /// Records the result of an attempt and schedules the next one.
     pub fn record_attempt(&mut self, outcome: Result<(), DeliveryError>, now: Timestamp) {
-        let pause = RETRY_BACKOFF.delay(self.attempts, 0);
+        let backoff = RETRY_BACKOFF.delay(self.attempts, 0);
         self.attempts += 1;
         self.last_attempt_at = Some(now);
         self.next_attempt_at = None;
-        let Err(failure) = outcome else {
+
+        let Err(error) = outcome else {
             self.status = DeliveryStatus::Delivered;
             return;
         };
-        self.error = Some(one_line(&failure.detail));
-        if failure.is_permanent || now.since(self.created_at) >= DELIVERY_TIMEOUT {
+        self.error = Some(one_line(&error.detail));
+        if error.is_permanent || now.since(self.created_at) >= DELIVERY_TIMEOUT {
             self.status = DeliveryStatus::Failed;
         } else {
-            let asked = failure.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
-            self.next_attempt_at = Some(now + pause.max(asked));
+            let retry_after = error.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
+            self.next_attempt_at = Some(now + backoff.max(retry_after));
         }
     }
 }
@@ -186,13 +187,19 @@ impl Alert {
     /// Returns a one-line description of an event. If the alert has resolved since, a firing event
     /// uses the summary from when it fired.
     pub fn headline(&self, event: Event) -> String {
-        let fired = self.timeline.get(1).and_then(|step| step.detail.as_deref());
-        let ended = self.timeline.last().and_then(|step| step.detail.as_deref());
-        let then = match event {
-            Event::Firing | Event::Reminder => fired.filter(|_| !self.is_open()),
-            Event::Resolved => ended,
+        let firing_detail = self
+            .timeline
+            .get(1)
+            .and_then(|transition| transition.detail.as_deref());
+        let resolved_detail = self
+            .timeline
+            .last()
+            .and_then(|transition| transition.detail.as_deref());
+        let detail = match event {
+            Event::Firing | Event::Reminder => firing_detail.filter(|_| !self.is_open()),
+            Event::Resolved => resolved_detail,
         };
-        let word = event.as_str().to_uppercase();
-        format!("[{word}] {}", then.unwrap_or(&self.evidence.summary))
+        let label = event.as_str().to_uppercase();
+        format!("[{label}] {}", detail.unwrap_or(&self.evidence.summary))
     }
 }

@@ -30,15 +30,21 @@ impl DeviceRule {
         silences: &[Silence],
         now: Timestamp,
     ) -> Result<Probe, QueryError> {
-        let mut among = self.devices.clone();
-        let windows = silences.iter().filter(|one| one.is_active_for(name, now));
-        let excluded = windows.filter_map(|one| Some(format!("NOT ({})", one.devices.as_ref()?)));
+        let mut filter = self.devices.clone();
+        let active_silences = silences
+            .iter()
+            .filter(|silence| silence.is_active_for(name, now));
+        let excluded = active_silences
+            .filter_map(|silence| Some(format!("NOT ({})", silence.devices.as_ref()?)));
         let excluded: Vec<_> = excluded.collect();
         if !excluded.is_empty() {
-            let others = Query::try_from(excluded.join(" AND "))?;
-            among = Some(among.map_or_else(|| others.clone(), |among| among.and(&others)));
+            let not_silenced = Query::try_from(excluded.join(" AND "))?;
+            filter = Some(
+                filter.map_or_else(|| not_silenced.clone(), |filter| filter.and(&not_silenced)),
+            );
         }
-        let concern = match &self.concern {
+
+        let condition = match &self.concern {
             DeviceCondition::Matches(query) => {
                 DeviceCondition::Matches(catalog.expand_query(query)?)
             },
@@ -46,28 +52,32 @@ impl DeviceRule {
             | DeviceCondition::Metric { .. }
             | DeviceCondition::Absent { .. }) => other.clone(),
         };
+
         Ok(Probe {
-            among: among
-                .map(|among| catalog.expand_query(&among))
+            among: filter
+                .map(|filter| catalog.expand_query(&filter))
                 .transpose()?,
             by: self.by.clone(),
-            concern,
+            concern: condition,
         })
     }
 
     /// Rejects shadow fields that are not indexed, because no device would match them.
     pub fn check_indexed(&self, fields: &ShadowFields) -> Result<(), InvalidField> {
-        let fault = |member: &str, detail| InvalidField {
-            pointer: format!("/spec/{member}"),
+        let invalid = |field: &str, detail| InvalidField {
+            pointer: format!("/spec/{field}"),
             detail,
         };
-        let check = |member, query: &Query| {
+        let check = |field, query: &Query| {
             query
                 .check_indexed(fields)
-                .map_err(|error| fault(member, error.to_string()))
+                .map_err(|error| invalid(field, error.to_string()))
         };
-        if let Some(by) = &self.by {
-            fields.check(by).map_err(|detail| fault("by", detail))?;
+
+        if let Some(group_by) = &self.by {
+            fields
+                .check(group_by)
+                .map_err(|detail| invalid("by", detail))?;
         }
         if let DeviceCondition::Matches(query) = &self.concern {
             check("match", query)?;
@@ -82,46 +92,54 @@ impl DeviceRule {
     pub fn evaluate(
         &self,
         mut groups: GroupCounts,
-        missing: usize,
+        missing_shards: usize,
         populations: &mut GroupSizes,
-        open: &BTreeSet<String>,
+        open_groups: &BTreeSet<String>,
     ) -> Evaluation {
         if groups.is_cut {
             return Evaluation::failed(format!(
                 "the rule has more than {GROUPS_MAX} groups: narrow `devices` or change `by`"
             ));
         }
-        if missing == 0 {
+        if missing_shards == 0 {
             let sizes = groups.counts.iter();
             populations.0 = sizes
                 .map(|(group, count)| (group.clone(), count.population))
                 .collect();
         }
+
         let mut findings = Vec::new();
         for (group, mut count) in groups.counts {
-            let known = populations.0.get(&group);
+            let last_population = populations.0.get(&group);
             // Assume that uncounted devices are healthy, so that an alert fires only if it would
             // fire anyway.
-            count.population = count.population.max(known.copied().unwrap_or_default());
-            let level = match (known, self.above) {
+            count.population = count
+                .population
+                .max(last_population.copied().unwrap_or_default());
+            let level = match (last_population, self.above) {
                 (None, Threshold::Millionths(_)) => Level::Between,
                 (Some(_), _) | (None, Threshold::Devices(_)) => self.level(&count),
             };
-            if level == Level::Breached || open.contains(&group) {
-                let named = groups.named.groups.remove(&group).unwrap_or_default();
-                let level = if level == Level::Clear && hides_silent_devices(&named) {
+
+            if level == Level::Breached || open_groups.contains(&group) {
+                let devices = groups.named.groups.remove(&group).unwrap_or_default();
+                let level = if level == Level::Clear && hides_silent_devices(&devices) {
                     Level::Between
                 } else {
                     level
                 };
-                let finding = self.finding(&group, level, count, &named);
-                let named = groups.tracked.is_some().then_some(named);
-                findings.push(Finding { named, ..finding });
+                let finding = self.finding(&group, level, count, &devices);
+                let devices = groups.tracked.is_some().then_some(devices);
+                findings.push(Finding {
+                    named: devices,
+                    ..finding
+                });
             }
         }
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.evidence.count));
-        let incomplete = (missing > 0).then(|| {
-            format!("devices on unavailable shards are not counted (unavailable shards: {missing})")
+
+        let incomplete = (missing_shards > 0).then(|| {
+            format!("devices on unavailable shards are not counted (unavailable shards: {missing_shards})")
         });
         Evaluation {
             findings,
@@ -133,13 +151,14 @@ impl DeviceRule {
         let GroupCount {
             population,
             affected,
-            unsure,
+            unsure: uncertain,
             ..
         } = *count;
+
         // Shrinking below the minimum size does not clear a group.
         if population >= self.min_devices && self.above.is_exceeded(affected, population) {
             Level::Breached
-        } else if self.clear.is_exceeded(affected + unsure, population) {
+        } else if self.clear.is_exceeded(affected + uncertain, population) {
             Level::Between
         } else {
             Level::Clear
@@ -156,20 +175,25 @@ impl DeviceRule {
         group: &str,
         level: Level,
         mut count: GroupCount,
-        named: &BTreeMap<String, AlertDeviceState>,
+        devices: &BTreeMap<String, AlertDeviceState>,
     ) -> Finding {
-        let (affected, population) = (count.affected, self.reported_total(&count));
-        let place = self.by.as_ref().map(|by| format!(" in {by} {group}"));
-        let silent = named
+        let affected = count.affected;
+        let population = self.reported_total(&count);
+        let group_suffix = self
+            .by
+            .as_ref()
+            .map(|group_by| format!(" in {group_by} {group}"));
+        let silent = devices
             .iter()
-            .filter(|(_, standing)| **standing == AlertDeviceState::NoData);
+            .filter(|(_, state)| **state == AlertDeviceState::NoData);
         let silent: Vec<_> = silent.map(|(device, _)| device.clone()).collect();
+
         // Explain what keeps the alert from resolving.
         let recovering = match (level, count.unsure.saturating_sub(silent.len() as u64)) {
-            (Level::Between, unsure @ 1..) => format!("; {unsure} more not yet recovered"),
+            (Level::Between, uncertain @ 1..) => format!("; {uncertain} more not yet recovered"),
             _ => String::new(),
         };
-        let doubt = match silent.as_slice() {
+        let caveat = match silent.as_slice() {
             [] => recovering,
             [only] => format!("{recovering}; no data from {only}"),
             [first, others @ ..] => format!(
@@ -177,18 +201,22 @@ impl DeviceRule {
                 others.len()
             ),
         };
+
         let summary = format!(
-            "{affected} of {population} devices ({}){} {}{doubt}",
+            "{affected} of {population} devices ({}){} {}{caveat}",
             format_percent(affected, population),
-            place.unwrap_or_default(),
+            group_suffix.unwrap_or_default(),
             self.concern.predicate(affected == 1),
         );
+
         count.examples.sort_unstable();
         count.examples.extend(silent);
         count.examples.truncate(EXAMPLES_MAX);
+
         let mut finding = Finding::new(group, level, &summary);
         let evidence = &mut finding.evidence;
-        (evidence.count, evidence.population) = (Some(affected), Some(population));
+        evidence.count = Some(affected);
+        evidence.population = Some(population);
         evidence.cause = (self.concern == DeviceCondition::Offline && affected > 0)
             .then(|| outage_cause(&count));
         evidence.query = self.query(group).or_else(|| query_of_ids(&count.examples));
@@ -199,7 +227,7 @@ impl DeviceRule {
     /// Returns a query for a group's affected devices, or `None` if no query can express the
     /// condition.
     pub fn query(&self, group: &str) -> Option<String> {
-        let concerned = match &self.concern {
+        let condition = match &self.concern {
             DeviceCondition::Offline => "state:offline".to_owned(),
             DeviceCondition::Matches(query) => format!("({query}) AND NOT state:never"),
             DeviceCondition::Metric { name, bound, .. } => {
@@ -208,13 +236,14 @@ impl DeviceRule {
             },
             DeviceCondition::Absent { .. } => return None,
         };
+
         let parts = [
             self.devices.as_ref().map(|devices| format!("({devices})")),
             self.by
                 .as_ref()
-                .map(|by| format!("{by}:{}", quote_query_value(group))),
+                .map(|group_by| format!("{group_by}:{}", quote_query_value(group))),
             Some("maintenance:false".to_owned()),
-            Some(concerned),
+            Some(condition),
         ];
         Some(
             parts
@@ -229,26 +258,27 @@ impl DeviceRule {
 impl Evaluation {
     /// Adds a note to resolving findings if a maintenance window hides devices, because these may not have recovered.
     pub fn mention_maintenance(&mut self, rule: &Name, silences: &[Silence], now: Timestamp) {
-        let window = silences
+        let silence = silences
             .iter()
-            .find(|one| one.devices.is_some() && one.is_active_for(rule, now));
-        let Some(window) = window.map(|window| &window.name) else {
+            .find(|candidate| candidate.devices.is_some() && candidate.is_active_for(rule, now));
+        let Some(silence) = silence.map(|silence| &silence.name) else {
             return;
         };
+
         for finding in self
             .findings
             .iter_mut()
-            .filter(|one| one.level == Level::Clear)
+            .filter(|candidate| candidate.level == Level::Clear)
         {
             let summary = &mut finding.evidence.summary;
-            *summary = format!("{summary}; the devices of the silence `{window}` are not counted");
+            *summary = format!("{summary}; the devices of the silence `{silence}` are not counted");
         }
     }
 }
 
 impl DeviceCondition {
-    fn predicate(&self, is_one: bool) -> String {
-        let verb = |one, many| if is_one { one } else { many };
+    fn predicate(&self, is_singular: bool) -> String {
+        let verb = |singular, plural| if is_singular { singular } else { plural };
         match self {
             Self::Offline => format!("{} offline", verb("is", "are")),
             Self::Matches(query) => format!("{} {query}", verb("matches", "match")),
@@ -268,34 +298,36 @@ impl DeviceCondition {
 }
 
 /// Whether many tracked devices lack data. They are a sample of a larger alert, so its untracked devices may lack data too.
-fn hides_silent_devices(named: &BTreeMap<String, AlertDeviceState>) -> bool {
-    let silent = named
+fn hides_silent_devices(devices: &BTreeMap<String, AlertDeviceState>) -> bool {
+    let silent = devices
         .values()
-        .filter(|one| **one == AlertDeviceState::NoData);
+        .filter(|state| **state == AlertDeviceState::NoData);
     silent.count() >= MEMBERS_MAX / 2
 }
 
 /// Escapes a word so that a query treats it literally.
 fn escape_query_word(word: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "._".contains(c);
-    let marked = word
+    let escaped = word
         .chars()
         .map(|c| [(!is_plain(c)).then_some('\\'), Some(c)]);
-    marked.flatten().flatten().collect()
+    escaped.flatten().flatten().collect()
 }
 
 /// Attributes an outage to the cluster if it lost the connections of at least half of the affected
 /// devices.
 fn outage_cause(count: &GroupCount) -> (Cause, String) {
-    let (by_us, affected) = (count.by_us, count.affected);
-    if by_us == 0 {
+    let by_cluster = count.by_us;
+    let affected = count.affected;
+    if by_cluster == 0 {
         let detail = "the devices disconnected or stopped sending heartbeats; no gateway failure was involved";
         return (Cause::Theirs, detail.to_owned());
     }
+
     let detail = format!(
-        "{by_us} of the {affected} devices were connected to a gateway that failed or stopped"
+        "{by_cluster} of the {affected} devices were connected to a gateway that failed or stopped"
     );
-    if by_us * 2 >= affected {
+    if by_cluster * 2 >= affected {
         (Cause::Ours, format!("{detail}, and have not reconnected"))
     } else {
         (Cause::Theirs, format!("only {detail}"))
@@ -303,8 +335,8 @@ fn outage_cause(count: &GroupCount) -> (Cause, String) {
 }
 
 /// Formats a percentage, rounded up to a tenth so that a value above 10% never shows as 10%.
-fn format_percent(part: u64, all: u64) -> String {
-    let tenths = (part * 1000).div_ceil(all.max(1));
+fn format_percent(part: u64, total: u64) -> String {
+    let tenths = (part * 1000).div_ceil(total.max(1));
     match tenths % 10 {
         0 => format!("{}%", tenths / 10),
         tenth => format!("{}.{tenth}%", tenths / 10),

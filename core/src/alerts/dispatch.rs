@@ -32,15 +32,17 @@ impl Alerts {
                 self.changed.insert(Key::Alert(alert.id));
             }
         }
-        let mut under_way = self.prune_deliveries(channels, now);
+
+        let mut in_flight = self.prune_deliveries(channels, now);
         let mut due = Vec::new();
         for channel in channels.values() {
-            let id = under_way
+            let id = in_flight
                 .remove(&channel.name)
                 .or_else(|| self.batch_due(channel, now));
             let Some(delivery) = id.and_then(|id| self.deliveries.get_mut(&id)) else {
                 continue;
             };
+
             // Retry immediately after a channel was edited, so that the user sees whether the fix
             // works.
             let is_due = delivery.next_attempt_at.is_none_or(|at| at <= now)
@@ -61,17 +63,22 @@ impl Alerts {
 
     /// Returns whether any notification is still undelivered.
     pub fn has_work(&self) -> bool {
-        let mut notices = self.by_id.values().flat_map(|alert| alert.notices.values());
+        let mut states = self.by_id.values().flat_map(|alert| alert.notices.values());
         let mut deliveries = self.deliveries.values();
-        notices.any(|notice| matches!(notice, NotificationState::Due(..)))
-            || deliveries.any(|one| one.status == DeliveryStatus::Sending)
+        states.any(|state| matches!(state, NotificationState::Due(..)))
+            || deliveries.any(|delivery| delivery.status == DeliveryStatus::Sending)
     }
 
     /// Counts the channels whose last attempt failed.
     pub fn failing_channels(&self) -> usize {
-        let told = self.deliveries.values().filter(|one| one.attempts > 0);
-        let last: BTreeMap<_, _> = told.map(|one| (&one.channel, one.status)).collect();
-        let in_use = last
+        let attempted = self
+            .deliveries
+            .values()
+            .filter(|delivery| delivery.attempts > 0);
+        let last_status: BTreeMap<_, _> = attempted
+            .map(|delivery| (&delivery.channel, delivery.status))
+            .collect();
+        let in_use = last_status
             .iter()
             .filter(|(channel, _)| self.head.paced.contains_key(*channel));
         in_use
@@ -87,15 +94,16 @@ impl Alerts {
         now: Timestamp,
     ) -> Option<&Delivery> {
         let delivery = self.deliveries.get_mut(&id);
-        let delivery = delivery.filter(|one| one.status == DeliveryStatus::Sending)?;
+        let delivery = delivery.filter(|delivery| delivery.status == DeliveryStatus::Sending)?;
         delivery.record_attempt(outcome, now);
         self.changed.insert(Key::Delivery(id));
+
         if delivery.status == DeliveryStatus::Failed {
             for (alert, _) in &delivery.events {
-                let notices = self.by_id.get_mut(alert).map(|alert| &mut alert.notices);
-                let notice = notices.and_then(|notices| notices.get_mut(&delivery.channel));
-                if let Some(notice @ NotificationState::Notified(_)) = notice {
-                    *notice = NotificationState::Failed(now, delivery.revision);
+                let states = self.by_id.get_mut(alert).map(|alert| &mut alert.notices);
+                let state = states.and_then(|states| states.get_mut(&delivery.channel));
+                if let Some(state @ NotificationState::Notified(_)) = state {
+                    *state = NotificationState::Failed(now, delivery.revision);
                     self.changed.insert(Key::Alert(*alert));
                 }
             }
@@ -112,23 +120,24 @@ impl Alerts {
     }
 
     /// Returns a page of deliveries, newest first.
-    pub fn deliveries(&self, listing: &AlertListQuery) -> Vec<Delivery> {
-        let reach = listing.scope();
-        let is_seen = |(id, _): &(u64, Event)| {
+    pub fn deliveries(&self, query: &AlertListQuery) -> Vec<Delivery> {
+        let scope = query.scope();
+        let is_visible = |(id, _): &(u64, Event)| {
             let alert = self.by_id.get(id);
-            alert.is_some_and(|alert| alert.is_within(&reach, false))
+            alert.is_some_and(|alert| alert.is_within(&scope, false))
         };
-        let wanted = self.deliveries.values().rev().filter(|one| {
-            let tells_of = |alert| one.events.iter().any(|(id, _)| *id == alert);
-            listing.alert.is_none_or(tells_of)
-                && listing
+
+        let matching = self.deliveries.values().rev().filter(|delivery| {
+            let includes_alert = |alert| delivery.events.iter().any(|(id, _)| *id == alert);
+            query.alert.is_none_or(includes_alert)
+                && query
                     .name
                     .as_ref()
-                    .is_none_or(|name| *name == one.channel)
-                && listing.after.is_none_or(|(_, after)| one.id < after)
-                && (listing.within.is_none() || one.events.iter().all(is_seen))
+                    .is_none_or(|name| *name == delivery.channel)
+                && query.after.is_none_or(|(_, after)| delivery.id < after)
+                && (query.within.is_none() || delivery.events.iter().all(is_visible))
         });
-        wanted.take(listing.limit as usize).cloned().collect()
+        matching.take(query.limit as usize).cloned().collect()
     }
 
     /// Fails the deliveries of removed channels and prunes the log. Returns the deliveries in
@@ -139,7 +148,7 @@ impl Alerts {
         now: Timestamp,
     ) -> BTreeMap<Name, u64> {
         let mut excess = self.deliveries.len().saturating_sub(DELIVERIES_MAX);
-        let mut under_way = BTreeMap::new();
+        let mut in_flight = BTreeMap::new();
         self.deliveries.retain(|id, delivery| {
             if delivery.status != DeliveryStatus::Sending {
                 let is_kept = excess == 0 && now.since(delivery.created_at) <= HISTORY_RETENTION;
@@ -148,19 +157,22 @@ impl Alerts {
                     .extend((!is_kept).then_some(Key::Delivery(*id)));
                 return is_kept;
             }
+
             if channels.contains_key(&delivery.channel) {
-                under_way.insert(delivery.channel.clone(), *id);
+                in_flight.insert(delivery.channel.clone(), *id);
             } else {
-                (delivery.status, delivery.next_attempt_at) = (DeliveryStatus::Failed, None);
+                delivery.status = DeliveryStatus::Failed;
+                delivery.next_attempt_at = None;
                 delivery.error = Some("the channel was disabled or deleted".to_owned());
                 self.changed.insert(Key::Delivery(*id));
             }
             true
         });
+
         self.head
             .paced
             .retain(|name, _| channels.contains_key(name));
-        under_way
+        in_flight
     }
 
     /// Batches a channel's due notifications into one delivery, if its `group_wait` and rate limit
@@ -180,22 +192,24 @@ impl Alerts {
         if now.since(oldest) < channel.group_wait || !self.try_acquire_send(channel, now) {
             return None;
         }
+
         due.sort_unstable();
         due.truncate(EVENTS_MAX);
-        let (event, _, first, _) = due.first()?;
-        let headline = self.by_id.get(first)?.headline(*event);
+        let (event, _, first_id, _) = due.first()?;
+        let headline = self.by_id.get(first_id)?.headline(*event);
         let title = match due.len() - 1 {
             0 => headline,
-            more => format!("{headline} (and {more} more)"),
+            remaining => format!("{headline} (and {remaining} more)"),
         };
+
         let mut delivery = Delivery::new(channel.name.clone(), &title, now);
         for (event, _, id, _) in due {
-            let notices = &mut self.by_id.get_mut(&id)?.notices;
+            let states = &mut self.by_id.get_mut(&id)?.notices;
             match event {
                 Event::Firing | Event::Reminder => {
-                    notices.insert(channel.name.clone(), NotificationState::Notified(now))
+                    states.insert(channel.name.clone(), NotificationState::Notified(now))
                 },
-                Event::Resolved => notices.remove(&channel.name),
+                Event::Resolved => states.remove(&channel.name),
             };
             self.changed.insert(Key::Alert(id));
             delivery.events.push((id, event));
@@ -207,12 +221,12 @@ impl Alerts {
     fn try_acquire_send(&mut self, channel: &Channel, now: Timestamp) -> bool {
         let interval = Duration::from_hours(1) / channel.max_per_hour.max(1);
         let burst = channel.max_per_hour.clamp(1, BURST_MAX);
-        let steady = self.head.paced.entry(channel.name.clone()).or_default();
+        let next_send_at = self.head.paced.entry(channel.name.clone()).or_default();
         // Cap the debt, so that raising the limit takes effect immediately.
-        *steady = (now + interval * burst).min(*steady);
-        let is_allowed = steady.since(now) <= interval * (burst - 1);
+        *next_send_at = (now + interval * burst).min(*next_send_at);
+        let is_allowed = next_send_at.since(now) <= interval * (burst - 1);
         if is_allowed {
-            *steady = now.max(*steady) + interval;
+            *next_send_at = now.max(*next_send_at) + interval;
         }
         is_allowed
     }
@@ -230,13 +244,15 @@ impl Alert {
         if state != State::Firing && self.notices.is_empty() {
             return false;
         }
+
         let next = channels.values().filter_map(|channel| {
-            let is_taken = rule.is_some_and(|rule| channel.accepts_rule(rule));
-            let notice = self.notices.get(&channel.name).copied();
-            let next = next_notice(notice, (state, is_taken), channel, now)?;
+            let accepts_rule = rule.is_some_and(|rule| channel.accepts_rule(rule));
+            let current = self.notices.get(&channel.name).copied();
+            let next = next_notice(current, (state, accepts_rule), channel, now)?;
             Some((channel.name.clone(), next))
         });
         let next = next.collect();
+
         let has_changed = next != self.notices;
         self.notices = next;
         has_changed
@@ -246,22 +262,23 @@ impl Alert {
 /// Computes the next notification state. `is_taken` means that the channel accepts the alert's
 /// rule.
 fn next_notice(
-    notice: Option<NotificationState>,
-    (state, is_taken): (State, bool),
+    current: Option<NotificationState>,
+    (state, accepts_rule): (State, bool),
     channel: &Channel,
     now: Timestamp,
 ) -> Option<NotificationState> {
-    let is_loud = state == State::Firing && is_taken;
-    let is_late = |told| {
+    let should_notify = state == State::Firing && accepts_rule;
+    let is_reminder_due = |notified_at| {
         channel
             .repeat
-            .is_some_and(|repeat| now.since(told) >= repeat)
+            .is_some_and(|repeat| now.since(notified_at) >= repeat)
     };
-    let Some(notice) = notice else {
-        return is_loud.then_some(NotificationState::Due(Event::Firing, now));
+
+    let Some(current) = current else {
+        return should_notify.then_some(NotificationState::Due(Event::Firing, now));
     };
-    match (notice, state) {
-        (NotificationState::Due(Event::Resolved, _), _) => Some(notice),
+    match (current, state) {
+        (NotificationState::Due(Event::Resolved, _), _) => Some(current),
         // The alert fired and resolved before the channel could send. Notify anyway.
         (NotificationState::Due(Event::Firing, since), State::Resolved) => {
             let event = if channel.sends_resolved {
@@ -275,17 +292,17 @@ fn next_notice(
             .sends_resolved
             .then_some(NotificationState::Due(Event::Resolved, now)),
         (NotificationState::Due(Event::Firing, _), State::Silenced) => None,
-        (NotificationState::Due(Event::Reminder, since), _) if !is_loud => {
+        (NotificationState::Due(Event::Reminder, since), _) if !should_notify => {
             Some(NotificationState::Notified(since))
         },
-        (NotificationState::Notified(at), _) if is_loud && is_late(at) => {
+        (NotificationState::Notified(at), _) if should_notify && is_reminder_due(at) => {
             Some(NotificationState::Due(Event::Reminder, now))
         },
         (NotificationState::Failed(at, revision), _)
-            if is_loud && (revision != channel.revision || is_late(at)) =>
+            if should_notify && (revision != channel.revision || is_reminder_due(at)) =>
         {
             Some(NotificationState::Due(Event::Firing, now))
         },
-        _ => Some(notice),
+        _ => Some(current),
     }
 }

@@ -94,10 +94,10 @@ pub struct Evidence {
 
 impl Evaluation {
     /// Creates an incomplete evaluation without findings.
-    pub fn failed(why: impl Into<String>) -> Self {
+    pub fn failed(reason: impl Into<String>) -> Self {
         Self {
             findings: Vec::new(),
-            incomplete: Some(why.into()),
+            incomplete: Some(reason.into()),
         }
     }
 }
@@ -128,8 +128,9 @@ impl Finding {
     /// Evaluates a rollout. Only a pause or abort by `driver` alerts, because users know about
     /// their own actions.
     pub fn for_rollout(rollout: &Rollout, driver: &str, now: Timestamp) -> Self {
-        let (name, state) = (&rollout.name, rollout.status.state);
-        let halted = match state {
+        let name = &rollout.name;
+        let state = rollout.status.state;
+        let halt_state = match state {
             State::Paused => Some(State::Paused),
             State::Aborting | State::Aborted => Some(State::Aborting),
             State::Draft
@@ -140,21 +141,24 @@ impl Finding {
             | State::Done => None,
         };
         let mut history = rollout.status.history.iter().rev();
-        let stopped = history
-            .find(|step| Some(step.state) == halted)
-            .filter(|step| {
-                step.by == driver
-                    && (state == State::Paused || now.since(step.at) < ABORT_ALERT_WINDOW)
+        let halt = history
+            .find(|transition| Some(transition.state) == halt_state)
+            .filter(|transition| {
+                transition.by == driver
+                    && (state == State::Paused || now.since(transition.at) < ABORT_ALERT_WINDOW)
             });
-        let (level, why) = match stopped {
-            Some(step) => (Level::Breached, step.reason.as_deref()),
+
+        let (level, reason) = match halt {
+            Some(transition) => (Level::Breached, transition.reason.as_deref()),
             None => (Level::Clear, None),
         };
-        let why = why.map(|why| format!(": {why}")).unwrap_or_default();
+        let reason = reason
+            .map(|reason| format!(": {reason}"))
+            .unwrap_or_default();
         Self::new(
             name.as_str(),
             level,
-            &format!("rollout {name} is {state}{why}"),
+            &format!("rollout {name} is {state}{reason}"),
         )
     }
 
@@ -162,15 +166,16 @@ impl Finding {
     /// Without it, only the `watched` time counts as silence.
     pub fn for_stream(
         (name, silent_for): (&str, Duration),
-        last: Option<Timestamp>,
-        watched: Duration,
+        last_message_at: Option<Timestamp>,
+        watched_for: Duration,
         now: Timestamp,
     ) -> Self {
-        let level = match last {
-            Some(last) if now.since(last) < silent_for => Level::Clear,
-            None if watched < silent_for => Level::Between,
+        let level = match last_message_at {
+            Some(last_message_at) if now.since(last_message_at) < silent_for => Level::Clear,
+            None if watched_for < silent_for => Level::Between,
             Some(_) | None => Level::Breached,
         };
+
         let summary = match level {
             Level::Clear => format!("stream {name} is receiving messages"),
             Level::Between | Level::Breached => {
@@ -200,27 +205,29 @@ impl Finding {
         let has_dropped = status
             .last_drop_at
             .is_some_and(|at| now.since(at) < DROP_ALERT_WINDOW);
-        let (waiting, error) = (status.waiting, status.last_error.as_ref());
-        let why = error
+        let queued = status.waiting;
+        let error = status.last_error.as_ref();
+        let error_suffix = error
             .map(|error| format!(": {}", error.detail))
             .unwrap_or_default();
-        let (level, how) = match status.state {
+
+        let (level, description) = match status.state {
             _ if has_dropped => (
                 Level::Breached,
                 format!(
-                    "has dropped {} records, and {waiting} are queued{why}",
+                    "has dropped {} records, and {queued} are queued{error_suffix}",
                     status.dropped
                 ),
             ),
             sinks::State::Paused => (Level::Clear, "is paused".to_owned()),
             sinks::State::Failing => (
                 Level::Breached,
-                format!("cannot deliver, and {waiting} records are queued{why}"),
+                format!("cannot deliver, and {queued} records are queued{error_suffix}"),
             ),
             _ if status.lag > max_lag => (
                 Level::Breached,
                 format!(
-                    "is more than {} behind, and {waiting} records are queued",
+                    "is more than {} behind, and {queued} records are queued",
                     format_duration(max_lag)
                 ),
             ),
@@ -230,7 +237,8 @@ impl Finding {
             ),
             sinks::State::Ok => (Level::Clear, "is delivering".to_owned()),
         };
-        Self::new(name, level, &format!("sink {name} {how}"))
+
+        Self::new(name, level, &format!("sink {name} {description}"))
     }
 
     /// Evaluates a site link. Changes may be pending for `max_lag` or two sync intervals, whichever
@@ -241,34 +249,36 @@ impl Finding {
         max_lag: Duration,
         now: Timestamp,
     ) -> Self {
-        let (waiting, max_lag) = (backlog.count, max_lag.max(link.pace.interval() * 2));
-        let other = match link.side() {
+        let pending = backlog.count;
+        let max_lag = max_lag.max(link.pace.interval() * 2);
+        let peer = match link.side() {
             SyncSide::Cloud => format!("site {name}"),
             SyncSide::Site => "the cloud".to_owned(),
         };
         let error = link.last_error.as_ref().filter(|_| link.is_failing);
-        let why = error.map_or_else(String::new, |error| format!(": {}", error.message));
+        let error_suffix = error.map_or_else(String::new, |error| format!(": {}", error.message));
+
         let (level, summary) = if link.is_silent(now) {
             let since = link.last_exchange.unwrap_or(link.joined_at).rfc3339();
-            let said = format!(
-                "no exchange with {other} since {since}, and {waiting} changes are pending{why}"
+            let summary = format!(
+                "no exchange with {peer} since {since}, and {pending} changes are pending{error_suffix}"
             );
-            (Level::Breached, said)
+            (Level::Breached, summary)
         } else if backlog.oldest.is_some_and(|at| now.since(at) > max_lag) {
             let lag = format_duration(max_lag);
-            let said = format!(
-                "{other} is more than {lag} behind, and {waiting} changes are pending{why}"
+            let summary = format!(
+                "{peer} is more than {lag} behind, and {pending} changes are pending{error_suffix}"
             );
-            (Level::Breached, said)
+            (Level::Breached, summary)
         } else {
-            (Level::Clear, format!("{other} is in sync"))
+            (Level::Clear, format!("{peer} is in sync"))
         };
         Self::new(name, level, &summary)
     }
 
     /// Reports `count` expiring certificates. `devices` is a sample.
-    pub fn for_certificates(count: u64, devices: Vec<String>, within: Duration) -> Self {
-        let (level, what) = match count {
+    pub fn for_certificates(count: u64, devices: Vec<String>, window: Duration) -> Self {
+        let (level, subject) = match count {
             0 => (Level::Clear, "no device certificate expires".to_owned()),
             1 => (Level::Breached, "1 device certificate expires".to_owned()),
             _ => (
@@ -276,10 +286,11 @@ impl Finding {
                 format!("{count} device certificates expire"),
             ),
         };
+
         let mut finding = Self::new(
             "",
             level,
-            &format!("{what} within {}", format_duration(within)),
+            &format!("{subject} within {}", format_duration(window)),
         );
         finding.evidence.count = Some(count);
         finding.evidence.query = query_of_ids(&devices);
@@ -314,16 +325,17 @@ impl Finding {
     }
 
     /// Reports unhealthy nodes, each described in `troubles`, and shards without an owner.
-    pub fn for_nodes(troubles: &[String], nodes: usize, orphans: usize) -> Self {
-        let mut parts: Vec<_> = match orphans {
+    pub fn for_nodes(problems: &[String], nodes: usize, unowned_shards: usize) -> Self {
+        let mut parts: Vec<_> = match unowned_shards {
             0 => Vec::new(),
             1 => vec!["1 shard has no owner".to_owned()],
-            _ => vec![format!("{orphans} shards have no owner")],
+            _ => vec![format!("{unowned_shards} shards have no owner")],
         };
-        if troubles.len() > 1 {
-            parts.push(format!("{} of {nodes} nodes are unhealthy", troubles.len()));
+        if problems.len() > 1 {
+            parts.push(format!("{} of {nodes} nodes are unhealthy", problems.len()));
         }
-        parts.extend(troubles.iter().take(EXAMPLES_MAX).cloned());
+        parts.extend(problems.iter().take(EXAMPLES_MAX).cloned());
+
         if parts.is_empty() {
             return Self::new(
                 "",
@@ -331,6 +343,7 @@ impl Finding {
                 "all nodes are healthy, and every shard has an owner",
             );
         }
+
         let mut finding = Self::new("", Level::Breached, &parts.join("; "));
         let advice = "check the nodes and shards of the cluster".to_owned();
         finding.evidence.cause = Some((Cause::Ours, advice));
@@ -375,10 +388,10 @@ impl Finding {
 impl Certificate {
     /// Returns whether expiry locks the device out `within` this time. Devices renew after two
     /// thirds of the lifetime, so a certificate is never overdue before that.
-    pub fn is_overdue(&self, within: Duration, now: Timestamp) -> bool {
-        let lets_in = self.status == Status::Active && self.device.is_some();
+    pub fn is_overdue(&self, window: Duration, now: Timestamp) -> bool {
+        let is_in_use = self.status == Status::Active && self.device.is_some();
         let last_third = self.not_after.since(self.not_before) / 3;
-        lets_in && now < self.not_after && self.not_after.since(now) <= within.min(last_third)
+        is_in_use && now < self.not_after && self.not_after.since(now) <= window.min(last_third)
     }
 }
 
@@ -392,19 +405,19 @@ pub(super) fn query_of_ids(devices: &[String]) -> Option<String> {
     let ids: Vec<_> = devices.iter().map(|id| quote_query_value(id)).collect();
     let mut queries = (1..=ids.len())
         .rev()
-        .filter_map(|some| Some(format!("id:({})", ids.get(..some)?.join(" OR "))));
+        .filter_map(|count| Some(format!("id:({})", ids.get(..count)?.join(" OR "))));
     queries.find(|query| query.len() <= Query::BYTES_MAX)
 }
 
 /// Formats a duration in the largest unit that divides it.
-pub(super) fn format_duration(span: Duration) -> String {
+pub(super) fn format_duration(duration: Duration) -> String {
     let mut units = DURATION_UNITS
         .iter()
         .rev()
         .map(|(unit, millis)| (unit, u128::from(*millis)));
-    let whole = units.find(|(_, millis)| span.as_millis().is_multiple_of(*millis));
-    let written = whole.map(|(unit, millis)| format!("{}{unit}", span.as_millis() / millis));
-    written.unwrap_or_default()
+    let exact_unit = units.find(|(_, millis)| duration.as_millis().is_multiple_of(*millis));
+    let text = exact_unit.map(|(unit, millis)| format!("{}{unit}", duration.as_millis() / millis));
+    text.unwrap_or_default()
 }
 
 /// Truncates text and replaces control characters, for use in a log line, table or header.

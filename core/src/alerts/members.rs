@@ -62,15 +62,15 @@ impl ReportedDevices {
     pub(crate) fn add(
         &mut self,
         group: &str,
-        (device, standing): (&str, AlertDeviceState),
+        (device, state): (&str, AlertDeviceState),
         is_tracked: bool,
     ) -> bool {
-        let named = self.groups.get(group).map_or(0, BTreeMap::len);
-        let has_room = named < MEMBERS_MAX && self.newcomers < TRACKED_MAX;
-        if is_tracked || has_room && standing == AlertDeviceState::Affected {
+        let group_size = self.groups.get(group).map_or(0, BTreeMap::len);
+        let has_room = group_size < MEMBERS_MAX && self.newcomers < TRACKED_MAX;
+        if is_tracked || has_room && state == AlertDeviceState::Affected {
             self.newcomers += usize::from(!is_tracked);
             let devices = self.groups.entry(group.to_owned()).or_default();
-            devices.insert(device.to_owned(), standing);
+            devices.insert(device.to_owned(), state);
         }
         has_room
     }
@@ -121,37 +121,41 @@ impl TrackedDevices {
     }
 
     /// Applies an evaluation. Returns whether a notification about further devices is due.
-    pub(super) fn update(&mut self, seen: &DeviceObservation<'_>, now: Timestamp) -> bool {
+    pub(super) fn update(&mut self, observation: &DeviceObservation<'_>, now: Timestamp) -> bool {
         self.devices
-            .retain(|device, joined| match seen.named.get(device) {
-                Some(standing) => joined.is_none() || *standing == AlertDeviceState::Affected,
-                None => !seen.is_complete,
+            .retain(|device, joined_at| match observation.named.get(device) {
+                Some(state) => joined_at.is_none() || *state == AlertDeviceState::Affected,
+                None => !observation.is_complete,
             });
+
         // After an overflow, a device that takes a free place may have been affected all along.
-        let joined = seen
+        let joined_at = observation
             .hold
             .filter(|_| self.untracked_peak.is_none())
             .map(|_| now);
         let affected = || {
-            seen.named
+            observation
+                .named
                 .iter()
-                .filter(|(_, standing)| **standing == AlertDeviceState::Affected)
+                .filter(|(_, state)| **state == AlertDeviceState::Affected)
         };
         for (device, _) in affected() {
             if self.devices.len() < MEMBERS_MAX && !self.devices.contains_key(device) {
-                self.devices.insert(device.clone(), joined);
+                self.devices.insert(device.clone(), joined_at);
             }
         }
+
         let tracked = affected().filter(|(device, _)| self.devices.contains_key(*device));
-        let overflows = seen.affected > tracked.count() as u64;
-        let is_due = seen
+        let overflows = observation.affected > tracked.count() as u64;
+        let is_due = observation
             .hold
-            .is_some_and(|hold| self.announce(seen.affected, hold, now));
+            .is_some_and(|hold| self.announce(observation.affected, hold, now));
         let peak = self
             .untracked_peak
-            .filter(|_| seen.hold.is_some() && !is_due);
-        let may_overflow = overflows || !seen.is_complete && peak.is_some();
-        self.untracked_peak = may_overflow.then(|| peak.unwrap_or(seen.affected));
+            .filter(|_| observation.hold.is_some() && !is_due);
+        let may_overflow = overflows || !observation.is_complete && peak.is_some();
+        self.untracked_peak = may_overflow.then(|| peak.unwrap_or(observation.affected));
+
         self.newest
             .retain(|device| self.devices.contains_key(device));
         is_due
@@ -161,10 +165,11 @@ impl TrackedDevices {
         if now < self.quiet_until {
             return false;
         }
+
         let mut newest = Vec::new();
-        for (device, joined) in &mut self.devices {
-            if joined
-                .take_if(|joined| now.since(*joined) >= hold)
+        for (device, joined_at) in &mut self.devices {
+            if joined_at
+                .take_if(|joined_at| now.since(*joined_at) >= hold)
                 .is_some()
             {
                 newest.push(device.clone());
@@ -175,6 +180,7 @@ impl TrackedDevices {
         {
             return false;
         }
+
         newest.truncate(EXAMPLES_MAX);
         self.newest = newest;
         self.quiet_until = now + JOIN_NOTIFICATION_BACKOFF.delay(self.announcements, 0);

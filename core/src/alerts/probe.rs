@@ -95,13 +95,14 @@ impl DeviceVerdict {
         reason: Reason,
         flapping_for: Option<Duration>,
     ) -> Self {
-        let is_ours = matches!(
+        let is_cluster_fault = matches!(
             reason,
             Reason::GatewayLost
                 | Reason::Disconnected(
                     DisconnectReason::ServerError | DisconnectReason::ServerInitiated
                 )
         );
+
         match presence {
             Presence::Never | Presence::Online => Self::Healthy,
             // The gateway failed, and the device can reconnect to another within the grace period.
@@ -109,7 +110,7 @@ impl DeviceVerdict {
             Presence::Offline if flapping_for.is_some_and(|time| time < FLAPPING_GRACE) => {
                 Self::Healthy
             },
-            Presence::Offline if is_ours => Self::AffectedByCluster,
+            Presence::Offline if is_cluster_fault => Self::AffectedByCluster,
             Presence::Offline => Self::Affected,
         }
     }
@@ -136,7 +137,7 @@ impl DeviceCondition {
     pub fn evaluate_latest(
         &self,
         latest: Option<Latest>,
-        history: MetricContext,
+        context: MetricContext,
         now: Timestamp,
     ) -> DeviceVerdict {
         let window = self.window();
@@ -145,18 +146,20 @@ impl DeviceCondition {
             Self::Absent { .. } => None,
             Self::Offline | Self::Matches(_) => return DeviceVerdict::Healthy,
         };
-        let is_old = latest.map_or(history.listened >= window, |latest| {
+
+        let is_old = latest.map_or(context.listened >= window, |latest| {
             now.since(latest.at) >= window
         });
-        let is_expected = latest.is_some() || history.is_tracked || history.was_online;
+        let is_expected = latest.is_some() || context.is_tracked || context.was_online;
+
         match (latest, bound) {
             _ if !is_expected => DeviceVerdict::Uncounted,
             (_, None) if is_old => DeviceVerdict::Affected,
             (Some(_), None) => DeviceVerdict::Healthy,
             (Some(latest), Some(bound)) if !is_old => {
-                bound.evaluate(latest.value, history.is_tracked)
+                bound.evaluate(latest.value, context.is_tracked)
             },
-            _ if history.is_tracked => DeviceVerdict::NoData,
+            _ if context.is_tracked => DeviceVerdict::NoData,
             (None, Some(_)) if is_old => DeviceVerdict::Uncounted,
             (None, Some(_)) => DeviceVerdict::Awaited,
             _ => DeviceVerdict::Healthy,
@@ -174,6 +177,7 @@ impl Bound {
                 value < limit
             }
         };
+
         match (is_beyond(self.limit), has_crossed && is_beyond(self.clear)) {
             (true, _) => DeviceVerdict::Affected,
             (false, true) => DeviceVerdict::Uncertain,
@@ -188,41 +192,43 @@ impl Probe {
     pub fn count(
         &self,
         device: &QueryableDevice<'_>,
-        (by, now): (Option<&Field>, Timestamp),
-        by_value: impl FnOnce(bool) -> DeviceVerdict,
+        (group_by, now): (Option<&Field>, Timestamp),
+        metric_verdict: impl FnOnce(bool) -> DeviceVerdict,
         groups: &mut GroupCounts,
     ) {
         let record = device.record;
-        let is_among = self
+        let is_selected = self
             .among
             .as_ref()
-            .is_none_or(|among| among.matches(device));
+            .is_none_or(|filter| filter.matches(device));
         let was_online = record.presence != Presence::Never;
         let may_count = was_online || self.concern.metric().is_some();
-        if !is_among || !may_count || record.attributes.maintenance {
+        if !is_selected || !may_count || record.attributes.maintenance {
             return;
         }
+
         let verdict = match &self.concern {
             DeviceCondition::Offline => {
-                let changed = record.connection_changed().filter(|_| device.flapping);
-                let flapping_for = changed.map(|at| now.since(at));
+                let changed_at = record.connection_changed().filter(|_| device.flapping);
+                let flapping_for = changed_at.map(|at| now.since(at));
                 DeviceVerdict::from_presence(record.presence, record.reason, flapping_for)
             },
             DeviceCondition::Matches(query) if query.matches(device) => DeviceVerdict::Affected,
             DeviceCondition::Matches(_) => DeviceVerdict::Healthy,
             DeviceCondition::Metric { .. } | DeviceCondition::Absent { .. } => {
-                by_value(StatusFlags::from_record(record, device.flapping).was_online_here())
+                metric_verdict(StatusFlags::from_record(record, device.flapping).was_online_here())
             },
         };
         if verdict == DeviceVerdict::Uncounted {
             return;
         }
+
         let mut add = |value: Value<'_>| {
             groups.add(value, GroupCount::for_device(device.id, verdict));
             groups.report_device(value, device.id, verdict);
             false
         };
-        match by {
+        match group_by {
             Some(field) => drop(device.any(field, &mut add)),
             None => drop(add(Value::Text(""))),
         }
@@ -305,15 +311,16 @@ impl GroupCounts {
         device: &str,
         verdict: DeviceVerdict,
     ) -> bool {
-        let (Some(tracked), Some(standing)) =
-            (&self.tracked, AlertDeviceState::from_verdict(verdict))
+        let (Some(tracked), Some(state)) = (&self.tracked, AlertDeviceState::from_verdict(verdict))
         else {
             return false;
         };
-        let (named, is_tracked) = ((device, standing), tracked.contains(device));
+
+        let entry = (device, state);
+        let is_tracked = tracked.contains(device);
         match value {
-            Value::Text(text) => self.named.add(text, named, is_tracked),
-            Value::Number(number) => self.named.add(&number.to_string(), named, is_tracked),
+            Value::Text(text) => self.named.add(text, entry, is_tracked),
+            Value::Number(number) => self.named.add(&number.to_string(), entry, is_tracked),
             Value::Position(_) => false,
         }
     }
@@ -332,13 +339,13 @@ impl GroupCounts {
         let Value::Text(text) = value else {
             return false;
         };
-        let known = self.counts.get(text);
-        known.is_some_and(|known| known.examples.len() >= EXAMPLES_MAX)
+        let count = self.counts.get(text);
+        count.is_some_and(|count| count.examples.len() >= EXAMPLES_MAX)
     }
 
     fn add_to(&mut self, group: &str, count: GroupCount) {
-        if let Some(known) = self.counts.get_mut(group) {
-            *known += count;
+        if let Some(existing) = self.counts.get_mut(group) {
+            *existing += count;
         } else if self.counts.len() < GROUPS_MAX {
             self.counts.insert(group.to_owned(), count);
         } else {

@@ -110,11 +110,11 @@ pub struct Alert {
 impl Alert {
     /// Creates a pending alert.
     pub(super) fn new(id: u64, rule: &Rule, group: String, now: Timestamp) -> Self {
-        let (by, subject) = rule.condition.grouping();
+        let (group_by, subject) = rule.condition.grouping();
         let mut alert = Self {
             id,
             rule: rule.name.clone(),
-            by,
+            by: group_by,
             group,
             subject,
             severity: rule.severity,
@@ -154,33 +154,37 @@ impl Alert {
 
     /// Returns whether a scope covers all devices that the alert counts. A caller with a device
     /// scope can read cluster alerts, as it can read the cluster status, but cannot change them.
-    pub fn is_within(&self, reach: &AccessScope, is_change: bool) -> bool {
-        match (reach, &self.subject) {
+    pub fn is_within(&self, scope: &AccessScope, is_change: bool) -> bool {
+        match (scope, &self.subject) {
             (AccessScope::Nothing, _) => false,
             (AccessScope::Everything, _) => true,
             (AccessScope::Devices(_), Subject::Cluster) => !is_change,
-            (AccessScope::Devices(theirs), Subject::Devices(counted)) => {
-                counted.as_deref() == Some(theirs.as_str()) || self.is_group_of(theirs)
+            (AccessScope::Devices(caller_devices), Subject::Devices(rule_devices)) => {
+                rule_devices.as_deref() == Some(caller_devices.as_str())
+                    || self.is_group_of(caller_devices)
             },
         }
     }
 
-    fn is_group_of(&self, theirs: &Query) -> bool {
-        let field = self.by.as_deref().and_then(|by| Field::parse(by).ok());
-        field.is_some_and(|field| theirs.matches(&AnyDeviceInGroup(field, &self.group)))
+    fn is_group_of(&self, caller_devices: &Query) -> bool {
+        let field = self
+            .by
+            .as_deref()
+            .and_then(|group_by| Field::parse(group_by).ok());
+        field.is_some_and(|field| caller_devices.matches(&AnyDeviceInGroup(field, &self.group)))
     }
 
     /// Returns whether the rule still has the subject and grouping that the alert started with.
     pub(super) fn matches_rule(&self, rule: &Rule) -> bool {
-        let (by, subject) = rule.condition.grouping();
-        self.by == by && self.subject == subject
+        let (group_by, subject) = rule.condition.grouping();
+        self.by == group_by && self.subject == subject
     }
 
     /// Adds a step to the timeline.
     pub(super) fn record_transition(
         &mut self,
         state: State,
-        by: Option<&str>,
+        author: Option<&str>,
         detail: Option<&str>,
         at: Timestamp,
     ) {
@@ -190,7 +194,7 @@ impl Alert {
         self.timeline.push(Transition {
             at,
             state,
-            by: by.map(str::to_owned),
+            by: author.map(str::to_owned),
             detail: detail.map(one_line),
         });
     }
@@ -203,22 +207,23 @@ impl Alert {
         let detail = format!("more devices are affected: {}", self.evidence.summary);
         self.record_transition(self.state(), None, Some(&detail), now);
         if self.state() == State::Firing {
-            let told = self.notices.values_mut();
-            for notice in
-                told.filter(|notice| !matches!(notice, NotificationState::Due(Event::Firing, _)))
+            let states = self.notices.values_mut();
+            for state in
+                states.filter(|state| !matches!(state, NotificationState::Due(Event::Firing, _)))
             {
-                *notice = NotificationState::Due(Event::Firing, now);
+                *state = NotificationState::Due(Event::Firing, now);
             }
         }
     }
 
     /// Applies the longest matching silence. Returns whether the silence changed.
     pub(super) fn apply_silences(&mut self, silences: &[Silence], now: Timestamp) -> bool {
-        let muting = silences.iter().filter(|silence| silence.mutes(self, now));
-        let silence = muting.max_by_key(|silence| silence.ends_at);
+        let matching = silences.iter().filter(|silence| silence.mutes(self, now));
+        let silence = matching.max_by_key(|silence| silence.ends_at);
         if self.silenced_by.as_ref() == silence.map(|silence| &silence.name) {
             return false;
         }
+
         self.silenced_by = silence.map(|silence| silence.name.clone());
         let detail = silence.map_or_else(
             || "the silence ended".to_owned(),
@@ -234,15 +239,16 @@ impl Alert {
                 )
             },
         );
-        let by = silence.map(|silence| silence.by.as_str());
-        self.record_transition(self.state(), by, Some(&detail), now);
+        let author = silence.map(|silence| silence.by.as_str());
+        self.record_transition(self.state(), author, Some(&detail), now);
+
         if self.state() == State::Firing {
             // Send a reminder when the silence ends.
-            let told = self
+            let notified = self
                 .notices
                 .values_mut()
-                .filter(|notice| matches!(notice, NotificationState::Notified(_)));
-            told.for_each(|notice| *notice = NotificationState::Due(Event::Reminder, now));
+                .filter(|state| matches!(state, NotificationState::Notified(_)));
+            notified.for_each(|state| *state = NotificationState::Due(Event::Reminder, now));
         }
         true
     }
@@ -250,17 +256,17 @@ impl Alert {
 
 impl Condition {
     fn grouping(&self) -> (Option<String>, Subject) {
-        let of_cluster = |by: &str| (Some(by.to_owned()), Subject::Cluster);
+        let cluster_grouping = |group_by: &str| (Some(group_by.to_owned()), Subject::Cluster);
         match self {
             Self::Devices(rule) => {
                 let devices = rule.devices.as_ref().map(Query::to_string);
                 (rule.by.clone(), Subject::Devices(devices))
             },
             Self::Certificate(_) => (None, Subject::Devices(None)),
-            Self::Stream(..) => of_cluster("stream"),
-            Self::Rollout | Self::RolloutFailures => of_cluster("rollout"),
-            Self::Sink(_) => of_cluster("sink"),
-            Self::Site(_) => of_cluster("site"),
+            Self::Stream(..) => cluster_grouping("stream"),
+            Self::Rollout | Self::RolloutFailures => cluster_grouping("rollout"),
+            Self::Sink(_) => cluster_grouping("sink"),
+            Self::Site(_) => cluster_grouping("site"),
             Self::Node => (None, Subject::Cluster),
         }
     }
@@ -270,13 +276,13 @@ impl Condition {
 struct AnyDeviceInGroup<'a>(Field, &'a str);
 
 impl FieldValues for AnyDeviceInGroup<'_> {
-    fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
+    fn any(&self, field: &Field, predicate: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
         if *field != self.0 {
             return None;
         }
         // These fields are multi-valued, so another value could still match.
-        let has_many = matches!(field, Field::Group | Field::Fact(_));
-        let holds = passes(Value::Text(self.1));
-        (holds || !has_many).then_some(holds)
+        let is_multi_valued = matches!(field, Field::Group | Field::Fact(_));
+        let is_match = predicate(Value::Text(self.1));
+        (is_match || !is_multi_valued).then_some(is_match)
     }
 }

@@ -99,9 +99,9 @@ impl Threshold {
     /// Whether `count` of `population` is more than this.
     pub const fn is_exceeded(self, count: u64, population: u64) -> bool {
         match self {
-            Self::Devices(most) => count > most,
-            Self::Millionths(most) => {
-                count.saturating_mul(1_000_000) > most.saturating_mul(population)
+            Self::Devices(limit) => count > limit,
+            Self::Millionths(limit) => {
+                count.saturating_mul(1_000_000) > limit.saturating_mul(population)
             },
         }
     }

@@ -75,18 +75,19 @@ impl RuleType {
 
     /// Returns the fields specific to this type.
     fn fields(self) -> Vec<&'static str> {
-        let of_devices = |own: &[&'static str]| [&DEVICE_RULE_FIELDS, own].concat();
+        let with_device_fields = |extra: &[&'static str]| [&DEVICE_RULE_FIELDS, extra].concat();
+
         match self {
-            Self::Offline => of_devices(&[]),
-            Self::Query => of_devices(&["match"]),
-            Self::Metric => of_devices(&[
+            Self::Offline => with_device_fields(&[]),
+            Self::Query => with_device_fields(&["match"]),
+            Self::Metric => with_device_fields(&[
                 "metric",
                 "value_above",
                 "value_below",
                 "value_clear",
                 "max_age",
             ]),
-            Self::Absent => of_devices(&["metric", "silent_for"]),
+            Self::Absent => with_device_fields(&["metric", "silent_for"]),
             Self::Stream => vec!["stream", "silent_for"],
             Self::Certificate => vec!["within"],
             Self::Sink | Self::Site => vec!["max_lag"],
@@ -113,10 +114,10 @@ impl RuleType {
 impl Catalog {
     /// Returns the enabled alert rules.
     pub fn alert_rules(&self) -> BTreeMap<Name, Rule> {
-        let all = self.list(Kind::AlertRule, None);
-        let read = all.filter_map(|(name, resource)| Rule::from_resource(name, resource));
-        let on = read.filter(|rule| !rule.is_disabled);
-        on.map(|rule| (rule.name.clone(), rule)).collect()
+        let resources = self.list(Kind::AlertRule, None);
+        let rules = resources.filter_map(|(name, resource)| Rule::from_resource(name, resource));
+        let enabled = rules.filter(|rule| !rule.is_disabled);
+        enabled.map(|rule| (rule.name.clone(), rule)).collect()
     }
 }
 
@@ -128,25 +129,26 @@ impl Rule {
 
 pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, InvalidField> {
     let channels = read(name, spec)?.channels.into_iter().enumerate();
-    let uses = channels.map(|(at, name)| ResourceRef {
+    let references = channels.map(|(index, name)| ResourceRef {
         kind: Kind::Channel,
         name,
-        pointer: format!("{}/{at}", spec.pointer("channels")),
+        pointer: format!("{}/{index}", spec.pointer("channels")),
     });
-    Ok(uses.collect())
+    Ok(references.collect())
 }
 
 /// Rejects a silence or a rollout that names a missing rule.
 pub(crate) fn check_rule_references(
     catalog: &Catalog,
     kind: Kind,
-    wanted: &JsonObject,
+    fields: &JsonObject,
 ) -> Result<(), InvalidField> {
-    let spec = Spec::new(wanted);
-    let check = |spec: &Spec<'_>, member, name: Name| match catalog.get(Kind::AlertRule, &name) {
+    let spec = Spec::new(fields);
+    let check = |spec: &Spec<'_>, field, name: Name| match catalog.get(Kind::AlertRule, &name) {
         Some(_) => Ok(()),
-        None => Err(spec.error(member, format!("there is no alert-rule `{name}`"))),
+        None => Err(spec.error(field, format!("there is no alert-rule `{name}`"))),
     };
+
     if kind == Kind::Silence {
         return spec
             .name("rule")?
@@ -155,8 +157,8 @@ pub(crate) fn check_rule_references(
     if kind == Kind::Rollout {
         for stage in spec.objects("stages", usize::MAX)? {
             if let Some(gate) = stage.object("gate")? {
-                let mut named = gate.names("alerts", usize::MAX)?.into_iter();
-                named.try_for_each(|name| check(&gate, "alerts", name))?;
+                let mut names = gate.names("alerts", usize::MAX)?.into_iter();
+                names.try_for_each(|name| check(&gate, "alerts", name))?;
             }
         }
     }
@@ -172,20 +174,22 @@ fn read(name: &Name, spec: &Spec<'_>) -> Result<Rule, InvalidField> {
         ]
         .concat(),
     )?;
-    let kind = spec.required("type", |spec, member| spec.choice(member, &RuleType::NAMES))?;
+    let kind = spec.required("type", |spec, field| spec.choice(field, &RuleType::NAMES))?;
     spec.deny_fields_of_other_types(&COMMON_FIELDS, &kind.fields())?;
-    let every = spec
+
+    let interval = spec
         .duration("every")?
         .unwrap_or_else(|| kind.default_interval());
-    if every < Duration::from_secs(1) {
+    if interval < Duration::from_secs(1) {
         return Err(spec.error("every", "must be `1s` or more"));
     }
+
     Ok(Rule {
         name: name.clone(),
         description: spec.text("description")?.map(str::to_owned),
         condition: condition(kind, spec)?,
         hold: spec.duration_or_zero("for")?.unwrap_or_default(),
-        every,
+        every: interval,
         severity: severity(spec, "severity")?.unwrap_or(Severity::Warning),
         channels: spec.names("channels", CHANNELS_MAX)?,
         is_disabled: spec.flag("disabled")?,
@@ -193,20 +197,22 @@ fn read(name: &Name, spec: &Spec<'_>) -> Result<Rule, InvalidField> {
 }
 
 fn condition(kind: RuleType, spec: &Spec<'_>) -> Result<Condition, InvalidField> {
-    let span = |member, usual| Ok::<_, InvalidField>(spec.duration(member)?.unwrap_or(usual));
+    let duration_or =
+        |field, default| Ok::<_, InvalidField>(spec.duration(field)?.unwrap_or(default));
     let metric = || {
         let name = spec
             .text_up_to("metric", METRIC_BYTES_MAX)?
             .map(str::to_owned);
         name.ok_or_else(|| spec.error("metric", "is required"))
     };
-    let concern = match kind {
+
+    let condition = match kind {
         RuleType::Offline => DeviceCondition::Offline,
         RuleType::Query => DeviceCondition::Matches(spec.required("match", query)?),
         RuleType::Metric => DeviceCondition::Metric {
             name: metric()?,
             bound: bound(spec)?,
-            max_age: span("max_age", Duration::from_hours(1))?,
+            max_age: duration_or("max_age", Duration::from_hours(1))?,
         },
         RuleType::Absent => DeviceCondition::Absent {
             name: metric()?,
@@ -222,16 +228,22 @@ fn condition(kind: RuleType, spec: &Spec<'_>) -> Result<Condition, InvalidField>
         RuleType::Rollout => return Ok(Condition::Rollout),
         RuleType::RolloutFailures => return Ok(Condition::RolloutFailures),
         RuleType::Certificate => {
-            return span("within", Duration::from_hours(14 * 24)).map(Condition::Certificate);
+            return duration_or("within", Duration::from_hours(14 * 24))
+                .map(Condition::Certificate);
         },
         RuleType::Node => return Ok(Condition::Node),
-        RuleType::Sink => return span("max_lag", Duration::from_mins(10)).map(Condition::Sink),
-        RuleType::Site => return span("max_lag", Duration::from_hours(1)).map(Condition::Site),
+        RuleType::Sink => {
+            return duration_or("max_lag", Duration::from_mins(10)).map(Condition::Sink);
+        },
+        RuleType::Site => {
+            return duration_or("max_lag", Duration::from_hours(1)).map(Condition::Site);
+        },
     };
-    Ok(Condition::Devices(Box::new(device_rule(concern, spec)?)))
+
+    Ok(Condition::Devices(Box::new(device_rule(condition, spec)?)))
 }
 
-fn device_rule(concern: DeviceCondition, spec: &Spec<'_>) -> Result<DeviceRule, InvalidField> {
+fn device_rule(condition: DeviceCondition, spec: &Spec<'_>) -> Result<DeviceRule, InvalidField> {
     let above = threshold(spec, "above")?.unwrap_or(Threshold::Devices(0));
     let clear = threshold(spec, "clear")?.unwrap_or(above);
     match (above, clear) {
@@ -245,10 +257,11 @@ fn device_rule(concern: DeviceCondition, spec: &Spec<'_>) -> Result<DeviceRule, 
             ));
         },
     }
+
     let rule = DeviceRule {
         devices: query(spec, "devices")?,
         by: parse_group_by(spec)?,
-        concern,
+        concern: condition,
         above,
         clear,
         min_devices: spec
@@ -256,17 +269,18 @@ fn device_rule(concern: DeviceCondition, spec: &Spec<'_>) -> Result<DeviceRule, 
             .unwrap_or(1)
             .into(),
     };
+
     if let Some(Err(error)) = rule.query("group").map(|query| Query::parse_stored(&query)) {
         let detail = format!(
             "is too long, because an alert adds terms to the query ({}); use a group with this query",
             error.cause
         );
-        let member = if rule.devices.is_some() {
+        let field = if rule.devices.is_some() {
             "devices"
         } else {
             "match"
         };
-        return Err(spec.error(member, detail));
+        return Err(spec.error(field, detail));
     }
     Ok(rule)
 }
@@ -275,8 +289,9 @@ fn parse_group_by(spec: &Spec<'_>) -> Result<Option<String>, InvalidField> {
     let Some(name) = spec.text("by")? else {
         return Ok(None);
     };
-    let field = Field::parse_grouping(name).map_err(|why| spec.error("by", why))?;
-    let stays = matches!(
+    let field = Field::parse_grouping(name).map_err(|reason| spec.error("by", reason))?;
+
+    let is_stable = matches!(
         field,
         Field::Type
             | Field::Site
@@ -287,7 +302,7 @@ fn parse_group_by(spec: &Spec<'_>) -> Result<Option<String>, InvalidField> {
             | Field::Fact(_)
             | Field::ConfigVersion
     );
-    if !stays {
+    if !is_stable {
         let detail = "must be a stable field that devices share, like `region`, `site`, `type` or `firmware`";
         return Err(spec.error("by", detail));
     }
@@ -299,8 +314,8 @@ fn parse_group_by(spec: &Spec<'_>) -> Result<Option<String>, InvalidField> {
     clippy::cast_sign_loss,
     reason = "a percentage is between 0 and 100"
 )]
-fn threshold(spec: &Spec<'_>, member: &str) -> Result<Option<Threshold>, InvalidField> {
-    let read = spec.fields().get(member).map(|value| {
+fn threshold(spec: &Spec<'_>, field: &str) -> Result<Option<Threshold>, InvalidField> {
+    let parsed = spec.fields().get(field).map(|value| {
         let threshold = if let Json::Number(number) = value {
             number.as_u64().map(Threshold::Devices)
         } else {
@@ -312,17 +327,18 @@ fn threshold(spec: &Spec<'_>, member: &str) -> Result<Option<Threshold>, Invalid
             percent.map(|percent| Threshold::Millionths((percent * 1e4).round() as u64))
         };
         let detail = "must be a whole number of devices, or a percentage below `100%`, like `10%`";
-        threshold.ok_or_else(|| spec.error(member, detail))
+        threshold.ok_or_else(|| spec.error(field, detail))
     });
-    read.transpose()
+    parsed.transpose()
 }
 
 fn bound(spec: &Spec<'_>) -> Result<Bound, InvalidField> {
-    let number = |member| match spec.fields().get(member) {
+    let number = |field| match spec.fields().get(field) {
         None => Ok(None),
         Some(Json::Number(number)) if number.as_f64().is_finite() => Ok(Some(number.as_f64())),
-        Some(_) => Err(spec.error(member, "must be a number")),
+        Some(_) => Err(spec.error(field, "must be a number")),
     };
+
     let (is_upper, limit) = match (number("value_above")?, number("value_below")?) {
         (Some(limit), None) => (true, limit),
         (None, Some(limit)) => (false, limit),
@@ -333,6 +349,7 @@ fn bound(spec: &Spec<'_>) -> Result<Bound, InvalidField> {
             ));
         },
     };
+
     let clear = number("value_clear")?.unwrap_or(limit);
     if (is_upper && clear > limit) || (!is_upper && clear < limit) {
         return Err(spec.error(
@@ -340,6 +357,7 @@ fn bound(spec: &Spec<'_>) -> Result<Bound, InvalidField> {
             "must be a value at which the alert does not fire",
         ));
     }
+
     Ok(Bound {
         is_upper,
         limit,
@@ -347,19 +365,24 @@ fn bound(spec: &Spec<'_>) -> Result<Bound, InvalidField> {
     })
 }
 
-pub(crate) fn severity(spec: &Spec<'_>, member: &str) -> Result<Option<Severity>, InvalidField> {
-    spec.choice(member, &Severity::ALL.map(|one| (one.as_str(), one)))
+pub(crate) fn severity(spec: &Spec<'_>, field: &str) -> Result<Option<Severity>, InvalidField> {
+    spec.choice(
+        field,
+        &Severity::ALL.map(|severity| (severity.as_str(), severity)),
+    )
 }
 
 impl Spec<'_> {
     /// Rejects fields that belong to another `type`.
     pub(crate) fn deny_fields_of_other_types(
         &self,
-        of_all: &[&str],
-        own: &[&str],
+        common_fields: &[&str],
+        type_fields: &[&str],
     ) -> Result<(), InvalidField> {
         let mut names = self.fields().iter().map(|(name, _)| name.as_ref());
-        let Some(foreign) = names.find(|name| !of_all.contains(name) && !own.contains(name)) else {
+        let Some(foreign) =
+            names.find(|name| !common_fields.contains(name) && !type_fields.contains(name))
+        else {
             return Ok(());
         };
         let kind = self.text("type")?.unwrap_or_default();
@@ -367,11 +390,11 @@ impl Spec<'_> {
     }
 
     /// Reads an optional duration that may be zero.
-    pub(crate) fn duration_or_zero(&self, member: &str) -> Result<Option<Duration>, InvalidField> {
-        let said = self.fields().get(member).and_then(Json::as_str);
-        match said.and_then(parse_span) {
-            Some(span) => Ok(Some(span)),
-            None => self.duration(member),
+    pub(crate) fn duration_or_zero(&self, field: &str) -> Result<Option<Duration>, InvalidField> {
+        let text = self.fields().get(field).and_then(Json::as_str);
+        match text.and_then(parse_span) {
+            Some(duration) => Ok(Some(duration)),
+            None => self.duration(field),
         }
     }
 }

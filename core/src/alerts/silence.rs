@@ -27,7 +27,7 @@ impl Silence {
     pub(super) fn is_active_for(&self, rule: &Name, now: Timestamp) -> bool {
         self.starts_at.is_none_or(|start| start <= now)
             && now < self.ends_at
-            && self.rule.as_ref().is_none_or(|meant| meant == rule)
+            && self.rule.as_ref().is_none_or(|target| target == rule)
     }
 
     pub(super) fn mutes(&self, alert: &Alert, now: Timestamp) -> bool {

@@ -13,8 +13,9 @@ pub(crate) const SILENCES_MAX: usize = 1_000;
 impl Catalog {
     /// Returns all silences, including expired ones.
     pub fn silences(&self) -> Vec<Silence> {
-        let all = self.list(Kind::Silence, None);
-        all.filter_map(|(name, resource)| Silence::from_resource(name, resource))
+        let resources = self.list(Kind::Silence, None);
+        resources
+            .filter_map(|(name, resource)| Silence::from_resource(name, resource))
             .collect()
     }
 }
@@ -38,6 +39,7 @@ pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Silence, InvalidField
         "ends_at",
         "comment",
     ])?;
+
     let silence = Silence {
         name: name.clone(),
         rule: spec.name("rule")?,
@@ -48,6 +50,7 @@ pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Silence, InvalidField
         comment: spec.text("comment")?.map(str::to_owned),
         by: String::new(),
     };
+
     if silence.starts_at >= Some(silence.ends_at) {
         return Err(spec.error("ends_at", "must be after `starts_at`"));
     }

@@ -114,28 +114,31 @@ pub struct Alerts {
 
 impl FromIterator<Row> for Alerts {
     fn from_iter<I: IntoIterator<Item = Row>>(rows: I) -> Self {
-        let mut all = Self::default();
+        let mut alerts = Self::default();
         for row in rows {
             match row {
-                Row::Head(head) => all.head = head,
-                Row::Delivery(one) => drop(all.deliveries.insert(one.id, one)),
-                Row::Alert(one) => drop(all.by_id.insert(one.id, *one)),
-                Row::Members(id, members) => drop(all.members.insert(id, members)),
+                Row::Head(counters) => alerts.head = counters,
+                Row::Delivery(record) => drop(alerts.deliveries.insert(record.id, record)),
+                Row::Alert(record) => drop(alerts.by_id.insert(record.id, *record)),
+                Row::Members(id, devices) => drop(alerts.members.insert(id, devices)),
             }
         }
+
         // A crash can fall between the last row of an alert and the deletion of its members.
-        let is_over =
-            |id: &u64, _: &mut TrackedDevices| !all.by_id.get(id).is_some_and(Alert::is_open);
-        let over = all.members.extract_if(.., is_over);
-        all.changed.extend(over.map(|(id, _)| Key::Members(id)));
-        all
+        let is_closed =
+            |id: &u64, _: &mut TrackedDevices| !alerts.by_id.get(id).is_some_and(Alert::is_open);
+        let orphaned = alerts.members.extract_if(.., is_closed);
+        alerts
+            .changed
+            .extend(orphaned.map(|(id, _)| Key::Members(id)));
+        alerts
     }
 }
 
 impl Alerts {
     /// Takes the dirty rows. `None` marks a deleted row.
     pub fn take_changes(&mut self) -> Vec<(Key, Option<Row>)> {
-        let changed = std::mem::take(&mut self.changed);
+        let dirty = std::mem::take(&mut self.changed);
         let row = |key| match key {
             Key::Head => Some(Row::Head(self.head.clone())),
             Key::Delivery(id) => self.deliveries.get(&id).cloned().map(Row::Delivery),
@@ -143,9 +146,9 @@ impl Alerts {
             Key::Members(id) => self
                 .members
                 .get(&id)
-                .map(|one| Row::Members(id, one.clone())),
+                .map(|devices| Row::Members(id, devices.clone())),
         };
-        changed.into_iter().map(|key| (key, row(key))).collect()
+        dirty.into_iter().map(|key| (key, row(key))).collect()
     }
 
     /// Takes the IDs and headlines of the alerts that fired or resolved since the last call.
@@ -164,13 +167,13 @@ impl Alerts {
             .open()
             .filter(|alert| alert.rule == *rule)
             .flat_map(|alert| {
-                let members = self.members.get(&alert.id);
+                let tracked = self.members.get(&alert.id);
                 let examples = alert
                     .evidence
                     .examples
                     .iter()
-                    .filter(move |_| members.is_none());
-                members
+                    .filter(move |_| tracked.is_none());
+                tracked
                     .into_iter()
                     .flat_map(TrackedDevices::devices)
                     .chain(examples)
@@ -179,59 +182,66 @@ impl Alerts {
     }
 
     /// Returns a page of alerts: open before resolved, then newest first.
-    pub fn list(&self, listing: &AlertListQuery) -> Vec<Alert> {
-        let reach = listing.scope();
-        let place = |alert: &Alert| (alert.is_open(), alert.id);
-        let wanted = self.by_id.values().filter(|alert| {
-            listing.alert.is_none_or(|id| id == alert.id)
-                && (listing.states.is_empty() || listing.states.contains(&alert.state()))
-                && listing.name.as_ref().is_none_or(|rule| *rule == alert.rule)
-                && listing.after.is_none_or(|after| place(alert) < after)
-                && alert.is_within(&reach, false)
+    pub fn list(&self, query: &AlertListQuery) -> Vec<Alert> {
+        let scope = query.scope();
+        let sort_key = |alert: &Alert| (alert.is_open(), alert.id);
+        let matching = self.by_id.values().filter(|alert| {
+            query.alert.is_none_or(|id| id == alert.id)
+                && (query.states.is_empty() || query.states.contains(&alert.state()))
+                && query.name.as_ref().is_none_or(|rule| *rule == alert.rule)
+                && query.after.is_none_or(|after| sort_key(alert) < after)
+                && alert.is_within(&scope, false)
         });
-        let mut wanted: Vec<_> = wanted.collect();
-        wanted.sort_unstable_by_key(|alert| std::cmp::Reverse(place(alert)));
-        let page = wanted.into_iter().take(listing.limit as usize);
+
+        let mut matching: Vec<_> = matching.collect();
+        matching.sort_unstable_by_key(|alert| std::cmp::Reverse(sort_key(alert)));
+        let page = matching.into_iter().take(query.limit as usize);
         page.cloned().collect()
     }
 
     /// Returns the time of the last evaluation of `rule`, or of any rule.
     pub fn evaluated_at(&self, rule: Option<&Name>) -> Option<Timestamp> {
-        let all = self.evaluated.iter();
-        let meant = all.filter(|(name, _)| rule.is_none_or(|rule| rule == *name));
-        meant.map(|(_, (at, _))| *at).max()
+        let evaluations = self.evaluated.iter();
+        let matching = evaluations.filter(|(name, _)| rule.is_none_or(|rule| rule == *name));
+        matching.map(|(_, (at, _))| *at).max()
     }
 
     /// Returns the rules whose last evaluation was incomplete, with the reason.
     pub fn problems(&self) -> impl Iterator<Item = (&Name, &str)> {
-        let all = self.evaluated.iter();
-        all.filter_map(|(rule, (_, problem))| Some((rule, problem.as_deref()?)))
+        let evaluations = self.evaluated.iter();
+        evaluations.filter_map(|(rule, (_, problem))| Some((rule, problem.as_deref()?)))
     }
 
     /// Applies the result of a rule evaluation.
     pub fn evaluate(&mut self, rule: &Rule, evaluation: Evaluation, now: Timestamp) {
         let is_complete = evaluation.incomplete.is_none();
-        let of_rule = self.open().filter(|alert| alert.rule == rule.name);
-        let mut open: BTreeMap<_, _> = of_rule.map(|one| (one.group.clone(), one.id)).collect();
-        let room = OPEN_MAX.saturating_sub(self.open().count());
-        let mut room = room.min(OPEN_PER_RULE_MAX.saturating_sub(open.len()));
-        room = room.max(open.is_empty().into());
-        let last = self.evaluated_at(Some(&rule.name));
-        if last.is_some_and(|last| now.since(last) > rule.every + GAP_THRESHOLD) {
+        let rule_alerts = self.open().filter(|alert| alert.rule == rule.name);
+        let mut open: BTreeMap<_, _> = rule_alerts
+            .map(|alert| (alert.group.clone(), alert.id))
+            .collect();
+        let capacity = OPEN_MAX.saturating_sub(self.open().count());
+        let mut capacity = capacity.min(OPEN_PER_RULE_MAX.saturating_sub(open.len()));
+        capacity = capacity.max(open.is_empty().into());
+
+        let evaluated_at = self.evaluated_at(Some(&rule.name));
+        if evaluated_at
+            .is_some_and(|evaluated_at| now.since(evaluated_at) > rule.every + GAP_THRESHOLD)
+        {
             self.watched
-                .retain(|id, _| !open.values().any(|its| its == id));
+                .retain(|id, _| !open.values().any(|open_id| open_id == id));
         }
-        let mut left_out = 0;
+
+        let mut omitted = 0;
         for finding in evaluation.findings {
             let id = match open.remove(&finding.group) {
                 Some(id) => id,
                 None if finding.level != Level::Breached => continue,
-                None if room == 0 => {
-                    left_out += 1;
+                None if capacity == 0 => {
+                    omitted += 1;
                     continue;
                 },
                 None => {
-                    room -= 1;
+                    capacity -= 1;
                     self.open_alert(rule, finding.group.clone(), now)
                 },
             };
@@ -240,10 +250,11 @@ impl Alerts {
         for id in open.into_values() {
             self.apply_finding(id, rule, None, is_complete, now);
         }
-        let crowded = (left_out > 0).then(|| {
-            format!("{left_out} more groups are affected, but the limit of open alerts is reached")
+
+        let limit_warning = (omitted > 0).then(|| {
+            format!("{omitted} more groups are affected, but the limit of open alerts is reached")
         });
-        let problem = evaluation.incomplete.or(crowded);
+        let problem = evaluation.incomplete.or(limit_warning);
         self.evaluated.insert(rule.name.clone(), (now, problem));
     }
 
@@ -269,17 +280,21 @@ impl Alerts {
         let Some(alert) = self.by_id.get_mut(&id) else {
             return;
         };
-        let level = finding.as_ref().map_or(Level::Clear, |found| found.level);
+
+        let level = finding
+            .as_ref()
+            .map_or(Level::Clear, |finding| finding.level);
         let lacks_data = finding.as_ref().is_some_and(names_silent_device);
         let was_incomplete =
             std::mem::replace(&mut alert.is_incomplete, !is_complete || lacks_data);
         alert.severity = rule.severity;
         alert.description.clone_from(&rule.description);
-        let is_found = finding.is_some();
+        let has_finding = finding.is_some();
         // Partial counts would look like an improvement.
         if let Some(finding) = finding.filter(|_| is_complete || level == Level::Breached) {
             alert.evidence = finding.evidence;
         }
+
         if has_grown {
             alert.fire_again(now);
             self.news.push((id, alert.headline(Event::Firing)));
@@ -289,15 +304,17 @@ impl Alerts {
             alert.record_transition(alert.state(), None, Some(&summary), now);
             self.changed.insert(Key::Alert(id));
         }
-        let is_held = if (alert.fired_at, level) == (None, Level::Breached) {
-            let watched = now.since(*self.watched.entry(id).or_insert(now));
-            now.since(alert.since) >= rule.hold && watched >= rule.hold.min(HOLD_AFTER_GAP)
+
+        let is_hold_over = if (alert.fired_at, level) == (None, Level::Breached) {
+            let breached_for = now.since(*self.watched.entry(id).or_insert(now));
+            now.since(alert.since) >= rule.hold && breached_for >= rule.hold.min(HOLD_AFTER_GAP)
         } else {
             self.watched.remove(&id);
             false
         };
+
         match (alert.fired_at, level) {
-            (None, Level::Breached) if is_held => {
+            (None, Level::Breached) if is_hold_over => {
                 alert.fired_at = Some(now);
                 let summary = alert.evidence.summary.clone();
                 alert.record_transition(State::Firing, None, Some(&summary), now);
@@ -305,7 +322,7 @@ impl Alerts {
                 self.changed.insert(Key::Alert(id));
             },
             (None, Level::Between | Level::Clear) | (Some(_), Level::Clear) if is_complete => {
-                let detail = if is_found {
+                let detail = if has_finding {
                     alert.evidence.summary.clone()
                 } else {
                     format!("no longer applies: {}", alert.evidence.summary)
@@ -328,7 +345,7 @@ impl Alerts {
         let Some(alert) = self.by_id.get(&id) else {
             return false;
         };
-        let Some(named) = &finding.named else {
+        let Some(devices) = &finding.named else {
             // Until all nodes run release 0.3, the examples are the only record of the alert's devices.
             let examples = &mut finding.evidence.examples;
             if finding.level == Level::Between && examples.is_empty() {
@@ -336,27 +353,29 @@ impl Alerts {
             }
             return false;
         };
-        let before = self.members.get(&id).cloned();
-        let is_announced = alert.fired_at.is_some() && before.is_some();
+
+        let previous = self.members.get(&id).cloned();
+        let is_announced = alert.fired_at.is_some() && previous.is_some();
         // Below the threshold, a new device is not announced until the alert is breached again.
         let hold = if finding.level == Level::Breached {
             rule.hold
         } else {
             Duration::MAX
         };
-        let seen = DeviceObservation {
-            named,
+        let observation = DeviceObservation {
+            named: devices,
             affected: finding.evidence.count.unwrap_or_default(),
             is_complete,
             hold: is_announced.then_some(hold),
         };
-        let members = self
+
+        let tracked = self
             .members
             .entry(id)
             .or_insert_with(|| TrackedDevices::from_examples(&alert.evidence.examples));
-        let has_grown = members.update(&seen, now);
-        members.prepend_newest(&mut finding.evidence.examples);
-        if before.as_ref() != Some(members) {
+        let has_grown = tracked.update(&observation, now);
+        tracked.prepend_newest(&mut finding.evidence.examples);
+        if previous.as_ref() != Some(tracked) {
             self.changed.insert(Key::Members(id));
         }
         has_grown
@@ -368,6 +387,7 @@ impl Alerts {
         self.watched.remove(&id);
         self.changed
             .extend(self.members.remove(&id).map(|_| Key::Members(id)));
+
         match self.by_id.get_mut(&id) {
             Some(alert) if alert.fired_at.is_some() => {
                 alert.resolved_at = Some(now);
@@ -387,29 +407,31 @@ impl Alerts {
     ) {
         self.evaluated.retain(|rule, _| rules.contains_key(rule));
         let orphans = self.open().filter_map(|alert| {
-            let why = match rules.get(&alert.rule) {
+            let reason = match rules.get(&alert.rule) {
                 Some(rule) if alert.matches_rule(rule) => return None,
                 Some(_) => "the rule's type, `devices` or `by` changed",
                 None => "the rule was disabled or deleted",
             };
-            Some((alert.id, format!("{why}: {}", alert.evidence.summary)))
+            Some((alert.id, format!("{reason}: {}", alert.evidence.summary)))
         });
-        for (id, why) in orphans.collect::<Vec<_>>() {
-            self.close_alert(id, &why, now);
+        for (id, reason) in orphans.collect::<Vec<_>>() {
+            self.close_alert(id, &reason, now);
         }
+
         let fired = self.by_id.values_mut();
         for alert in fired.filter(|alert| alert.is_open() && alert.fired_at.is_some()) {
             if alert.apply_silences(silences, now) {
                 self.changed.insert(Key::Alert(alert.id));
             }
         }
+
         let resolved = self.by_id.values();
         let resolved = resolved.filter_map(|alert| Some((alert.resolved_at?, alert.id)));
         let mut resolved: Vec<_> = resolved.collect();
         resolved.sort_unstable();
         let excess = resolved.len().saturating_sub(RESOLVED_MAX);
-        for (place, (at, id)) in resolved.into_iter().enumerate() {
-            if place < excess || now.since(at) > HISTORY_RETENTION {
+        for (index, (resolved_at, id)) in resolved.into_iter().enumerate() {
+            if index < excess || now.since(resolved_at) > HISTORY_RETENTION {
                 self.by_id.remove(&id);
                 self.changed.insert(Key::Alert(id));
             }
@@ -420,7 +442,7 @@ impl Alerts {
     pub fn acknowledge(
         &mut self,
         id: u64,
-        (by, comment): (&str, Option<&str>),
+        (author, comment): (&str, Option<&str>),
         now: Timestamp,
     ) -> Result<&Alert, AcknowledgeError> {
         let alert = self.by_id.get_mut(&id).ok_or(AcknowledgeError::NotFound)?;
@@ -429,9 +451,10 @@ impl Alerts {
             State::Resolved => return Err(AcknowledgeError::Resolved),
             State::Firing | State::Acknowledged | State::Silenced => {},
         }
+
         if alert.acknowledged_by.is_none() {
-            alert.acknowledged_by = Some(by.to_owned());
-            alert.record_transition(State::Acknowledged, Some(by), comment, now);
+            alert.acknowledged_by = Some(author.to_owned());
+            alert.record_transition(State::Acknowledged, Some(author), comment, now);
             self.changed.insert(Key::Alert(id));
         }
         Ok(alert)

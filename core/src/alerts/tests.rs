@@ -213,15 +213,16 @@ fn a_region_fires_above_ten_percent_after_a_minute_and_resolves_at_eight() {
     assert_eq!(world.states(), [State::Pending]);
     world.run(1);
     assert_eq!(world.states(), [State::Firing]);
+
     let evidence = &world.all()[0].evidence;
     assert_eq!(evidence.cause.as_ref().expect("a cause").0, Cause::Theirs);
     assert_eq!(evidence.examples.len(), EXAMPLES_MAX);
     let query = Query::parse(evidence.query.as_ref().expect("a query")).expect("a query");
-    let found = world
+    let counts = world
         .shards
         .iter()
         .map(|shard| shard.find(&query).tally(None).0.count);
-    assert_eq!(found.sum::<u64>(), 11);
+    assert_eq!(counts.sum::<u64>(), 11);
     world.run(1);
 
     world.set(0..2, Presence::Online, Reason::Connected);
@@ -230,11 +231,12 @@ fn a_region_fires_above_ten_percent_after_a_minute_and_resolves_at_eight() {
     world.set(2..3, Presence::Online, Reason::Connected);
     world.run(10);
     assert_eq!(world.states(), [State::Resolved]);
-    let told = [
+
+    let titles = [
         "[FIRING] 11 of 100 devices (11%) in region eu-north are offline",
         "[RESOLVED] 8 of 100 devices (8%) in region eu-north are offline",
     ];
-    assert_eq!(world.titles(), told);
+    assert_eq!(world.titles(), titles);
 }
 
 #[test]

@@ -42,10 +42,12 @@ impl Artifact {
             "device_types",
         ])?;
         spec.text("description")?;
+
         let signature = spec.text_up_to("signature", 2048)?;
         if signature.is_some_and(|text| STANDARD.decode(text).is_err()) {
             return Err(spec.error("signature", "must be Base64"));
         }
+
         Ok(Self {
             version: spec
                 .required("version", |spec, field| spec.text_up_to(field, 64))?
@@ -71,6 +73,7 @@ impl Artifact {
         } else {
             return Ok(());
         };
+
         let detail = format!(
             "`{}` contains {cause}: use the version that devices report",
             version.escape_debug()
@@ -122,7 +125,7 @@ impl Artifact {
 }
 
 pub(crate) fn contains_type(types: &[String], device_type: Option<&str>) -> bool {
-    device_type.is_some_and(|own| types.iter().any(|allowed| lower(own).eq(lower(allowed))))
+    device_type.is_some_and(|actual| types.iter().any(|allowed| lower(actual).eq(lower(allowed))))
 }
 
 fn device_types(spec: &Spec<'_>) -> Result<Vec<String>, InvalidField> {
@@ -131,6 +134,7 @@ fn device_types(spec: &Spec<'_>) -> Result<Vec<String>, InvalidField> {
             && text.len() <= DEVICE_TYPE_BYTES_MAX
             && !text.contains(char::is_control)
     };
+
     let items = spec.list("device_types", DEVICE_TYPES_MAX)?.iter();
     let types: Option<_> = items
         .map(|item| item.as_str().filter(is_valid).map(str::to_owned))

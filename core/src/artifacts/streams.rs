@@ -49,6 +49,7 @@ impl Request {
         else {
             return None;
         };
+
         let format = if format == "json" {
             Format::Json
         } else {
@@ -118,36 +119,45 @@ impl Request {
                 "`f` and `l` are required, and `s`, `f`, `l`, `o` and `n` must be whole numbers",
             ))
         };
-        let (length, first) = (number("l", None)?, number("o", Some(0))?);
+
+        let block_size = number("l", None)?;
+        let first_block = number("o", Some(0))?;
         if number("s", Some(1))? != 1 {
             return Err(("VersionMismatch", "the stream has the version 1"));
         }
         if number("f", None)? != 0 {
             return Err(("ResourceNotFound", "the stream has only the file 0"));
         }
-        if !BLOCK_BYTES.contains(&length) {
+        if !BLOCK_BYTES.contains(&block_size) {
             return Err(("BlockSizeOutOfBounds", "`l` must be from 256 to 131072"));
         }
-        if first.saturating_mul(length) >= size {
+        if first_block.saturating_mul(block_size) >= size {
             return Err(("OffsetOutOfBounds", "`o` is beyond the end of the file"));
         }
+
         let bitmap = self.bitmap(fields)?;
         let count = Some(number("n", Some(0))?)
             .filter(|count| *count > 0)
             .unwrap_or(u64::MAX)
-            .min(RESPONSE_BYTES_MAX / length);
-        let all = (first..size.div_ceil(length))
+            .min(RESPONSE_BYTES_MAX / block_size);
+
+        let blocks = (first_block..size.div_ceil(block_size))
             .enumerate()
             .take(bitmap.as_ref().map_or(usize::MAX, |bits| bits.len() * 8));
-        let wanted = all.filter(|(bit, _)| {
+        let requested = blocks.filter(|(bit, _)| {
             bitmap
                 .as_ref()
                 .and_then(|bits| bits.get(bit / 8))
                 .is_none_or(|byte| (byte >> (bit % 8)) & 1 == 1)
         });
-        Ok(wanted
+        Ok(requested
             .zip(0..count)
-            .map(|((_, index), _)| (index, index * length..size.min((index + 1) * length)))
+            .map(|((_, index), _)| {
+                (
+                    index,
+                    index * block_size..size.min((index + 1) * block_size),
+                )
+            })
             .collect())
     }
 
@@ -155,6 +165,7 @@ impl Request {
         let Some(value) = fields.get("b") else {
             return Ok(None);
         };
+
         let bits = value.as_str().and_then(|text| match self.format {
             Format::Json => hex::decode(text.trim_start_matches("0x")).ok(),
             Format::Cbor => STANDARD.decode(text).ok(),
@@ -173,6 +184,7 @@ impl Request {
                 json!({"f": 0, "i": index, "l": block.len(), "p": STANDARD.encode(block)}),
             );
         }
+
         let mut encoder = minicbor::Encoder::new(Vec::with_capacity(block.len() + 128));
         let mut encode = || {
             match self.token() {
@@ -190,6 +202,7 @@ impl Request {
                 .bytes(block)
                 .map(drop)
         };
+
         encode().expect("writing to a Vec cannot fail");
         (self.topic("data"), encoder.into_writer().into())
     }

@@ -94,6 +94,7 @@ pub(crate) fn invalid_placeholder(document: &str) -> Option<String> {
     let starts = [PLACEHOLDER, "${aws:iot:s3-presigned-url"]
         .into_iter()
         .flat_map(|start| document.match_indices(start));
+
     let invalid = starts
         .filter_map(|(offset, _)| document.get(offset..))
         .find(|text| {

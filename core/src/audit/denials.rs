@@ -22,9 +22,9 @@ impl DenialAggregator {
     /// Counts a denial. Returns the first entry for each key, which the caller writes immediately.
     pub fn add(&mut self, entry: Entry) -> Option<Entry> {
         let mut entry = entry;
-        let mut who = (entry.by.clone(), entry.address, entry.after.clone());
-        if self.0.len() >= AGGREGATES_MAX && !self.0.contains_key(&who) {
-            who = (String::new(), None, None);
+        let mut key = (entry.by.clone(), entry.address, entry.after.clone());
+        if self.0.len() >= AGGREGATES_MAX && !self.0.contains_key(&key) {
+            key = (String::new(), None, None);
             entry = Entry {
                 by: String::new(),
                 proof: AuditCredential::Nothing,
@@ -34,11 +34,12 @@ impl DenialAggregator {
                 ..entry
             };
         }
-        match self.0.entry(who) {
-            btree_map::Entry::Vacant(place) => Some(place.insert(entry).clone()),
-            btree_map::Entry::Occupied(mut sum) => {
-                let sum = sum.get_mut();
-                sum.count = sum.count.saturating_add(1);
+
+        match self.0.entry(key) {
+            btree_map::Entry::Vacant(slot) => Some(slot.insert(entry).clone()),
+            btree_map::Entry::Occupied(mut aggregate) => {
+                let aggregate = aggregate.get_mut();
+                aggregate.count = aggregate.count.saturating_add(1);
                 None
             },
         }
@@ -47,12 +48,13 @@ impl DenialAggregator {
     /// Removes the expired aggregates, or all of them for `None`. Returns those with several
     /// denials, which the caller rewrites under the same ID.
     pub fn take(&mut self, now: Option<Timestamp>) -> Vec<Entry> {
-        let is_over = |_: &_, sum: &mut Entry| {
-            now.is_none_or(|now| now.since(sum.stamp.at) >= AGGREGATION_WINDOW)
+        let is_expired = |_: &_, aggregate: &mut Entry| {
+            now.is_none_or(|now| now.since(aggregate.stamp.at) >= AGGREGATION_WINDOW)
         };
-        let over = self.0.extract_if(.., is_over);
-        over.map(|(_, sum)| sum)
-            .filter(|sum| sum.count > 1)
+        let expired = self.0.extract_if(.., is_expired);
+        expired
+            .map(|(_, aggregate)| aggregate)
+            .filter(|aggregate| aggregate.count > 1)
             .collect()
     }
 

@@ -31,44 +31,51 @@ pub fn difference(before: &JsonObject, after: &JsonObject) -> Difference {
 }
 
 fn changed_fields(before: &JsonObject, after: &JsonObject) -> (JsonObject, JsonObject) {
-    let (mut was, mut is) = (Vec::new(), Vec::new());
+    let mut old_fields = Vec::new();
+    let mut new_fields = Vec::new();
     for (name, old) in before.iter() {
         match (old, after.get(name)) {
             (old, Some(new)) if old == new => {},
             (Json::Object(old), Some(Json::Object(new))) => {
                 let (old, new) = changed_fields(old, new);
-                let kept = |members: JsonObject| (!members.is_empty()).then_some(members);
-                was.extend(kept(old).map(|old| (Arc::clone(name), Json::Object(old))));
-                is.extend(kept(new).map(|new| (Arc::clone(name), Json::Object(new))));
+                let non_empty = |fields: JsonObject| (!fields.is_empty()).then_some(fields);
+                old_fields.extend(non_empty(old).map(|old| (Arc::clone(name), Json::Object(old))));
+                new_fields.extend(non_empty(new).map(|new| (Arc::clone(name), Json::Object(new))));
             },
             (old, new) => {
-                was.push((Arc::clone(name), old.clone()));
-                is.extend(new.map(|new| (Arc::clone(name), new.clone())));
+                old_fields.push((Arc::clone(name), old.clone()));
+                new_fields.extend(new.map(|new| (Arc::clone(name), new.clone())));
             },
         }
     }
+
     let added = after.iter().filter(|(name, _)| before.get(name).is_none());
-    is.extend(added.map(|(name, new)| (Arc::clone(name), new.clone())));
-    (was.into_iter().collect(), is.into_iter().collect())
+    new_fields.extend(added.map(|(name, new)| (Arc::clone(name), new.clone())));
+    (
+        old_fields.into_iter().collect(),
+        new_fields.into_iter().collect(),
+    )
 }
 
 /// Serializes an object, truncated if necessary. Returns `None` if it is empty.
-fn serialize_bounded(members: JsonObject) -> Option<String> {
-    if members.is_empty() {
+fn serialize_bounded(fields: JsonObject) -> Option<String> {
+    if fields.is_empty() {
         return None;
     }
-    let whole = Json::Object(members);
-    let text = to_json_text(&whole);
+
+    let value = Json::Object(fields);
+    let text = to_json_text(&value);
     if text.len() <= DIFF_BYTES_MAX {
         return Some(text);
     }
+
     let outlines = DEPTHS
         .into_iter()
-        .map(|depth| truncate_value(&whole, depth));
+        .map(|depth| truncate_value(&value, depth));
     let mut texts = outlines.map(|outline| to_json_text(&outline));
-    let fits = texts.find(|text| text.len() <= DIFF_BYTES_MAX);
+    let short_text = texts.find(|text| text.len() <= DIFF_BYTES_MAX);
     // Too many fields to fit at any depth.
-    fits.or_else(|| Some(to_json_text(&Json::Object(too_large_placeholder()))))
+    short_text.or_else(|| Some(to_json_text(&Json::Object(too_large_placeholder()))))
 }
 
 fn to_json_text(value: &Json) -> String {
@@ -94,16 +101,16 @@ fn truncate_value(value: &Json, depth: usize) -> Json {
                 .map(|item| truncate_value(item, depth - 1))
                 .collect(),
         ),
-        Json::Object(members) => {
-            let members = members.iter();
-            let members =
-                members.map(|(name, value)| (Arc::clone(name), truncate_value(value, depth - 1)));
-            Json::Object(members.collect())
+        Json::Object(fields) => {
+            let fields = fields.iter();
+            let fields =
+                fields.map(|(name, value)| (Arc::clone(name), truncate_value(value, depth - 1)));
+            Json::Object(fields.collect())
         },
         Json::Text(text) => match text.char_indices().nth(STRING_CHARS_MAX) {
             Some((end, _)) => {
-                let begin = text.get(..end).unwrap_or_default();
-                Json::Text(Arc::from(format!("{begin}{ELLIPSIS}")))
+                let prefix = text.get(..end).unwrap_or_default();
+                Json::Text(Arc::from(format!("{prefix}{ELLIPSIS}")))
             },
             None => value.clone(),
         },

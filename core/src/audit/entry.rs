@@ -31,8 +31,8 @@ impl AuditId {
     pub fn key(self) -> [u8; 24] {
         let mut key = [0; 24];
         let numbers = [self.at.millis(), self.origin, self.number];
-        for (place, number) in key.as_chunks_mut::<8>().0.iter_mut().zip(numbers) {
-            *place = (!number).to_be_bytes();
+        for (chunk, number) in key.as_chunks_mut::<8>().0.iter_mut().zip(numbers) {
+            *chunk = (!number).to_be_bytes();
         }
         key
     }
@@ -45,13 +45,13 @@ impl AuditId {
     /// Parses the output of [`Self::text`].
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
-        let mut number = || u64::from_str_radix(parts.next()?, 16).ok();
-        let stamp = Self {
-            at: Timestamp::from_millis(number()?),
-            origin: number()?,
-            number: number()?,
+        let mut next_number = || u64::from_str_radix(parts.next()?, 16).ok();
+        let id = Self {
+            at: Timestamp::from_millis(next_number()?),
+            origin: next_number()?,
+            number: next_number()?,
         };
-        parts.next().is_none().then_some(stamp)
+        parts.next().is_none().then_some(id)
     }
 }
 
@@ -118,8 +118,9 @@ impl Entry {
             | AuditCredential::Certificate(id) => truncate_text(id),
             AuditCredential::Nothing | AuditCredential::Local => {},
         }
-        self.before = self.before.filter(|part| part.len() <= DIFF_BYTES_MAX);
-        self.after = self.after.filter(|part| part.len() <= DIFF_BYTES_MAX);
+
+        self.before = self.before.filter(|diff| diff.len() <= DIFF_BYTES_MAX);
+        self.after = self.after.filter(|diff| diff.len() <= DIFF_BYTES_MAX);
         self
     }
 
@@ -147,9 +148,9 @@ impl Entry {
     /// Estimates the size in bytes.
     pub fn estimated_bytes(&self) -> usize {
         let part = |part: &Option<String>| part.as_ref().map_or(0, String::len);
-        let texts = self.by.len() + self.request.len() + self.verb.len() + self.kind.len();
-        let names = part(&self.name) + part(&self.device);
-        64 + texts + names + part(&self.before) + part(&self.after)
+        let text_bytes = self.by.len() + self.request.len() + self.verb.len() + self.kind.len();
+        let name_bytes = part(&self.name) + part(&self.device);
+        64 + text_bytes + name_bytes + part(&self.before) + part(&self.after)
     }
 }
 

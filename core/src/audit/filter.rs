@@ -24,14 +24,14 @@ pub struct Filter {
 
 impl Filter {
     pub fn matches(&self, entry: &Entry) -> bool {
-        let fits = |wanted: &Option<String>, is: Option<&String>| {
-            wanted.is_none() || wanted.as_ref() == is
+        let is_match = |expected: &Option<String>, actual: Option<&String>| {
+            expected.is_none() || expected.as_ref() == actual
         };
         let at = entry.stamp.at;
-        fits(&self.by, Some(&entry.by))
-            && fits(&self.kind, Some(&entry.kind))
-            && fits(&self.name, entry.name.as_ref())
-            && fits(&self.device, entry.device.as_ref())
+        is_match(&self.by, Some(&entry.by))
+            && is_match(&self.kind, Some(&entry.kind))
+            && is_match(&self.name, entry.name.as_ref())
+            && is_match(&self.device, entry.device.as_ref())
             && (self.verbs.is_empty() || self.verbs.contains(&entry.verb))
             && self.since.is_none_or(|since| at >= since)
             && self.until.is_none_or(|until| at < until)

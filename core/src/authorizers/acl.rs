@@ -40,6 +40,7 @@ impl Acl {
     pub(super) fn parse(list: &Value, user: Option<&str>) -> Result<Self, String> {
         let mut patterns = Vec::<Pattern>::new();
         let mut warning = None;
+
         for mut rule in read_rules(list)?.into_iter().rev() {
             // In EMQX the first match wins, so a `deny` matters only before an `allow`.
             rule.actions.retain(|action| {
@@ -53,6 +54,7 @@ impl Acl {
                 },
             }
         }
+
         Ok(Self {
             patterns: patterns.into(),
             warning,
@@ -207,6 +209,7 @@ impl Rule<'_> {
         let user = user.filter(|name| !self.is_allowed || !name.contains(['/', '+', '#']));
         let mut pattern = String::new();
         let mut rest = level;
+
         while let Some((before, placeholder)) = rest.split_once("${")
             && let Some((name, after)) = placeholder.split_once('}')
         {
@@ -222,6 +225,7 @@ impl Rule<'_> {
             }
             rest = after;
         }
+
         Ok(pattern + &escape(rest))
     }
 }
@@ -237,6 +241,7 @@ fn translate(
         _ => plain_level(level),
     });
     let mut pattern = levels.collect::<Result<Vec<_>, _>>()?.join("/");
+
     if filter.starts_with(['+', '#']) || filter.starts_with("${") {
         pattern = format!("${{{NOT_RESERVED}}}{pattern}");
     }

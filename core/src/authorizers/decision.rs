@@ -170,17 +170,25 @@ impl Decision {
 
 /// Removes the statement that `error` names, if it is an `Allow`. This never widens a policy.
 fn without_rejected_allow(text: &str, error: &PolicyError) -> Option<String> {
-    let (PolicyError::Value { place, .. } | PolicyError::Unsupported { place, .. }) = error else {
+    let (PolicyError::Value {
+        place: location, ..
+    }
+    | PolicyError::Unsupported {
+        place: location, ..
+    }) = error
+    else {
         return None;
     };
-    let PolicyLocation::Statement(number) = *place else {
+    let PolicyLocation::Statement(number) = *location else {
         return None;
     };
+
     let mut document: Value = serde_json::from_str(text).ok()?;
     let statements = document.get_mut("Statement")?;
     if statements.is_object() {
         *statements = Value::Array(vec![statements.take()]);
     }
+
     if statements.get(number - 1)?.get("Effect")? != "Allow" {
         return None;
     }

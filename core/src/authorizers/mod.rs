@@ -103,12 +103,13 @@ fn dialect(spec: &Spec<'_>) -> Result<Dialect, InvalidField> {
         ("jwt", Dialect::Jwt),
     ];
     let dialect = spec.required("type", |spec, field| spec.choice(field, &dialects))?;
-    let own: &[&str] = match dialect {
+
+    let dialect_fields: &[&str] = match dialect {
         Dialect::Aws => AWS_FIELDS,
         Dialect::Http => &["policy"],
         Dialect::Jwt => JWT_FIELDS,
     };
-    spec.deny_unknown_fields(&[&COMMON_FIELDS, own].concat())?;
+    spec.deny_unknown_fields(&[&COMMON_FIELDS, dialect_fields].concat())?;
     Ok(dialect)
 }
 
@@ -122,6 +123,7 @@ fn read(spec: &Spec<'_>) -> Result<Authorizer, InvalidField> {
             Ok("")
         }
     };
+
     let keys = spec
         .list("signing_keys", 2)?
         .iter()

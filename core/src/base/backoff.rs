@@ -31,22 +31,22 @@ pub enum Jitter {
 impl Backoff {
     /// Returns the delay after `attempt` earlier failures (0 for the first). `draw` is a random
     /// value.
-    pub fn delay(&self, attempt: u32, draw: u64) -> Duration {
+    pub fn delay(&self, attempt: u32, random: u64) -> Duration {
         let factor = 1_u32.checked_shl(attempt).unwrap_or(u32::MAX);
-        let whole = self.first.saturating_mul(factor).min(self.max);
+        let delay = self.first.saturating_mul(factor).min(self.max);
         match self.jitter {
-            Jitter::None => whole,
-            Jitter::Half => whole / 2 + scale_duration(whole / 2, draw),
-            Jitter::Full => scale_duration(whole, draw),
+            Jitter::None => delay,
+            Jitter::Half => delay / 2 + scale_duration(delay / 2, random),
+            Jitter::Full => scale_duration(delay, random),
         }
     }
 }
 
 /// Scales `span` by `draw / 2^64`.
-fn scale_duration(span: Duration, draw: u64) -> Duration {
-    let nanos = (span.as_nanos() >> 32).saturating_mul(u128::from(draw >> 32))
-        + (((span.as_nanos() & 0xffff_ffff) * u128::from(draw >> 32)) >> 32);
-    Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)).min(span)
+fn scale_duration(duration: Duration, random: u64) -> Duration {
+    let nanos = (duration.as_nanos() >> 32).saturating_mul(u128::from(random >> 32))
+        + (((duration.as_nanos() & 0xffff_ffff) * u128::from(random >> 32)) >> 32);
+    Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)).min(duration)
 }
 
 #[cfg(test)]

@@ -28,18 +28,19 @@ impl Position {
     /// Creates a position from degrees. North and east are positive.
     pub fn new(lat: f64, lng: f64) -> Result<Self, String> {
         #[expect(clippy::cast_possible_truncation, reason = "180 degrees fit")]
-        let parts = |what: &str, degrees: f64, max: f64| {
+        let to_units = |axis: &str, degrees: f64, max: f64| {
             if degrees.abs() <= max {
                 Ok((degrees * UNITS_PER_DEGREE).round() as i32)
             } else {
                 Err(format!(
-                    "a {what} must be from -{max} to {max}, not {degrees}"
+                    "a {axis} must be from -{max} to {max}, not {degrees}"
                 ))
             }
         };
+
         Ok(Self {
-            lat: parts("latitude", lat, 90.0)?,
-            lng: parts("longitude", lng, 180.0)?,
+            lat: to_units("latitude", lat, 90.0)?,
+            lng: to_units("longitude", lng, 180.0)?,
         })
     }
 
@@ -49,16 +50,18 @@ impl Position {
     }
 
     /// Checks that the great-circle distance (haversine) is at most `km`.
-    fn is_within(self, km: f64, of: Self) -> bool {
-        let (one, other) = (Degrees::from(self), Degrees::from(of));
-        let north = (one.lat - other.lat).to_radians();
+    fn is_within(self, km: f64, center: Self) -> bool {
+        let point = Degrees::from(self);
+        let origin = Degrees::from(center);
+        let lat_delta = (point.lat - origin.lat).to_radians();
         // Most of a fleet is ruled out without trigonometry.
-        if north.abs() * EARTH_RADIUS_KM > km {
+        if lat_delta.abs() * EARTH_RADIUS_KM > km {
             return false;
         }
         let haversine = |angle: f64| (angle / 2.0).sin().powi(2);
-        let narrowing = one.lat.to_radians().cos() * other.lat.to_radians().cos();
-        let sum = haversine(north) + narrowing * haversine((one.lng - other.lng).to_radians());
+        let lng_scale = point.lat.to_radians().cos() * origin.lat.to_radians().cos();
+        let sum =
+            haversine(lat_delta) + lng_scale * haversine((point.lng - origin.lng).to_radians());
         2.0 * EARTH_RADIUS_KM * sum.sqrt().min(1.0).asin() <= km
     }
 }
@@ -124,22 +127,28 @@ impl Geofence {
 
     /// Parses a bounding box into its south-west and north-east corners.
     pub fn corners(text: &str) -> Result<(Position, Position), String> {
-        let form = "`bbox` must be WEST,SOUTH,EAST,NORTH, like 13.0,52.3,13.8,52.7";
-        let [west, south, east, north] = numbers(text).ok_or(form)?;
+        let usage = "`bbox` must be WEST,SOUTH,EAST,NORTH, like 13.0,52.3,13.8,52.7";
+        let [west, south, east, north] = numbers(text).ok_or(usage)?;
         if south > north {
-            return Err(format!("south is greater than north: {form}"));
+            return Err(format!("south is greater than north: {usage}"));
         }
         Ok((Position::new(south, west)?, Position::new(north, east)?))
     }
 
-    pub fn contains(self, at: Position) -> bool {
+    pub fn contains(self, position: Position) -> bool {
         match self {
-            Self::Circle(centre, km) => at.is_within(km, centre),
-            Self::BoundingBox(from, to) if !(from.lat..=to.lat).contains(&at.lat) => false,
-            Self::BoundingBox(from, to) if from.lng > to.lng => {
-                at.lng >= from.lng || at.lng <= to.lng
+            Self::Circle(centre, km) => position.is_within(km, centre),
+            Self::BoundingBox(south_west, north_east)
+                if !(south_west.lat..=north_east.lat).contains(&position.lat) =>
+            {
+                false
             },
-            Self::BoundingBox(from, to) => (from.lng..=to.lng).contains(&at.lng),
+            Self::BoundingBox(south_west, north_east) if south_west.lng > north_east.lng => {
+                position.lng >= south_west.lng || position.lng <= north_east.lng
+            },
+            Self::BoundingBox(south_west, north_east) => {
+                (south_west.lng..=north_east.lng).contains(&position.lng)
+            },
         }
     }
 }
@@ -154,19 +163,21 @@ impl Polygon {
     const CORNERS_MAX: usize = 64;
 
     /// Tests a position with the even-odd rule. The border counts as inside.
-    pub fn contains(&self, at: Position) -> bool {
+    pub fn contains(&self, point: Position) -> bool {
         let mut is_inside = false;
         for (from, to) in self.0.iter().zip(self.0.iter().cycle().skip(1)) {
-            if at.lat < from.lat.min(to.lat) || at.lat > from.lat.max(to.lat) {
+            if point.lat < from.lat.min(to.lat) || point.lat > from.lat.max(to.lat) {
                 continue;
             }
-            let way = |from: i32, to: i32| i128::from(to) - i128::from(from);
-            let side = way(from.lng, to.lng) * way(from.lat, at.lat)
-                - way(from.lat, to.lat) * way(from.lng, at.lng);
-            if side == 0 && (from.lng.min(to.lng)..=from.lng.max(to.lng)).contains(&at.lng) {
+
+            let delta = |from: i32, to: i32| i128::from(to) - i128::from(from);
+            let side = delta(from.lng, to.lng) * delta(from.lat, point.lat)
+                - delta(from.lat, to.lat) * delta(from.lng, point.lng);
+            if side == 0 && (from.lng.min(to.lng)..=from.lng.max(to.lng)).contains(&point.lng) {
                 return true;
             }
-            let is_crossed = (from.lat > at.lat) != (to.lat > at.lat);
+
+            let is_crossed = (from.lat > point.lat) != (to.lat > point.lat);
             is_inside ^= is_crossed && (side > 0) == (to.lat > from.lat);
         }
         is_inside
@@ -177,11 +188,11 @@ impl FromStr for Polygon {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let form = "`polygon` must be LNG,LAT of each corner, like 13.0,52.3,13.8,52.3,13.4,52.7";
-        let numbers = all_numbers(text).ok_or(form)?;
+        let usage = "`polygon` must be LNG,LAT of each corner, like 13.0,52.3,13.8,52.3,13.4,52.7";
+        let numbers = all_numbers(text).ok_or(usage)?;
         let (corners, rest) = numbers.as_chunks();
         if !rest.is_empty() {
-            return Err(format!("the last corner has no latitude: {form}"));
+            return Err(format!("the last corner has no latitude: {usage}"));
         }
         if !(3..=Self::CORNERS_MAX).contains(&corners.len()) {
             return Err(format!(
@@ -189,6 +200,7 @@ impl FromStr for Polygon {
                 Self::CORNERS_MAX
             ));
         }
+
         let corners = corners.iter().map(|[lng, lat]| Position::new(*lat, *lng));
         corners.collect::<Result<_, _>>().map(Self)
     }

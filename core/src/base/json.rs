@@ -98,13 +98,18 @@ pub fn read(bytes: &[u8], limits: &JsonLimits) -> Result<Json, JsonError> {
     }
     let text = str::from_utf8(bytes).map_err(|_utf8| JsonError::Utf8)?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let Prescan { notes, readable } = Prescan::scan(text, limits)?;
-    let text = readable.as_deref().unwrap_or(text);
+
+    let Prescan {
+        notes: state,
+        readable: sanitized,
+    } = Prescan::scan(text, limits)?;
+    let text = sanitized.as_deref().unwrap_or(text);
+
     let mut deserializer = serde_json::Deserializer::from_str(text);
-    JsonSeed(&notes)
+    JsonSeed(&state)
         .deserialize(&mut deserializer)
         .and_then(|value| deserializer.end().map(|()| value))
-        .map_err(|error| match notes.twice.take() {
+        .map_err(|error| match state.twice.take() {
             Some(key) => JsonError::DuplicateKey(truncate_for_display(&key)),
             None => JsonError::Syntax(describe(text, &error)),
         })
@@ -144,8 +149,9 @@ pub fn members(spec: &str) -> Result<JsonObject, JsonError> {
         wide_numbers: true,
         repeated_keys: false,
     };
+
     match read(spec.as_bytes(), &limits)? {
-        Json::Object(members) => Ok(members),
+        Json::Object(fields) => Ok(fields),
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) | Json::Array(_) => {
             Err(JsonError::Syntax("must be an object".to_owned()))
         },

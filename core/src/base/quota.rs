@@ -77,6 +77,7 @@ impl Quota {
             Self::NamedShadows => "delete some shadows",
             Self::EventBytes | Self::MediaBytes => "delete some events",
         };
+
         let key = self.key();
         format!("{holder} has reached `quotas.{key}` ({limit}): {advice}, or raise the quota")
     }

@@ -69,13 +69,15 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         if chunks.is_empty() {
             chunks.push(Arc::default());
         }
+
         let chunk = Arc::make_mut(chunks.get_mut(position)?);
         self.len -= chunk.len();
-        let before = match value {
+        let previous = match value {
             Some(value) => chunk.insert(key.clone(), value),
             None => chunk.remove(key),
         };
         self.len += chunk.len();
+
         if chunk.is_empty() {
             chunks.remove(position);
         } else if chunk.len() > CHUNK_MAX
@@ -84,7 +86,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
             let upper = chunk.split_off(&middle);
             chunks.insert(position + 1, Arc::new(upper));
         }
-        before
+        previous
     }
 
     /// The keys that were added, changed or removed since an earlier snapshot. Skips the chunks that both maps share.
@@ -96,11 +98,12 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         if Arc::ptr_eq(&self.chunks, &earlier.chunks) {
             return changed;
         }
-        for (one, other) in [(self, earlier), (earlier, self)] {
+
+        for (map, other) in [(self, earlier), (earlier, self)] {
             let shared: BTreeSet<_> = other.chunks.iter().map(Arc::as_ptr).collect();
-            let own = one.chunks.iter();
-            let own = own.filter(|chunk| !shared.contains(&Arc::as_ptr(chunk)));
-            let entries = own.flat_map(|chunk| chunk.iter());
+            let unshared = map.chunks.iter();
+            let unshared = unshared.filter(|chunk| !shared.contains(&Arc::as_ptr(chunk)));
+            let entries = unshared.flat_map(|chunk| chunk.iter());
             let different = entries.filter(|(key, value)| other.get(key) != Some(value));
             changed.extend(different.map(|(key, _)| key.clone()));
         }

@@ -6,14 +6,14 @@ const EDITS_MAX: usize = 3;
 const PREFIX_LEN_MIN: usize = 4;
 
 /// The known word nearest to `word`, if it is near enough to be what was meant.
-pub fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let is_start = |a: &str, b: &str| a.len() >= PREFIX_LEN_MIN && b.starts_with(a);
-    known
+pub fn nearest<'a>(word: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let is_prefix = |a: &str, b: &str| a.len() >= PREFIX_LEN_MIN && b.starts_with(a);
+    candidates
         .map(|candidate| (distance(word, candidate), candidate))
         .filter(|(edits, candidate)| {
             *edits <= EDITS_MAX.min(candidate.len() / 2)
-                || is_start(word, candidate)
-                || is_start(candidate, word)
+                || is_prefix(word, candidate)
+                || is_prefix(candidate, word)
         })
         .min()
         .map(|(_, candidate)| candidate)
@@ -23,6 +23,7 @@ pub fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&
 pub fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
+
     for (i, x) in a.chars().enumerate() {
         let mut diagonal = i;
         let mut left = i + 1;
@@ -36,6 +37,7 @@ pub fn distance(a: &str, b: &str) -> usize {
             *first = i + 1;
         }
     }
+
     row.last().copied().unwrap_or_default()
 }
 

@@ -43,6 +43,7 @@ impl Sheet {
     pub fn new(text: &str) -> Result<Self, String> {
         // The CSV reader would count a line that ends in CR LF with the line before it.
         let text = text.replace("\r\n", "\n").replace('\r', "\n");
+
         let lines = text.lines().filter(|line| !line.trim().is_empty());
         let header = lines
             .take(TITLE_LINES_MAX + 1)
@@ -54,6 +55,7 @@ impl Sheet {
                 .count()
         };
         let delimiter = b"|\t;,".iter().copied().max_by_key(count).unwrap_or(b',');
+
         check_columns(&text, delimiter)?;
         Ok(Self { text, delimiter })
     }
@@ -72,29 +74,30 @@ impl Sheet {
             .delimiter(self.delimiter);
         let records = builder.from_reader(self.text.as_bytes()).into_records();
         let records = records.map(|fields| {
-            let fields = fields.map_err(|why| why.to_string())?;
+            let fields = fields.map_err(|error| error.to_string())?;
             let line = fields
                 .position()
                 .map_or(0, |position| self.line_of(position));
             Ok(Record { line, fields })
         });
-        let holds = |record: &Result<Record, String>, test: fn(&str) -> bool| {
+
+        let satisfies = |record: &Result<Record, String>, predicate: fn(&str) -> bool| {
             record
                 .as_ref()
-                .is_ok_and(|record| test(record.fields.as_slice()))
+                .is_ok_and(|record| predicate(record.fields.as_slice()))
         };
         records
-            .filter(move |record| !holds(record, |text| text.trim().is_empty()))
-            .skip_while(move |record| holds(record, |text| text.starts_with("sep=")))
+            .filter(move |record| !satisfies(record, |text| text.trim().is_empty()))
+            .skip_while(move |record| satisfies(record, |text| text.starts_with("sep=")))
     }
 
     /// The reader reports the position before the empty lines that it skipped.
     fn line_of(&self, position: &csv::Position) -> usize {
-        let from = usize::try_from(position.byte()).unwrap_or_default();
+        let offset = usize::try_from(position.byte()).unwrap_or_default();
         let skipped = self
             .text
             .bytes()
-            .skip(from)
+            .skip(offset)
             .take_while(|byte| *byte == b'\n');
         usize::try_from(position.line()).unwrap_or_default() + skipped.count()
     }
@@ -102,8 +105,11 @@ impl Sheet {
 
 /// Follows the quoting rule of the CSV reader: a quote opens a field only at its start, or continues it directly after a quote.
 fn check_columns(text: &str, delimiter: u8) -> Result<(), String> {
-    let (mut line, mut columns) = (1_usize, 1);
-    let (mut is_quoted, mut may_quote) = (false, true);
+    let mut line = 1_usize;
+    let mut columns = 1;
+    let mut is_quoted = false;
+    let mut may_quote = true;
+
     for byte in text.bytes() {
         line += usize::from(byte == b'\n');
         if is_quoted {
@@ -115,6 +121,7 @@ fn check_columns(text: &str, delimiter: u8) -> Result<(), String> {
             is_quoted = may_quote && byte == b'"';
             may_quote = is_quoted;
         }
+
         if columns > COLUMNS_MAX {
             return Err(format!(
                 "line {line} has more than {COLUMNS_MAX} columns: remove the unused columns"
@@ -180,8 +187,8 @@ mod tests {
             format!("a,b\n5\" pipe{commas}"),
             format!("a,b\n\"x\"\"\ny\"{commas}"),
         ] {
-            let why = Sheet::new(&wide).unwrap_err();
-            assert!(why.contains("more than 16384 columns"), "{why}");
+            let error = Sheet::new(&wide).unwrap_err();
+            assert!(error.contains("more than 16384 columns"), "{error}");
         }
         let sheet = Sheet::new(&format!("a,b\n1,\"{commas}\"")).unwrap();
         assert_eq!(sheet.records().last().unwrap().unwrap().fields().len(), 2);

@@ -20,9 +20,9 @@ pub enum TextEncodingError {
 
 /// Decodes UTF-8 or UTF-16 and strips the byte order mark.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextEncodingError> {
-    let wide = |bytes: &[u8], number: fn([u8; 2]) -> u16| {
+    let decode_utf16 = |bytes: &[u8], to_u16: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes.as_chunks::<2>();
-        let units = pairs.iter().copied().map(number);
+        let units = pairs.iter().copied().map(to_u16);
         let text: Result<String, _> = char::decode_utf16(units).collect();
         // Reject NUL characters, because UTF-32 looks like UTF-16 with many of them.
         let text = text
@@ -30,17 +30,18 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextEncodingError> {
             .filter(|text| rest.is_empty() && !text.contains('\0'));
         text.map(Cow::Owned).ok_or(TextEncodingError::InvalidUtf16)
     };
+
     match bytes {
-        [0xFF, 0xFE, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xFE, 0xFF, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
         // No byte order mark. All supported file formats start with an ASCII character.
-        [1..=0x7F, 0, ..] => wide(bytes, u16::from_le_bytes),
-        [0, 1..=0x7F, ..] => wide(bytes, u16::from_be_bytes),
+        [1..=0x7F, 0, ..] => decode_utf16(bytes, u16::from_le_bytes),
+        [0, 1..=0x7F, ..] => decode_utf16(bytes, u16::from_be_bytes),
         _ => {
             let bytes = bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes);
             str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
-                let before = bytes.get(..error.valid_up_to()).unwrap_or_default();
-                let line = before.split(|byte| *byte == b'\n').count();
+                let valid_prefix = bytes.get(..error.valid_up_to()).unwrap_or_default();
+                let line = valid_prefix.split(|byte| *byte == b'\n').count();
                 TextEncodingError::Encoding { line }
             })
         },
@@ -53,13 +54,13 @@ pub fn windows_1252(bytes: &[u8]) -> Option<String> {
     /// The characters from 0x80 on. All other bytes match Latin-1.
     const HIGH_CHARS: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
     let character = |byte: u8| {
-        let own = byte
+        let high_char = byte
             .checked_sub(0x80)
-            .and_then(|at| HIGH_CHARS.chars().nth(at.into()));
-        own.unwrap_or_else(|| char::from(byte))
+            .and_then(|index| HIGH_CHARS.chars().nth(index.into()));
+        high_char.unwrap_or_else(|| char::from(byte))
     };
-    let is_other = bytes.contains(&0) || bytes.starts_with(b"\xEF\xBB\xBF");
-    (!is_other).then(|| bytes.iter().copied().map(character).collect())
+    let is_other_encoding = bytes.contains(&0) || bytes.starts_with(b"\xEF\xBB\xBF");
+    (!is_other_encoding).then(|| bytes.iter().copied().map(character).collect())
 }
 
 /// Parses a number with a unit and multiplies it by the unit's factor.
@@ -107,6 +108,7 @@ pub fn escape_text(text: &str) -> Cow<'_, str> {
     if text.chars().all(is_terminal_safe) {
         return Cow::Borrowed(text);
     }
+
     let mut out = String::with_capacity(text.len() + 16);
     for character in text.chars() {
         if is_terminal_safe(character) {

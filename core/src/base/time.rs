@@ -52,6 +52,7 @@ impl Timestamp {
             "" => "00:00",
             rest => rest.strip_prefix(['T', 't', ' '])?,
         };
+
         let is_clock = |c: char| c.is_ascii_digit() || matches!(c, ':' | '.' | ',');
         let (clock, zone) = rest.split_at(rest.find(|c| !is_clock(c)).unwrap_or(rest.len()));
         let pad = if clock.find(':') == Some(1) { "0" } else { "" };
@@ -60,6 +61,7 @@ impl Timestamp {
         } else {
             ""
         };
+
         let zone = match zone.trim().to_ascii_uppercase().as_str() {
             "" | "Z" | "UTC" | "GMT" => "Z".to_owned(),
             zone => {
@@ -71,6 +73,7 @@ impl Timestamp {
                 format!("{sign}{hours}:{minutes}")
             },
         };
+
         let clock = clock.replace(',', ".");
         Self::parse(&format!("{date}T{pad}{clock}{seconds}{zone}"))
     }
@@ -93,8 +96,9 @@ impl Timestamp {
     pub fn rfc3339_fixed(self) -> impl fmt::Display {
         let nanos = i128::from(self.0) * 1_000_000;
         // Clamp times after the year 9999, which no real clock reports.
-        let at = UtcDateTime::from_unix_timestamp_nanos(nanos).unwrap_or(UtcDateTime::MAX);
-        let (date, (hour, minute, second, milli)) = (at.date(), at.as_hms_milli());
+        let datetime = UtcDateTime::from_unix_timestamp_nanos(nanos).unwrap_or(UtcDateTime::MAX);
+        let date = datetime.date();
+        let (hour, minute, second, milli) = datetime.as_hms_milli();
         fmt::from_fn(move |f| write!(f, "{date}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z"))
     }
 
@@ -107,8 +111,8 @@ impl Timestamp {
 impl Add<Duration> for Timestamp {
     type Output = Self;
 
-    fn add(self, span: Duration) -> Self {
-        Self(self.0.saturating_add(millis_of(span)))
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(millis_of(duration)))
     }
 }
 
@@ -131,8 +135,8 @@ impl Tick {
 impl Add<Duration> for Tick {
     type Output = Self;
 
-    fn add(self, span: Duration) -> Self {
-        Self(self.0.saturating_add(millis_of(span)))
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(millis_of(duration)))
     }
 }
 
@@ -160,17 +164,17 @@ pub fn parse_span(text: &str) -> Option<Duration> {
 }
 
 /// Formats a duration in the largest unit that divides it, such as `90s` or `2h`.
-pub fn span_text(span: Duration) -> String {
-    crate::text::format_quantity(millis_of(span), &DURATION_UNITS)
+pub fn span_text(duration: Duration) -> String {
+    crate::text::format_quantity(millis_of(duration), &DURATION_UNITS)
 }
 
 fn rfc3339_millis(text: &str) -> Option<i128> {
-    let read = time::OffsetDateTime::parse(text, &Rfc3339).ok()?;
-    Some(read.unix_timestamp_nanos() / 1_000_000)
+    let parsed = time::OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    Some(parsed.unix_timestamp_nanos() / 1_000_000)
 }
 
-fn millis_of(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+fn millis_of(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -81,11 +81,11 @@ impl<K> TimerWheel<K> {
     pub fn insert(&mut self, key: K, generation: Generation, deadline: Tick) {
         // The first step that completes after the deadline.
         let step = steps(deadline).saturating_add(1).max(self.done + 1);
-        let (wheel, slot) = self.locate(step);
+        let (level, slot) = self.locate(step);
         if let Some(entries) = self
             .wheels
-            .get_mut(wheel)
-            .and_then(|turn| turn.get_mut(slot))
+            .get_mut(level)
+            .and_then(|slots| slots.get_mut(slot))
         {
             entries.push((key, generation));
             self.len += 1;
@@ -97,22 +97,23 @@ impl<K> TimerWheel<K> {
     pub fn advance(
         &mut self,
         now: Tick,
-        mut deadline: impl FnMut(&K, Generation) -> Option<Tick>,
-        mut expired: impl FnMut(K, Generation),
+        mut deadline_of: impl FnMut(&K, Generation) -> Option<Tick>,
+        mut on_expired: impl FnMut(K, Generation),
     ) {
         let target = steps(now);
         if target.saturating_sub(self.done) > SLOTS {
-            self.catch_up(now, target, &mut deadline, &mut expired);
+            self.catch_up(now, target, &mut deadline_of, &mut on_expired);
             return;
         }
+
         while self.done < target {
             self.done += 1;
-            for wheel in (0..LEVELS).rev() {
-                let Some(slot) = due_slot(wheel, self.done) else {
+            for level in (0..LEVELS).rev() {
+                let Some(slot) = due_slot(level, self.done) else {
                     continue;
                 };
-                let entries = self.take(wheel, slot);
-                self.expire_or_reinsert(entries, now, &mut deadline, &mut expired);
+                let entries = self.take(level, slot);
+                self.expire_or_reinsert(entries, now, &mut deadline_of, &mut on_expired);
             }
         }
     }
@@ -123,28 +124,29 @@ impl<K> TimerWheel<K> {
         &mut self,
         now: Tick,
         target: u64,
-        deadline: &mut impl FnMut(&K, Generation) -> Option<Tick>,
-        expired: &mut impl FnMut(K, Generation),
+        deadline_of: &mut impl FnMut(&K, Generation) -> Option<Tick>,
+        on_expired: &mut impl FnMut(K, Generation),
     ) {
         self.done = target;
-        let turns = self.wheels.iter_mut();
-        let all: Vec<_> = turns
+        let levels = self.wheels.iter_mut();
+        let slots: Vec<_> = levels
             .flatten()
             .map(std::mem::take)
-            .filter(|one| !one.is_empty())
+            .filter(|slot| !slot.is_empty())
             .collect();
+
         self.len = 0;
-        for entries in all {
+        for entries in slots {
             self.len += entries.len();
-            self.expire_or_reinsert(entries, now, deadline, expired);
+            self.expire_or_reinsert(entries, now, deadline_of, on_expired);
         }
     }
 
-    fn take(&mut self, wheel: usize, slot: usize) -> Vec<(K, Generation)> {
+    fn take(&mut self, level: usize, slot: usize) -> Vec<(K, Generation)> {
         let slot = self
             .wheels
-            .get_mut(wheel)
-            .and_then(|turn| turn.get_mut(slot));
+            .get_mut(level)
+            .and_then(|slots| slots.get_mut(slot));
         slot.map(std::mem::take).unwrap_or_default()
     }
 
@@ -152,25 +154,26 @@ impl<K> TimerWheel<K> {
         &mut self,
         entries: Vec<(K, Generation)>,
         now: Tick,
-        deadline: &mut impl FnMut(&K, Generation) -> Option<Tick>,
-        expired: &mut impl FnMut(K, Generation),
+        deadline_of: &mut impl FnMut(&K, Generation) -> Option<Tick>,
+        on_expired: &mut impl FnMut(K, Generation),
     ) {
         self.len = self.len.saturating_sub(entries.len());
         for (key, generation) in entries {
-            match deadline(&key, generation) {
+            match deadline_of(&key, generation) {
                 None => {},
-                Some(at) if at <= now => expired(key, generation),
-                Some(at) => self.insert(key, generation, at),
+                Some(due_at) if due_at <= now => on_expired(key, generation),
+                Some(due_at) => self.insert(key, generation, due_at),
             }
         }
     }
 
     /// Returns the level and slot for a future step, using the lowest level that reaches it.
     fn locate(&self, step: u64) -> (usize, usize) {
-        for wheel in 0..LEVELS {
-            let (mine, theirs) = (step_at_level(wheel, self.done), step_at_level(wheel, step));
-            if theirs - mine < SLOTS {
-                return (wheel, slot(theirs));
+        for level in 0..LEVELS {
+            let current = step_at_level(level, self.done);
+            let target = step_at_level(level, step);
+            if target - current < SLOTS {
+                return (level, slot(target));
             }
         }
         // Out of range: use the last slot of the top level.
@@ -185,7 +188,7 @@ impl TimerEntry {
     /// Ensures that the key is visited by its deadline. Inserts an entry unless an earlier one
     /// exists.
     pub fn arm<K>(&mut self, wheel: &mut TimerWheel<K>, key: K, deadline: Tick) {
-        if self.at.is_some_and(|at| at <= deadline) {
+        if self.at.is_some_and(|current| current <= deadline) {
             return;
         }
         self.generation = Generation(self.generation.0.wrapping_add(1));
@@ -215,19 +218,19 @@ const fn steps(tick: Tick) -> u64 {
 }
 
 /// Converts a step to the resolution of a level.
-fn step_at_level(wheel: usize, step: u64) -> u64 {
-    u32::try_from(wheel)
+fn step_at_level(level: usize, step: u64) -> u64 {
+    u32::try_from(level)
         .ok()
-        .and_then(|wheel| step.checked_shr(wheel * SLOT_BITS))
+        .and_then(|level| step.checked_shr(level * SLOT_BITS))
         .unwrap_or_default()
 }
 
-fn slot(turn: u64) -> usize {
-    usize::try_from(turn % SLOTS).unwrap_or_default()
+fn slot(level_step: u64) -> usize {
+    usize::try_from(level_step % SLOTS).unwrap_or_default()
 }
 
 /// Returns the slot of a level that fires at `step`, if any.
-fn due_slot(wheel: usize, step: u64) -> Option<usize> {
-    let turn = step_at_level(wheel, step);
-    (step_at_level(wheel, step.saturating_sub(1)) != turn).then(|| slot(turn))
+fn due_slot(level: usize, step: u64) -> Option<usize> {
+    let level_step = step_at_level(level, step);
+    (step_at_level(level, step.saturating_sub(1)) != level_step).then(|| slot(level_step))
 }

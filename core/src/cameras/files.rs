@@ -20,10 +20,10 @@ pub enum Category {
 
 impl Category {
     /// Case-insensitive.
-    pub fn parse(word: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let all = [Self::Activity, Self::Thumbnail];
         all.into_iter()
-            .find(|one| one.as_str().eq_ignore_ascii_case(word.trim()))
+            .find(|category| category.as_str().eq_ignore_ascii_case(text.trim()))
     }
 
     /// Returns the name used in paths.
@@ -56,16 +56,16 @@ fn split_path(name: &str) -> Result<Vec<&str>, FileNameError> {
 }
 
 /// The name of an upload without its folders; `None` if it is unsafe, empty or too long.
-pub fn file_name(said: &str) -> Option<&str> {
-    let last = split_path(said).ok()?.pop()?;
-    (last.len() <= FILE_NAME_BYTES_MAX && !said.contains(char::is_control)).then_some(last)
+pub fn file_name(path: &str) -> Option<&str> {
+    let last = split_path(path).ok()?.pop()?;
+    (last.len() <= FILE_NAME_BYTES_MAX && !path.contains(char::is_control)).then_some(last)
 }
 
 /// Extracts the event ID from a name such as `{event}-{sequence}-{part}.zip`.
 pub fn event_of_file(name: &str) -> Option<&str> {
-    let (stem, _ending) = name.rsplit_once('.')?;
+    let (stem, _extension) = name.rsplit_once('.')?;
     let is_uuid = |text: &str| text.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
-    if let Some(uuid) = stem.get(..36).filter(|begin| is_uuid(begin)) {
+    if let Some(uuid) = stem.get(..36).filter(|prefix| is_uuid(prefix)) {
         return Some(uuid);
     }
     let (rest, part) = stem.rsplit_once('-')?;
@@ -104,6 +104,7 @@ impl Entry {
         let Some(file) = parts.pop().filter(|file| !file.starts_with("._")) else {
             return Ok(None);
         };
+
         let entry = match file.rsplit_once('.') {
             _ if parts.contains(&"__macosx") => None,
             _ if file == KEY => Some(Self::Key),
@@ -143,11 +144,15 @@ pub fn segments<'a>(names: impl Iterator<Item = &'a str>) -> Vec<(u64, &'a str)>
         Ok(Some(Entry::Segment { lines, number })) => Some((lines, number, name)),
         Ok(Some(Entry::Key | Entry::Picture) | None) | Err(_) => None,
     };
-    let mut all: Vec<_> = names.filter_map(segment).collect();
-    all.sort_unstable();
-    let best = all.last().map(|(lines, ..)| *lines);
-    let of_best = all.into_iter().filter(|(lines, ..)| Some(*lines) == best);
-    of_best.map(|(_, number, name)| (number, name)).collect()
+    let mut segments: Vec<_> = names.filter_map(segment).collect();
+    segments.sort_unstable();
+    let best_lines = segments.last().map(|(lines, ..)| *lines);
+    let best_segments = segments
+        .into_iter()
+        .filter(|(lines, ..)| Some(*lines) == best_lines);
+    best_segments
+        .map(|(_, number, name)| (number, name))
+        .collect()
 }
 
 /// The HLS playlist (RFC 8216) of a recording, from the addresses of its key and its segments. Cameras encrypt each segment

@@ -21,18 +21,19 @@ pub const QUERY: &str = "type:hive-cam OR attributes.profile:hive-cam";
 pub const CONTINUES: &str = "continues";
 
 /// Parses a camera ID, which is upper case in the registry.
-pub fn parse_camera_id(said: &str) -> Option<DeviceId> {
-    DeviceId::parse(&said.trim().to_ascii_uppercase()).ok()
+pub fn parse_camera_id(text: &str) -> Option<DeviceId> {
+    DeviceId::parse(&text.trim().to_ascii_uppercase()).ok()
 }
 
 /// Whether [`QUERY`] finds a device.
 pub fn is_camera(attributes: &Attributes) -> bool {
     let profile = attributes.free.get("profile");
-    attributes.device_type.as_deref() == Some(PROFILE) || profile.is_some_and(|one| one == PROFILE)
+    attributes.device_type.as_deref() == Some(PROFILE)
+        || profile.is_some_and(|profile| profile == PROFILE)
 }
 
 /// Returns the `name` attribute, which camera messages never change, or else the ID.
 pub fn display_name<'a>(id: &'a str, attributes: &'a Attributes) -> &'a str {
-    let given = attributes.free.get("name").map(|name| name.trim());
-    given.filter(|name| !name.is_empty()).unwrap_or(id)
+    let custom_name = attributes.free.get("name").map(|name| name.trim());
+    custom_name.filter(|name| !name.is_empty()).unwrap_or(id)
 }

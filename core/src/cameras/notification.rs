@@ -50,13 +50,8 @@ impl CameraEventKind {
 }
 
 /// The message about an event, and the caption of its picture.
-pub fn activity_text(
-    occasion: CameraEventKind,
-    camera: &str,
-    at: Timestamp,
-    event: &str,
-) -> String {
-    let head = format_message(occasion.headline(), camera, at);
+pub fn activity_text(kind: CameraEventKind, camera: &str, at: Timestamp, event: &str) -> String {
+    let head = format_message(kind.headline(), camera, at);
     format!("{head}\n📝 Event ID: {}", escape_markdown(event))
 }
 
@@ -117,18 +112,19 @@ mod tests {
 
     #[test]
     fn channel_flags_select_camera_events() {
-        let told = |more: &str| {
+        let selected_events = |extra_fields: &str| {
             let resource = Resource {
-                spec: format!(r#"{{"type":"telegram","token":"1:a","chat_id":1{more}}}"#),
+                spec: format!(r#"{{"type":"telegram","token":"1:a","chat_id":1{extra_fields}}}"#),
                 revision: 1,
                 changed_at: Timestamp::default(),
                 changed_by: String::new(),
             };
             let channel = Channel::from_resource(&Name::parse("c").unwrap(), &resource).ok()?;
-            let words: Vec<_> = channel.cameras.iter().map(|one| one.as_str()).collect();
-            Some(words.join(" "))
+            let names: Vec<_> = channel.cameras.iter().map(|event| event.as_str()).collect();
+            Some(names.join(" "))
         };
-        for (more, meant) in [
+
+        for (extra_fields, expected) in [
             ("", Some("motion person connection")),
             (r#","cameras":false"#, Some("")),
             (r#","only_named":true"#, Some("")),
@@ -138,7 +134,11 @@ mod tests {
             ),
             (r#","cameras":{"sounds":true}"#, None),
         ] {
-            assert_eq!(told(more).as_deref(), meant, "{more}");
+            assert_eq!(
+                selected_events(extra_fields).as_deref(),
+                expected,
+                "{extra_fields}"
+            );
         }
     }
 }

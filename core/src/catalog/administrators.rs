@@ -14,7 +14,8 @@ pub(super) fn check(
     change: &Change,
     decision: &Decision,
 ) -> Result<(), ChangeError> {
-    let (kind, name) = (change.kind, &change.name);
+    let kind = change.kind;
+    let name = &change.name;
     if !matches!(kind, Kind::User | Kind::Role) || catalog.get(kind, name).is_none() {
         return Ok(());
     }
@@ -23,6 +24,7 @@ pub(super) fn check(
         Decision::Put(resource) => Some(resource),
         Decision::Delete => None,
     };
+
     let user = resource
         .filter(|_| kind == Kind::User)
         .map(User::from_resource);
@@ -30,25 +32,27 @@ pub(super) fn check(
     if user.is_some_and(|user| user.identity.is_some() && !user.is_disabled) {
         return Ok(());
     }
+
     let holders = catalog
         .required_by(kind, name)
         .filter(|(kind, _)| *kind == Kind::User);
-    let own = (kind == Kind::User).then_some(name);
-    let mut affected = holders.map(|(_, name)| name).chain(own);
-    let Some(last) = affected.find(|user| is_administrator(catalog, user)) else {
+    let changed_user = (kind == Kind::User).then_some(name);
+    let mut affected = holders.map(|(_, name)| name).chain(changed_user);
+    let Some(administrator) = affected.find(|user| is_administrator(catalog, user)) else {
         return Ok(());
     };
-    let mut after = catalog.clone();
-    after.put(kind, name, resource.cloned());
-    let users = after.list(Kind::User, None).map(|(name, _)| name);
-    if std::iter::once(last)
+
+    let mut next_catalog = catalog.clone();
+    next_catalog.put(kind, name, resource.cloned());
+    let users = next_catalog.list(Kind::User, None).map(|(name, _)| name);
+    if std::iter::once(administrator)
         .chain(users)
-        .any(|user| is_administrator(&after, user))
+        .any(|user| is_administrator(&next_catalog, user))
     {
         return Ok(());
     }
     Err(ChangeError::State(format!(
-        "user `{last}` is the last administrator, and cannot be deleted, disabled or lose permissions: give another user \
+        "user `{administrator}` is the last administrator, and cannot be deleted, disabled or lose permissions: give another user \
          the role `admin` first"
     )))
 }

@@ -19,30 +19,32 @@ pub fn cascading_deletes(
     decision: &Decision,
     now: Timestamp,
 ) -> Vec<(Kind, Name)> {
-    let (kind, name) = (change.kind, &change.name);
-    let theirs = |which: &dyn Fn(Kind) -> bool| {
-        let theirs = catalog.required_by(Kind::User, name);
-        let theirs = theirs.filter(|(kind, _)| which(*kind));
-        theirs.map(|(kind, name)| (kind, name.clone())).collect()
+    let kind = change.kind;
+    let name = &change.name;
+    let owned = |is_selected: &dyn Fn(Kind) -> bool| {
+        let owned = catalog.required_by(Kind::User, name);
+        let owned = owned.filter(|(kind, _)| is_selected(*kind));
+        owned.map(|(kind, name)| (kind, name.clone())).collect()
     };
+
     match (kind, decision) {
-        (Kind::User, Decision::Delete) => theirs(&user::is_owned_kind),
-        (Kind::User, Decision::Put(made)) => {
-            let before = catalog
+        (Kind::User, Decision::Delete) => owned(&user::is_owned_kind),
+        (Kind::User, Decision::Put(resource)) => {
+            let previous = catalog
                 .get(kind, name)
-                .map(|before| User::from_resource(before));
-            let password = before.and_then(|before| before.password);
-            if password.is_some() && password != User::from_resource(made).password {
-                theirs(&|kind| kind == Kind::Session)
+                .map(|previous| User::from_resource(previous));
+            let password = previous.and_then(|previous| previous.password);
+            if password.is_some() && password != User::from_resource(resource).password {
+                owned(&|kind| kind == Kind::Session)
             } else {
                 Vec::new()
             }
         },
-        (Kind::Session, Decision::Put(made)) if catalog.get(kind, name).is_none() => {
-            let user = Session::from_resource(made).map(|session| session.user);
-            let ended = user.map(|user| session::sessions_to_evict(catalog, &user, now));
-            let ended = ended.into_iter().flatten();
-            ended.map(|name| (Kind::Session, name)).collect()
+        (Kind::Session, Decision::Put(resource)) if catalog.get(kind, name).is_none() => {
+            let user = Session::from_resource(resource).map(|session| session.user);
+            let evicted = user.map(|user| session::sessions_to_evict(catalog, &user, now));
+            let evicted = evicted.into_iter().flatten();
+            evicted.map(|name| (Kind::Session, name)).collect()
         },
         _ => Vec::new(),
     }

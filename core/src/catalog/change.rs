@@ -54,7 +54,9 @@ impl RevisionMatch {
     fn includes(&self, revision: Option<u64>) -> bool {
         match self {
             Self::Any => revision.is_some(),
-            Self::OneOf(revisions) => revision.is_some_and(|one| revisions.contains(&one)),
+            Self::OneOf(revisions) => {
+                revision.is_some_and(|revision| revisions.contains(&revision))
+            },
         }
     }
 }
@@ -146,80 +148,89 @@ fn propose(
     revision: u64,
     now: Timestamp,
 ) -> Result<Decision, ChangeError> {
-    let (kind, name) = (change.kind, &change.name);
+    let kind = change.kind;
+    let name = &change.name;
     let current = catalog.get(kind, name);
     let not_found = || ChangeError::NotFound(kind, name.clone());
+
     if conflicts_with_existing(catalog, change) {
         return Err(ChangeError::Exists(kind, name.clone()));
     }
-    let is_gone = current.is_none() && change.conditions.matches.is_none();
-    if is_gone && matches!(change.verb, Verb::Merge(_) | Verb::Delete | Verb::Revise(_)) {
+    let is_missing = current.is_none() && change.conditions.matches.is_none();
+    if is_missing && matches!(change.verb, Verb::Merge(_) | Verb::Delete | Verb::Revise(_)) {
         return Err(not_found());
     }
-    check_conditions(&change.conditions, current.map(|one| one.revision))?;
-    let before = current.map(|current| user_spec_of(kind, current));
-    let (mut wanted, said) = match &change.verb {
+    check_conditions(
+        &change.conditions,
+        current.map(|resource| resource.revision),
+    )?;
+
+    let old_spec = current.map(|current| user_spec_of(kind, current));
+    let (mut new_spec, supplied) = match &change.verb {
         Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => {
-            let said = read(spec)?;
-            let mut wanted = apply_merge_patch(&JsonObject::default(), &said);
-            configurations::spec::preserve_constants(kind, &said, &mut wanted);
-            (wanted, said)
+            let supplied = read(spec)?;
+            let mut new_spec = apply_merge_patch(&JsonObject::default(), &supplied);
+            configurations::spec::preserve_constants(kind, &supplied, &mut new_spec);
+            (new_spec, supplied)
         },
         Verb::Merge(patch) => {
-            let said = read(patch)?;
-            let wanted = apply_merge_patch(before.as_ref().ok_or_else(not_found)?, &said);
-            (wanted, said)
+            let supplied = read(patch)?;
+            let new_spec = apply_merge_patch(old_spec.as_ref().ok_or_else(not_found)?, &supplied);
+            (new_spec, supplied)
         },
         Verb::Delete => return check_deletion(catalog, change, now).map(|()| Decision::Delete),
-        Verb::Steer(steer) => {
-            let wanted =
-                rollouts::spec::apply_control(catalog, (kind, name), &change.by, steer, now)?;
-            return decide_store(catalog, change, wanted, (revision, now));
+        Verb::Steer(control) => {
+            let new_spec =
+                rollouts::spec::apply_control(catalog, (kind, name), &change.by, control, now)?;
+            return decide_store(catalog, change, new_spec, (revision, now));
         },
         Verb::Mirror(spec) => {
-            let wanted = parse_mirrored(change, spec)?;
-            return decide_store(catalog, change, wanted, (revision, now));
+            let new_spec = parse_mirrored(change, spec)?;
+            return decide_store(catalog, change, new_spec, (revision, now));
         },
-        Verb::Revise(how) => {
+        Verb::Revise(operation) => {
             let current = current.ok_or_else(not_found)?;
-            let wanted = revise_policy(catalog, change, current, (how, now))?;
-            return decide_store(catalog, change, wanted, (revision, now));
+            let new_spec = revise_policy(catalog, change, current, (operation, now))?;
+            return decide_store(catalog, change, new_spec, (revision, now));
         },
     };
-    secret::preserve(kind, before.as_ref(), &said, &mut wanted);
-    configurations::spec::preserve_versions(kind, before.as_ref(), &said, &mut wanted)?;
-    template_versions::preserve(kind, before.as_ref(), &said, &mut wanted);
-    rollouts::spec::preserve_action(kind, &said, &mut wanted);
-    let mut wanted = complete_spec(catalog, change, before.as_ref(), wanted, now)?;
-    status::attach(catalog, change, &mut wanted, (revision, now))?;
-    decide_store(catalog, change, wanted, (revision, now))
+
+    secret::preserve(kind, old_spec.as_ref(), &supplied, &mut new_spec);
+    configurations::spec::preserve_versions(kind, old_spec.as_ref(), &supplied, &mut new_spec)?;
+    template_versions::preserve(kind, old_spec.as_ref(), &supplied, &mut new_spec);
+    rollouts::spec::preserve_action(kind, &supplied, &mut new_spec);
+
+    let mut new_spec = complete_spec(catalog, change, old_spec.as_ref(), new_spec, now)?;
+    status::attach(catalog, change, &mut new_spec, (revision, now))?;
+    decide_store(catalog, change, new_spec, (revision, now))
 }
 
 /// Validates a spec, and applies the rules of its kind that depend on the stored resource.
 fn complete_spec(
     catalog: &Catalog,
     change: &Change,
-    before: Option<&JsonObject>,
-    mut wanted: JsonObject,
+    old_spec: Option<&JsonObject>,
+    mut new_spec: JsonObject,
     now: Timestamp,
 ) -> Result<JsonObject, ChangeError> {
     let kind = change.kind;
     let name = &change.name;
     let current = catalog.get(kind, name);
 
-    check(catalog, kind, name, &wanted)?;
+    check(catalog, kind, name, &new_spec)?;
     if kind == Kind::Policy {
-        wanted = versions::replace_default(current.map(AsRef::as_ref), wanted, now);
+        new_spec = versions::replace_default(current.map(AsRef::as_ref), new_spec, now);
     } else if kind == Kind::Group {
-        groups::spec::preserve_restriction(catalog, name, &mut wanted);
+        groups::spec::preserve_restriction(catalog, name, &mut new_spec);
     } else if kind == Kind::Configuration {
-        configurations::spec::check_schema(before, &wanted).map_err(ChangeError::Invalid)?;
+        configurations::spec::check_schema(old_spec, &new_spec).map_err(ChangeError::Invalid)?;
     }
-    Ok(wanted)
+    Ok(new_spec)
 }
 
 fn conflicts_with_existing(catalog: &Catalog, change: &Change) -> bool {
-    let (kind, name) = (change.kind, &change.name);
+    let kind = change.kind;
+    let name = &change.name;
     match &change.verb {
         Verb::Create(_) => catalog.get_stored(kind, name).is_some(),
         Verb::Found(_) => catalog.get(kind, name).is_some() || has_initial_resource(catalog, kind),
@@ -237,30 +248,33 @@ fn check(
     catalog: &Catalog,
     kind: Kind,
     name: &Name,
-    wanted: &JsonObject,
+    new_spec: &JsonObject,
 ) -> Result<(), ChangeError> {
-    let uses = kind.check(name, wanted).map_err(ChangeError::Invalid)?;
+    let references = kind.check(name, new_spec).map_err(ChangeError::Invalid)?;
     let stored = catalog.get(kind, name).map(AsRef::as_ref);
-    dependents::check_queries(kind, stored, wanted).map_err(ChangeError::Invalid)?;
-    crate::provisioning::computed_policy::check(kind, stored, wanted)
+    dependents::check_queries(kind, stored, new_spec).map_err(ChangeError::Invalid)?;
+    crate::provisioning::computed_policy::check(kind, stored, new_spec)
         .map_err(ChangeError::Invalid)?;
-    check_dependencies(catalog, kind, &uses)?;
-    check_dependents(catalog, kind, name, wanted)?;
-    alerts::rule_spec::check_rule_references(catalog, kind, wanted)
+
+    check_dependencies(catalog, kind, &references)?;
+    check_dependents(catalog, kind, name, new_spec)?;
+    alerts::rule_spec::check_rule_references(catalog, kind, new_spec)
         .map_err(ChangeError::Invalid)?;
     if kind == Kind::Group {
-        groups::spec::check_parent(catalog, name, wanted).map_err(ChangeError::Invalid)?;
+        groups::spec::check_parent(catalog, name, new_spec).map_err(ChangeError::Invalid)?;
     }
     Ok(())
 }
 
 /// Parses a spec from another cluster and checks that this release supports it.
 fn parse_mirrored(change: &Change, spec: &str) -> Result<JsonObject, ChangeError> {
-    let wanted = read(spec)?;
-    let mut said = wanted.clone();
-    said.remove(resource::STATUS_FIELD);
-    let checked = change.kind.check(&change.name, &said);
-    checked.map(|_uses| wanted).map_err(ChangeError::Invalid)
+    let new_spec = read(spec)?;
+    let mut user_spec = new_spec.clone();
+    user_spec.remove(resource::STATUS_FIELD);
+    let checked = change.kind.check(&change.name, &user_spec);
+    checked
+        .map(|_references| new_spec)
+        .map_err(ChangeError::Invalid)
 }
 
 /// Returns the user-written part of a spec, without status or version history.
@@ -278,33 +292,36 @@ fn revise_policy(
     catalog: &Catalog,
     change: &Change,
     current: &Resource,
-    (how, now): (&PolicyOperation, Timestamp),
+    (operation, now): (&PolicyOperation, Timestamp),
 ) -> Result<JsonObject, ChangeError> {
-    let (kind, name) = (change.kind, &change.name);
+    let kind = change.kind;
+    let name = &change.name;
     if kind != Kind::Policy {
         let detail = format!("a {kind} has no versions");
         return Err(ChangeError::Invalid(InvalidField::new("/spec", detail)));
     }
-    let wanted = versions::apply_operation(name, current, how, now)?;
-    check_dependents(catalog, kind, name, &versions::document(&wanted))?;
-    Ok(wanted)
+    let new_spec = versions::apply_operation(name, current, operation, now)?;
+    check_dependents(catalog, kind, name, &versions::document(&new_spec))?;
+    Ok(new_spec)
 }
 
 /// Decides to store `wanted`, unless it is unchanged or exceeds a limit.
 fn decide_store(
     catalog: &Catalog,
     change: &Change,
-    wanted: JsonObject,
+    new_spec: JsonObject,
     (revision, now): (u64, Timestamp),
 ) -> Result<Decision, ChangeError> {
-    let (kind, name) = (change.kind, &change.name);
+    let kind = change.kind;
+    let name = &change.name;
     let mut spec = String::new();
-    json::write_value(&mut spec, &Json::Object(wanted));
+    json::write_value(&mut spec, &Json::Object(new_spec));
     if let Some(current) = catalog.get(kind, name)
         && current.spec == spec
     {
         return Ok(Decision::Keep(current.revision));
     }
+
     let resource = Resource {
         spec,
         revision,
@@ -321,16 +338,22 @@ fn decide_store(
 /// Returns whether the kind already has its initial resource. External CAs do not count, because
 /// they can be added before the cluster creates its own.
 fn has_initial_resource(catalog: &Catalog, kind: Kind) -> bool {
-    let signs = |one: &Resource| CaSpec::from_resource(one).is_some_and(|one| one.signs_for_all());
-    let mut all = catalog.list(kind, None);
-    all.any(|(_, one)| kind != Kind::Authority || signs(one))
+    let signs_for_all = |resource: &Resource| {
+        CaSpec::from_resource(resource).is_some_and(|resource| resource.signs_for_all())
+    };
+    let mut resources = catalog.list(kind, None);
+    resources.any(|(_, resource)| kind != Kind::Authority || signs_for_all(resource))
 }
 
 fn check_conditions(conditions: &Conditions, current: Option<u64>) -> Result<(), ChangeError> {
     let Conditions { matches, differs } = conditions;
-    let holds = matches.as_ref().is_none_or(|tags| tags.includes(current))
-        && !differs.as_ref().is_some_and(|tags| tags.includes(current));
-    if holds {
+    let is_met = matches
+        .as_ref()
+        .is_none_or(|revisions| revisions.includes(current))
+        && !differs
+            .as_ref()
+            .is_some_and(|revisions| revisions.includes(current));
+    if is_met {
         Ok(())
     } else {
         Err(ChangeError::Condition { current })
@@ -344,13 +367,14 @@ fn read(spec: &str) -> Result<JsonObject, ChangeError> {
 
 /// A built-in resource returns when the resource that replaced it is deleted, so no dependent loses it.
 fn check_deletion(catalog: &Catalog, change: &Change, now: Timestamp) -> Result<(), ChangeError> {
-    let (kind, name) = (change.kind, &change.name);
-    if built_in::for_kind(kind).is_some_and(|all| all.contains_key(name)) {
-        let why = "the resource is built in and cannot be deleted: set `disabled: true` in its spec to disable it";
-        let made = catalog.get_stored(kind, name);
-        return made
+    let kind = change.kind;
+    let name = &change.name;
+    if built_in::for_kind(kind).is_some_and(|built_ins| built_ins.contains_key(name)) {
+        let reason = "the resource is built in and cannot be deleted: set `disabled: true` in its spec to disable it";
+        let stored = catalog.get_stored(kind, name);
+        return stored
             .map(drop)
-            .ok_or_else(|| ChangeError::State(why.to_owned()));
+            .ok_or_else(|| ChangeError::State(reason.to_owned()));
     }
     dependents::check(catalog, change, now)
 }
@@ -360,25 +384,25 @@ fn check_deletion(catalog: &Catalog, change: &Change, now: Timestamp) -> Result<
 fn check_dependencies(
     catalog: &Catalog,
     kind: Kind,
-    uses: &[ResourceRef],
+    references: &[ResourceRef],
 ) -> Result<(), ChangeError> {
-    for used in uses {
+    for reference in references {
         let invalid =
-            |detail| ChangeError::Invalid(InvalidField::new(used.pointer.clone(), detail));
-        let Some(found) = catalog.get(used.kind, &used.name) else {
-            let detail = format!("there is no {} `{}`", used.kind, used.name);
+            |detail| ChangeError::Invalid(InvalidField::new(reference.pointer.clone(), detail));
+        let Some(resource) = catalog.get(reference.kind, &reference.name) else {
+            let detail = format!("there is no {} `{}`", reference.kind, reference.name);
             return Err(invalid(detail));
         };
-        if used.kind == Kind::Policy && kind == Kind::Role {
-            policy::spec::check_for(Subject::App, &user_spec_of(used.kind, found)).map_err(
-                |fault| {
+
+        if reference.kind == Kind::Policy && kind == Kind::Role {
+            policy::spec::check_for(Subject::App, &user_spec_of(reference.kind, resource))
+                .map_err(|error| {
                     let detail = format!(
                         "the policy `{}` is not valid for apps: {}",
-                        used.name, fault.detail
+                        reference.name, error.detail
                     );
                     invalid(detail)
-                },
-            )?;
+                })?;
         }
     }
     Ok(())
@@ -390,16 +414,20 @@ fn check_dependents(
     catalog: &Catalog,
     kind: Kind,
     name: &Name,
-    wanted: &JsonObject,
+    new_spec: &JsonObject,
 ) -> Result<(), ChangeError> {
-    let mut users = catalog
+    let mut dependents = catalog
         .required_by(kind, name)
         .take_while(|_| kind == Kind::Policy);
-    match users.find(|(kind, _)| *kind == Kind::Role) {
-        Some((user, whose)) => policy::spec::check_for(Subject::App, wanted).map_err(|fault| {
-            let detail = format!("{}; the {user} `{whose}` uses it for apps", fault.detail);
-            ChangeError::Invalid(InvalidField::new(fault.pointer, detail))
-        }),
+    match dependents.find(|(kind, _)| *kind == Kind::Role) {
+        Some((dependent_kind, dependent_name)) => policy::spec::check_for(Subject::App, new_spec)
+            .map_err(|error| {
+                let detail = format!(
+                    "{}; the {dependent_kind} `{dependent_name}` uses it for apps",
+                    error.detail
+                );
+                ChangeError::Invalid(InvalidField::new(error.pointer, detail))
+            }),
         None => Ok(()),
     }
 }

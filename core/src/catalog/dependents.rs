@@ -84,7 +84,7 @@ const REFERENCES: [(Kind, &str, Target); 25] = [
 impl Target {
     fn can_be(self, kind: Kind) -> bool {
         match self {
-            Self::Named(own) => own == kind,
+            Self::Named(target_kind) => target_kind == kind,
             Self::Stream => matches!(kind, Kind::Stream | Kind::Profile),
             Self::Query => query_field(kind).is_some(),
         }
@@ -98,8 +98,9 @@ impl Target {
             Self::Named(_) | Self::Stream => text == name.as_str(),
             Self::Query => {
                 let query = Query::parse_stored(text).ok();
-                let asked = query.zip(query_field(kind));
-                asked.is_some_and(|(query, field)| query.selects_value(&field, name.as_str()))
+                let query_and_field = query.zip(query_field(kind));
+                query_and_field
+                    .is_some_and(|(query, field)| query.selects_value(&field, name.as_str()))
             },
         }
     }
@@ -113,21 +114,21 @@ fn query_field(kind: Kind) -> Option<Field> {
     ];
     fields
         .into_iter()
-        .find_map(|(own, field)| (own == kind).then_some(field))
+        .find_map(|(field_kind, field)| (field_kind == kind).then_some(field))
 }
 
 /// Whether a text at a path passes a test.
-fn any_text(value: &Json, path: &str, passes: &mut dyn FnMut(&str) -> bool) -> bool {
+fn any_text(value: &Json, path: &str, predicate: &mut dyn FnMut(&str) -> bool) -> bool {
     let (first, rest) = path.split_once('.').unwrap_or((path, ""));
     match value {
-        Json::Array(items) => items.iter().any(|item| any_text(item, path, passes)),
+        Json::Array(items) => items.iter().any(|item| any_text(item, path, predicate)),
         Json::Object(fields) => fields.iter().any(|(field, value)| {
-            (first == "*" || first == field.as_ref()) && any_text(value, rest, passes)
+            (first == "*" || first == field.as_ref()) && any_text(value, rest, predicate)
         }),
-        Json::Text(text) if path.is_empty() => passes(text),
+        Json::Text(text) if path.is_empty() => predicate(text),
         // The document of a template can be a JSON string.
         Json::Text(text) => {
-            members(text).is_ok_and(|inner| any_text(&Json::Object(inner), path, passes))
+            members(text).is_ok_and(|inner| any_text(&Json::Object(inner), path, predicate))
         },
         Json::Null | Json::Bool(_) | Json::Number(_) => false,
     }
@@ -137,10 +138,14 @@ impl Catalog {
     /// The resources that refer to this one, by name or inside a query. Finished rollouts and expired silences do not count. Nor
     /// do the tokens and sessions of a user, which are deleted with the user.
     pub fn dependents(&self, kind: Kind, name: &Name, now: Timestamp) -> BTreeSet<(Kind, Name)> {
-        let users = self.required_by(kind, name);
-        let users = users.filter(|(other, _)| kind != Kind::User || !user::is_owned_kind(*other));
-        let mut found: BTreeSet<_> = users.map(|(kind, name)| (kind, name.clone())).collect();
-        for (of, path, target) in REFERENCES {
+        let required_by = self.required_by(kind, name);
+        let required_by =
+            required_by.filter(|(other, _)| kind != Kind::User || !user::is_owned_kind(*other));
+        let mut dependents: BTreeSet<_> = required_by
+            .map(|(kind, name)| (kind, name.clone()))
+            .collect();
+
+        for (source_kind, path, target) in REFERENCES {
             if !target.can_be(kind) {
                 continue;
             }
@@ -149,21 +154,22 @@ impl Catalog {
                 Target::Query => path.rsplit('.').next().unwrap_or(path),
                 Target::Named(_) | Target::Stream => name.as_str(),
             };
-            let referring = self.list(of, None).filter(|(other, resource)| {
+            let referring = self.list(source_kind, None).filter(|(other, resource)| {
                 resource.spec.contains(hint)
                     && any_text(&Json::Object(resource.fields()), path, &mut |text| {
                         target.refers_to(text, kind, name)
                     })
-                    && !self.has_ended(of, other, resource, now)
+                    && !self.has_ended(source_kind, other, resource, now)
             });
-            found.extend(referring.map(|(other, _)| (of, other.clone())));
+            dependents.extend(referring.map(|(other, _)| (source_kind, other.clone())));
         }
+
         if kind == Kind::Artifact {
             let rollouts = self.rollouts_using(name).into_iter();
-            found.extend(rollouts.map(|rollout| (Kind::Rollout, rollout.name)));
+            dependents.extend(rollouts.map(|rollout| (Kind::Rollout, rollout.name)));
         }
-        found.remove(&(kind, name.clone()));
-        found
+        dependents.remove(&(kind, name.clone()));
+        dependents
     }
 
     /// The resources with a query that excludes the devices of a site. `NOT polygon:…` does so
@@ -173,17 +179,18 @@ impl Catalog {
             self.selector(text)
                 .is_ok_and(|query| query.has_polygon() && query.negates_site(site.as_str()))
         };
-        let mut found = BTreeSet::new();
+
+        let mut resources = BTreeSet::new();
         for (kind, path, target) in REFERENCES {
             if matches!(target, Target::Query) {
                 let excluding = self.list(kind, None).filter(|(name, resource)| {
                     any_text(&Json::Object(resource.fields()), path, &mut excludes_site)
                         && !self.has_ended(kind, name, resource, now)
                 });
-                found.extend(excluding.map(|(name, _)| (kind, name.clone())));
+                resources.extend(excluding.map(|(name, _)| (kind, name.clone())));
             }
         }
-        found
+        resources
     }
 
     fn has_ended(&self, kind: Kind, name: &Name, resource: &Resource, now: Timestamp) -> bool {
@@ -194,7 +201,7 @@ impl Catalog {
         kind == Kind::Rollout
             && self
                 .rollout(name)
-                .is_some_and(|one| one.status.state.has_ended())
+                .is_some_and(|rollout| rollout.status.state.has_ended())
     }
 }
 
@@ -202,19 +209,20 @@ impl Catalog {
 pub(super) fn check_queries(
     kind: Kind,
     stored: Option<&Resource>,
-    wanted: &JsonObject,
+    new_spec: &JsonObject,
 ) -> Result<(), InvalidField> {
     for (_, path, _) in REFERENCES
         .iter()
-        .filter(|(of, _, target)| *of == kind && matches!(target, Target::Query))
+        .filter(|(source_kind, _, target)| *source_kind == kind && matches!(target, Target::Query))
     {
         let is_stored = |text: &str| {
             stored.is_some_and(|stored| {
                 any_text(&Json::Object(stored.fields()), path, &mut |old| old == text)
             })
         };
+
         let mut error = None;
-        any_text(&Json::Object(wanted.clone()), path, &mut |text| {
+        any_text(&Json::Object(new_spec.clone()), path, &mut |text| {
             error = Query::parse(text).err().filter(|_| !is_stored(text));
             error.is_some()
         });
@@ -233,20 +241,22 @@ pub(super) fn check(catalog: &Catalog, change: &Change, now: Timestamp) -> Resul
     if change.conditions.is_forced() {
         return Ok(());
     }
+
     let mut dependents = catalog.dependents(change.kind, &change.name, now);
     if change.by == mirror::CLOUD_AUTHOR {
         // The cloud has already checked its own resources.
         dependents.retain(|(kind, name)| {
             catalog
                 .get(*kind, name)
-                .is_some_and(|one| one.changed_by != mirror::CLOUD_AUTHOR)
+                .is_some_and(|resource| resource.changed_by != mirror::CLOUD_AUTHOR)
         });
     }
+
     match dependents.len() {
         0 => Ok(()),
-        all => Err(ChangeError::InUse {
+        total => Err(ChangeError::InUse {
             by: dependents.into_iter().take(DEPENDENTS_MAX).collect(),
-            all,
+            all: total,
         }),
     }
 }

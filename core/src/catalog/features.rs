@@ -34,6 +34,7 @@ fn depends_on_shared_filter(value: &Value) -> bool {
         return text.contains(SHARED_FILTER)
             && Policy::parse(&text.replace(SHARED_FILTER, "topic/$share/")).is_err();
     }
+
     match value {
         Value::Object(fields) => fields.values().any(depends_on_shared_filter),
         Value::Array(items) => items.iter().any(depends_on_shared_filter),
@@ -101,6 +102,7 @@ impl Change {
                 "{feature} needs release 0.4 on every node, without `cluster.hold_release`; `umbel ctl node list` shows which to upgrade"
             )));
         }
+
         match self.needs_0_3() {
             Some(feature) if oldest < Release::V0_3 => Err(ChangeError::State(format!(
                 "`{feature}` needs release 0.3 on every node; `umbel ctl node list` shows which to upgrade"
@@ -114,6 +116,7 @@ impl Change {
         if matches!(self.kind, Kind::Authorizer | Kind::Rule | Kind::Artifact) {
             return Some(self.kind.singular());
         }
+
         let text = match &self.verb {
             Verb::Create(text)
             | Verb::Replace(text)
@@ -126,12 +129,14 @@ impl Change {
         if self.kind == Kind::Setting && self.name.as_str() == HOLD_SETTING {
             return Some(HOLD_SETTING);
         }
+
         // Release 0.2 knows this one certificate variable.
         let text = text.replace("${iot:Certificate.Subject.CommonName}", "");
         let applies = |kind: Option<Kind>| kind.is_none_or(|kind| kind == self.kind);
-        let mut all = SINCE_0_3.into_iter();
-        let (_, word) = all.find(|(kind, word)| applies(*kind) && text.contains(word))?;
-        word.trim_start_matches('"').split('"').next()
+        let mut features = SINCE_0_3.into_iter();
+        let (_, keyword) =
+            features.find(|(kind, keyword)| applies(*kind) && text.contains(keyword))?;
+        keyword.trim_start_matches('"').split('"').next()
     }
 }
 
@@ -276,8 +281,8 @@ mod tests {
         ] {
             for verb in [Verb::Create, Verb::Replace, Verb::Merge, Verb::Mirror] {
                 let change = change(kind, verb(format!(r#"{{"{field}":"x"}}"#)));
-                let why = change.check_release(Release::V0_2).unwrap_err().to_string();
-                assert!(why.contains(field), "{why}");
+                let error = change.check_release(Release::V0_2).unwrap_err().to_string();
+                assert!(error.contains(field), "{error}");
                 assert!(change.check_release(Release::V0_3).is_ok(), "{field}");
             }
         }

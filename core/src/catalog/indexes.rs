@@ -34,9 +34,10 @@ fn dependencies_of(kind: Kind, name: &Name, resource: &Resource) -> Vec<Key> {
     if kind.dependency_kinds().is_empty() {
         return Vec::new();
     }
-    let uses = kind.check(name, &resource.fields()).unwrap_or_default();
-    uses.into_iter()
-        .map(|used| (used.kind, used.name))
+    let references = kind.check(name, &resource.fields()).unwrap_or_default();
+    references
+        .into_iter()
+        .map(|reference| (reference.kind, reference.name))
         .collect()
 }
 
@@ -45,8 +46,8 @@ impl Catalog {
     pub fn put(&mut self, kind: Kind, name: &Name, resource: Option<Resource>) {
         let resource = resource.map(Arc::new);
         let entries = self.kinds.entry(kind).or_default();
-        if let Some(before) = entries.set(name, resource.clone()) {
-            self.index((kind, name), &before, false);
+        if let Some(previous) = entries.set(name, resource.clone()) {
+            self.index((kind, name), &previous, false);
         }
         if let Some(resource) = resource {
             self.index((kind, name), &resource, true);
@@ -55,24 +56,26 @@ impl Catalog {
 
     /// Adds a resource to the counters and indexes, or removes it from them.
     fn index(&mut self, (kind, name): (Kind, &Name), resource: &Arc<Resource>, is_added: bool) {
-        let count = |counter: &mut usize, by: usize| {
+        let adjust = |counter: &mut usize, amount: usize| {
             *counter = if is_added {
-                *counter + by
+                *counter + amount
             } else {
-                *counter - by
+                *counter - amount
             };
         };
-        count(&mut self.resources, 1);
-        count(&mut self.bytes, resource_bytes(name, resource));
-        count(&mut self.attaching, attaches(kind, resource).into());
-        for used in dependencies_of(kind, name, resource) {
-            let pair = (used, Some((kind, name.clone())));
+        adjust(&mut self.resources, 1);
+        adjust(&mut self.bytes, resource_bytes(name, resource));
+        adjust(&mut self.attaching, attaches(kind, resource).into());
+
+        for dependency in dependencies_of(kind, name, resource) {
+            let pair = (dependency, Some((kind, name.clone())));
             self.needed_by.set(&pair, is_added.then_some(()));
         }
+
         if kind == Kind::Group {
             let group = Group::from_resource(resource);
             let has_policies = !group.policies.is_empty();
-            count(&mut self.groups_with_policies, has_policies.into());
+            adjust(&mut self.groups_with_policies, has_policies.into());
             if let Some(parent) = &group.parent {
                 let pair = (parent.clone(), Some(name.clone()));
                 self.children.set(&pair, is_added.then_some(()));
@@ -81,8 +84,8 @@ impl Catalog {
             self.dynamic_groups
                 .set(name, is_dynamic.then(|| Arc::clone(resource)));
         } else if kind == Kind::Configuration {
-            let reach = is_added.then(|| configurations::spec::scope_of(&resource.fields()));
-            self.reaches.set(name, reach);
+            let scope = is_added.then(|| configurations::spec::scope_of(&resource.fields()));
+            self.reaches.set(name, scope);
         }
     }
 }

@@ -50,7 +50,7 @@ impl Kind {
         ];
         LIMITS
             .into_iter()
-            .find_map(|(kind, most)| (kind == self).then_some(most))
+            .find_map(|(kind, limit)| (kind == self).then_some(limit))
     }
 
     /// Validates a spec without a catalog, so its references are not checked.

@@ -35,31 +35,34 @@ pub(super) fn check(
         let max = SPEC_BYTES_MAX;
         return Err(ChangeError::TooLarge { bytes, max });
     }
-    let before = catalog.get_stored(kind, name);
+
+    let existing = catalog.get_stored(kind, name);
     check_artifact(catalog, kind, name, resource)?;
-    if before.is_none()
+    if existing.is_none()
         && kind == Kind::Token
         && let Some(token) = Token::from_resource(resource)
         && token::count(catalog, &token.user) >= token::PER_USER_MAX
     {
         return Err(full("tokens per user", token::PER_USER_MAX));
     }
-    if let (None, Some(most)) = (before, kind.max_count())
-        && catalog.list(kind, None).count() >= most
+
+    if let (None, Some(limit)) = (existing, kind.max_count())
+        && catalog.list(kind, None).count() >= limit
     {
-        return Err(full(kind.plural(), most));
+        return Err(full(kind.plural(), limit));
     }
-    if before.is_none() && kind == Kind::Sink && catalog.is_at_sink_limit() {
+    if existing.is_none() && kind == Kind::Sink && catalog.is_at_sink_limit() {
         return Err(full("sinks", crate::quota::SINKS_MAX));
     }
     let streams = || catalog.list(Kind::Stream, None).count();
-    if before.is_none() && kind == Kind::Stream && streams() >= streams::spec::STREAMS_MAX {
+    if existing.is_none() && kind == Kind::Stream && streams() >= streams::spec::STREAMS_MAX {
         return Err(full("streams", streams::spec::STREAMS_MAX));
     }
+
     let has_query =
         |group: &Resource| kind == Kind::Group && Group::from_resource(group).query.is_some();
     if has_query(resource)
-        && !before.is_some_and(|before| has_query(before))
+        && !existing.is_some_and(|existing| has_query(existing))
         && catalog.groups_with_query().count() >= groups::spec::DYNAMIC_GROUPS_MAX
     {
         return Err(full(
@@ -67,6 +70,7 @@ pub(super) fn check(
             groups::spec::DYNAMIC_GROUPS_MAX,
         ));
     }
+
     check_totals(catalog, kind, name, resource)
 }
 
@@ -84,12 +88,13 @@ fn check_totals(
     } else {
         (RESOURCES_MAX, BYTES_MAX)
     };
-    let before = catalog.get_stored(kind, name);
-    if before.is_none() && catalog.len() >= resources_max {
+
+    let existing = catalog.get_stored(kind, name);
+    if existing.is_none() && catalog.len() >= resources_max {
         return Err(full("resources", resources_max));
     }
 
-    let freed = before.map_or(0, |before| resource_bytes(name, before));
+    let freed = existing.map_or(0, |existing| resource_bytes(name, existing));
     let bytes = catalog.bytes() - freed + resource_bytes(name, resource);
     // Shrinking a resource is always allowed.
     if bytes > bytes_max && bytes > catalog.bytes() {
@@ -98,9 +103,9 @@ fn check_totals(
     Ok(())
 }
 
-fn full(what: &'static str, max: usize) -> ChangeError {
+fn full(limit_name: &'static str, max: usize) -> ChangeError {
     ChangeError::Full {
-        what: what.into(),
+        what: limit_name.into(),
         max,
     }
 }

@@ -49,10 +49,10 @@ pub fn applies_to_site(site: &str, (kind, name): (Kind, &Name), resource: &Resou
         name.as_str() == site
     } else if kind == Kind::Configuration {
         Configuration::from_resource(resource)
-            .is_some_and(|one| one.site.is_none_or(|only| only == site))
+            .is_some_and(|candidate| candidate.site.is_none_or(|target_site| target_site == site))
     } else {
         // Built-in resources have revision 0 and already exist at the site.
-        resource.revision > 0 && kinds().any(|one| one == kind)
+        resource.revision > 0 && kinds().any(|candidate| candidate == kind)
     }
 }
 
@@ -65,9 +65,9 @@ pub fn spec(kind: Kind, resource: &Resource) -> String {
     if kind != Kind::Stream {
         return resource.spec.clone();
     }
-    let mut members = resource.fields();
-    members.remove("sinks");
-    Json::Object(members).to_text()
+    let mut fields = resource.fields();
+    fields.remove("sinks");
+    Json::Object(fields).to_text()
 }
 
 /// Hashes the mirrored part of a spec, so that both sides can compare it.
@@ -81,12 +81,13 @@ pub fn change((kind, name): (Kind, Name), spec: String, current: Option<&Resourc
     let sinks = sinks.and_then(|current| current.fields().remove("sinks"));
     let verb = match (sinks, crate::json::members(&spec)) {
         _ if kind == Kind::Policy => Verb::Replace(spec),
-        (Some(sinks), Ok(mut members)) => {
-            members.insert("sinks", sinks);
-            Verb::Mirror(Json::Object(members).to_text())
+        (Some(sinks), Ok(mut fields)) => {
+            fields.insert("sinks", sinks);
+            Verb::Mirror(Json::Object(fields).to_text())
         },
         _ => Verb::Mirror(spec),
     };
+
     Change {
         kind,
         name,
@@ -97,7 +98,7 @@ pub fn change((kind, name): (Kind, Name), spec: String, current: Option<&Resourc
 }
 
 pub fn strip_status(spec: &str) -> String {
-    let mut members = crate::json::members(spec).unwrap_or_default();
-    members.remove(STATUS_FIELD);
-    Json::Object(members).to_text()
+    let mut fields = crate::json::members(spec).unwrap_or_default();
+    fields.remove(STATUS_FIELD);
+    Json::Object(fields).to_text()
 }

@@ -16,9 +16,9 @@ pub use crate::resource::is_plaintext;
 
 /// Encrypts strings so that they decrypt only with the same context.
 pub trait Cipher {
-    fn encrypt(&self, context: &str, plain: &str) -> Option<String>;
+    fn encrypt(&self, context: &str, plaintext: &str) -> Option<String>;
     /// Returns `None` if the key or the context differs.
-    fn decrypt(&self, context: &str, sealed: &str) -> Option<String>;
+    fn decrypt(&self, context: &str, ciphertext: &str) -> Option<String>;
 }
 
 impl Kind {
@@ -41,55 +41,61 @@ pub fn encrypt_secrets(
     current: Option<&Resource>,
     cipher: &dyn Cipher,
 ) -> Result<Change, ChangeError> {
-    let (kind, name) = (change.kind, &change.name);
-    let before = current.map(Resource::fields).unwrap_or_default();
+    let kind = change.kind;
+    let name = &change.name;
+    let old_spec = current.map(Resource::fields).unwrap_or_default();
     let empty = JsonObject::default();
     let (spec, base) = match &mut change.verb {
         Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => (spec, &empty),
-        Verb::Merge(spec) => (spec, &before),
+        Verb::Merge(spec) => (spec, &old_spec),
         Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => return Ok(change),
     };
+
     // Later validation rejects a spec that is not an object.
     let Ok(mut supplied) = members(spec) else {
         return Ok(change);
     };
-    let wanted = apply_merge_patch(base, &supplied);
-    let stored = |member: &str| {
-        let sealed = before.get(member)?.as_str()?;
-        cipher.decrypt(&context(kind, name, member, &before), sealed)
+    let new_spec = apply_merge_patch(base, &supplied);
+
+    let stored_secret = |field: &str| {
+        let ciphertext = old_spec.get(field)?.as_str()?;
+        cipher.decrypt(&context(kind, name, field, &old_spec), ciphertext)
     };
-    let moved = kind.destination_fields().into_iter().find(|member| {
-        if kind.secret_fields().contains(member) {
-            let is_another = |plain| stored(member).as_deref() != Some(plain);
-            let goes = supplied.get(member) == Some(&Json::Null) && before.get(member).is_some();
-            goes || supplied_secret(&supplied, member).is_some_and(is_another)
+    let changed_destination = kind.destination_fields().into_iter().find(|field| {
+        if kind.secret_fields().contains(field) {
+            let is_different = |plaintext| stored_secret(field).as_deref() != Some(plaintext);
+            let is_removed =
+                supplied.get(field) == Some(&Json::Null) && old_spec.get(field).is_some();
+            is_removed || supplied_secret(&supplied, field).is_some_and(is_different)
         } else {
-            before.get(member) != wanted.get(member)
+            old_spec.get(field) != new_spec.get(field)
         }
     });
-    for member in kind.secret_fields() {
-        let is_taken_away = supplied.get(member) == Some(&Json::Null);
-        let next = match (supplied_secret(&supplied, member), moved) {
+
+    for field in kind.secret_fields() {
+        let is_removed = supplied.get(field) == Some(&Json::Null);
+        let value = match (supplied_secret(&supplied, field), changed_destination) {
             (Some(text), _) if !is_plaintext(text) => {
                 let detail = "must be the plaintext secret, not an encrypted one";
-                return Err(invalid(member, detail));
+                return Err(invalid(field, detail));
             },
-            (Some(plain), None) if stored(member).as_deref() == Some(plain) => {
+            (Some(plaintext), None) if stored_secret(field).as_deref() == Some(plaintext) => {
                 REDACTED_SECRET.to_owned()
             },
-            (Some(plain), _) => cipher
-                .encrypt(&context(kind, name, member, &wanted), plain)
-                .ok_or_else(|| invalid(member, "cannot be encrypted"))?,
-            (None, Some(moved)) if before.get(member).is_some() && !is_taken_away => {
+            (Some(plaintext), _) => cipher
+                .encrypt(&context(kind, name, field, &new_spec), plaintext)
+                .ok_or_else(|| invalid(field, "cannot be encrypted"))?,
+            (None, Some(changed_destination)) if old_spec.get(field).is_some() && !is_removed => {
                 let detail = format!(
-                    "`{moved}` changes, and a stored secret is never sent to a new destination: set `{member}` again, or set it to `null` to remove it"
+                    "`{changed_destination}` changes, and a stored secret is never sent to a new destination: set `{field}` again, or set it to `null` to remove it"
                 );
-                return Err(invalid(member, detail));
+                return Err(invalid(field, detail));
             },
             (None, _) => continue,
         };
-        supplied.insert(member, Json::Text(next.into()));
+        supplied.insert(field, Json::Text(value.into()));
     }
+
     *spec = Json::Object(supplied).to_text();
     Ok(change)
 }
@@ -101,13 +107,14 @@ pub fn decrypt_secrets(
     cipher: &dyn Cipher,
 ) -> Result<Resource, &'static str> {
     let mut spec = resource.fields();
-    for member in kind.secret_fields() {
-        let Some(sealed) = spec.get(member).and_then(Json::as_str) else {
+    for field in kind.secret_fields() {
+        let Some(ciphertext) = spec.get(field).and_then(Json::as_str) else {
             continue;
         };
-        let plain = cipher.decrypt(&context(kind, name, member, &spec), sealed);
-        spec.insert(member, Json::Text(plain.ok_or(*member)?.into()));
+        let plaintext = cipher.decrypt(&context(kind, name, field, &spec), ciphertext);
+        spec.insert(field, Json::Text(plaintext.ok_or(*field)?.into()));
     }
+
     Ok(Resource {
         spec: Json::Object(spec).to_text(),
         ..resource.clone()
@@ -115,26 +122,27 @@ pub fn decrypt_secrets(
 }
 
 /// Returns the secret that a change supplies, if any.
-fn supplied_secret<'a>(said: &'a JsonObject, member: &str) -> Option<&'a str> {
-    said.get(member)?
+fn supplied_secret<'a>(supplied: &'a JsonObject, field: &str) -> Option<&'a str> {
+    supplied
+        .get(field)?
         .as_str()
         .filter(|text| *text != REDACTED_SECRET)
 }
 
 /// Builds the context that a ciphertext is bound to. It is part of the storage format, so only
 /// fields that are set count, which lets later releases add fields.
-fn context(kind: Kind, name: &Name, member: &str, spec: &JsonObject) -> String {
+fn context(kind: Kind, name: &Name, field: &str, spec: &JsonObject) -> String {
     let mut destination = JsonObject::default();
-    let open = kind.destination_fields().into_iter();
-    for member in open.filter(|member| !kind.secret_fields().contains(member)) {
-        if let Some(value) = spec.get(member) {
-            destination.insert(member, value.clone());
+    let fields = kind.destination_fields().into_iter();
+    for field in fields.filter(|field| !kind.secret_fields().contains(field)) {
+        if let Some(value) = spec.get(field) {
+            destination.insert(field, value.clone());
         }
     }
     let destination = Json::Object(destination).to_text();
-    format!("{kind}/{name}/{member} {destination}")
+    format!("{kind}/{name}/{field} {destination}")
 }
 
-fn invalid(member: &str, detail: impl Into<String>) -> ChangeError {
-    ChangeError::Invalid(InvalidField::new(format!("/spec/{member}"), detail))
+fn invalid(field: &str, detail: impl Into<String>) -> ChangeError {
+    ChangeError::Invalid(InvalidField::new(format!("/spec/{field}"), detail))
 }

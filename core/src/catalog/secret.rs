@@ -50,19 +50,18 @@ impl Kind {
         if self.secret_fields().is_empty() && !self.has_status() {
             return spec.into();
         }
+
         // An unparsable spec is displayed as empty.
-        let mut members = members(spec).unwrap_or_default();
-        members.remove(STATUS_FIELD);
+        let mut fields = members(spec).unwrap_or_default();
+        fields.remove(STATUS_FIELD);
         for secret in self.secret_fields() {
-            if members
-                .get(secret)
-                .is_some_and(|value| *value != Json::Null)
-            {
-                members.insert(secret, Json::Text(REDACTED_SECRET.into()));
+            if fields.get(secret).is_some_and(|value| *value != Json::Null) {
+                fields.insert(secret, Json::Text(REDACTED_SECRET.into()));
             }
         }
+
         let mut text = String::new();
-        write_value(&mut text, &Json::Object(members));
+        write_value(&mut text, &Json::Object(fields));
         text.into()
     }
 }
@@ -71,11 +70,11 @@ impl Kind {
 pub(super) fn preserve(
     kind: Kind,
     current: Option<&JsonObject>,
-    said: &JsonObject,
-    wanted: &mut JsonObject,
+    supplied: &JsonObject,
+    new_spec: &mut JsonObject,
 ) {
     for secret in kind.secret_fields() {
-        let is_kept = match said.get(secret) {
+        let is_kept = match supplied.get(secret) {
             None => true,
             Some(value) => value.as_str() == Some(REDACTED_SECRET),
         };
@@ -83,8 +82,8 @@ pub(super) fn preserve(
             continue;
         }
         match current.and_then(|current| current.get(secret)) {
-            Some(value) => wanted.insert(secret, value.clone()),
-            None => drop(wanted.remove(secret)),
+            Some(value) => new_spec.insert(secret, value.clone()),
+            None => drop(new_spec.remove(secret)),
         }
     }
 }

@@ -21,23 +21,28 @@ impl Kind {
 pub(super) fn attach(
     catalog: &Catalog,
     change: &Change,
-    wanted: &mut JsonObject,
+    new_spec: &mut JsonObject,
     (revision, now): (u64, Timestamp),
 ) -> Result<(), ChangeError> {
     if change.kind == Kind::Rollout {
-        let status =
-            rollouts::spec::status(catalog, (&change.name, &change.by), wanted, (revision, now))?;
-        wanted.insert(STATUS_FIELD, status);
+        let status = rollouts::spec::status(
+            catalog,
+            (&change.name, &change.by),
+            new_spec,
+            (revision, now),
+        )?;
+        new_spec.insert(STATUS_FIELD, status);
     } else if change.kind == Kind::Sink {
         let current = catalog.get(change.kind, &change.name);
-        let created = current.map_or(revision, |current| Sink::creation_revision(current));
-        wanted.insert(STATUS_FIELD, created.into());
+        let creation_revision =
+            current.map_or(revision, |current| Sink::creation_revision(current));
+        new_spec.insert(STATUS_FIELD, creation_revision.into());
     } else if change.kind == Kind::Configuration {
         let current = catalog.get(change.kind, &change.name);
         if let Some(status) =
-            configurations::spec::status(current.map(AsRef::as_ref), wanted, revision)
+            configurations::spec::status(current.map(AsRef::as_ref), new_spec, revision)
         {
-            wanted.insert(STATUS_FIELD, status);
+            new_spec.insert(STATUS_FIELD, status);
         }
     }
     Ok(())

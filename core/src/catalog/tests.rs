@@ -89,23 +89,25 @@ fn a_resource_is_created_replaced_merged_and_deleted() {
 #[test]
 fn preconditions_check_the_revision() {
     let mut world = Fixture::default();
-    let mut wish = change(Kind::Group, "doors", Verb::Replace("{}".to_owned()));
-    wish.conditions.matches = Some(RevisionMatch::Any);
+    let mut request = change(Kind::Group, "doors", Verb::Replace("{}".to_owned()));
+    request.conditions.matches = Some(RevisionMatch::Any);
     let absent = Err(ChangeError::Condition { current: None });
-    assert_eq!(world.decide(&wish), absent);
-    wish.verb = Verb::Delete;
-    assert_eq!(world.decide(&wish), absent, "not merely \"not found\"");
+    assert_eq!(world.decide(&request), absent);
+    request.verb = Verb::Delete;
+    assert_eq!(world.decide(&request), absent, "not merely \"not found\"");
+
     world.put(Kind::Group, "doors", "{}").unwrap();
-    wish.verb = Verb::Replace(r#"{"description":"all"}"#.to_owned());
-    wish.conditions.matches = Some(RevisionMatch::OneOf(vec![7, 1]));
-    world.decide(&wish).unwrap();
-    let late = Err(ChangeError::Condition { current: Some(2) });
-    assert_eq!(world.decide(&wish), late);
-    wish.conditions = Conditions {
+    request.verb = Verb::Replace(r#"{"description":"all"}"#.to_owned());
+    request.conditions.matches = Some(RevisionMatch::OneOf(vec![7, 1]));
+    world.decide(&request).unwrap();
+    let stale = Err(ChangeError::Condition { current: Some(2) });
+    assert_eq!(world.decide(&request), stale);
+
+    request.conditions = Conditions {
         matches: None,
         differs: Some(RevisionMatch::Any),
     };
-    assert_eq!(world.decide(&wish), late);
+    assert_eq!(world.decide(&request), stale);
 }
 
 #[test]

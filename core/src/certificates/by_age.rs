@@ -16,22 +16,27 @@ pub struct AgePageRequest {
 
 impl AgePageRequest {
     /// Merges more certificates into a page, keeping it sorted and within the limit.
-    pub fn merge(&self, page: &mut Vec<Certificate>, more: impl IntoIterator<Item = Certificate>) {
+    pub fn merge(
+        &self,
+        page: &mut Vec<Certificate>,
+        candidates: impl IntoIterator<Item = Certificate>,
+    ) {
         type Key = (Timestamp, CertificateId);
-        let key = |one: &Certificate| (one.made_at, one.id);
-        let order = |one: Key, other: Key| {
+        let key = |item: &Certificate| (item.made_at, item.id);
+        let order = |item: Key, other: Key| {
             if self.is_ascending {
-                one.cmp(&other)
+                item.cmp(&other)
             } else {
-                other.cmp(&one)
+                other.cmp(&item)
             }
         };
-        let follows = |one: &Certificate| {
+        let is_after_cursor = |item: &Certificate| {
             self.after
-                .is_none_or(|after| order(after, key(one)).is_lt())
+                .is_none_or(|after| order(after, key(item)).is_lt())
         };
-        page.extend(more.into_iter().filter(follows));
-        page.sort_by(|one, other| order(key(one), key(other)));
+
+        page.extend(candidates.into_iter().filter(is_after_cursor));
+        page.sort_by(|item, other| order(key(item), key(other)));
         page.truncate(self.limit.into());
     }
 }

@@ -31,6 +31,7 @@ pub fn proven_common_name<'a>(common_name: &'a str, device: Option<&DeviceId>) -
             .strip_prefix(KEY_PREFIX)
             .is_some_and(|key| key.len() == KEY_DIGITS)
     });
+
     match parts {
         Some((requested, _)) if device.is_some_and(|device| device.as_str() == requested) => {
             requested

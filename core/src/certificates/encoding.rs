@@ -45,6 +45,7 @@ impl Serialize for Certificate {
                 Cow::Borrowed(&self.other_devices),
             )
         };
+
         Encoded(self, tail).serialize(serializer)
     }
 }

@@ -54,20 +54,20 @@ impl Certificate {
     /// Returns the warning level if expiry will soon lock the device out. Applies only in the last
     /// third of the lifetime, because devices renew after two thirds.
     pub fn expiry_window(&self, now: Timestamp) -> Option<ExpiryWindow> {
-        let lets_in = self.status == Status::Active && self.device.is_some();
-        if !lets_in || self.not_after <= now {
+        let is_in_use = self.status == Status::Active && self.device.is_some();
+        if !is_in_use || self.not_after <= now {
             return None;
         }
-        let left = self.not_after.since(now);
-        let is_late = left <= self.not_after.since(self.not_before) / 3;
-        let mut all = ExpiryWindow::ALL.into_iter().rev();
-        all.find(|within| is_late && left <= DAY * within.days())
+        let remaining = self.not_after.since(now);
+        let is_late = remaining <= self.not_after.since(self.not_before) / 3;
+        let mut windows = ExpiryWindow::ALL.into_iter().rev();
+        windows.find(|window| is_late && remaining <= DAY * window.days())
     }
 
     /// Returns the warning to send, unless it was already sent.
     pub fn warning(&self, now: Timestamp) -> Option<ExpiryWindow> {
-        let within = self.expiry_window(now);
-        within.filter(|_| within > self.warned)
+        let window = self.expiry_window(now);
+        window.filter(|_| window > self.warned)
     }
 }
 
@@ -76,7 +76,7 @@ impl Certificate {
 pub fn expiring_event(
     device: &DeviceId,
     id: &CertificateId,
-    ends_at: Timestamp,
+    expires_at: Timestamp,
     now: Timestamp,
 ) -> Message {
     let mut body = r#"{"thingName":"#.to_owned();
@@ -86,8 +86,9 @@ pub fn expiring_event(
     body.push_str(r#","eventType":"expiring","certificateId":"#);
     write_string(&mut body, &id.to_string());
     body.push_str(r#","expiresAt":"#);
-    write_display(&mut body, ends_at.millis());
+    write_display(&mut body, expires_at.millis());
     body.push('}');
+
     let topic = format!("$aws/events/certificates/expiring/{device}");
     Message::from_cluster(topic, body.into(), Qos::AtLeastOnce, now)
 }

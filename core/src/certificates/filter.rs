@@ -27,12 +27,12 @@ pub struct Filter {
 
 impl Filter {
     pub fn matches(&self, certificate: &Certificate) -> bool {
-        let end = certificate.not_after;
+        let expires_at = certificate.not_after;
         (self.statuses.is_empty() || self.statuses.contains(&certificate.status))
             && (self.issuer.is_none() || self.issuer == certificate.issuer)
             && (self.device.as_ref()).is_none_or(|device| certificate.is_attached_to(device))
-            && self.ends_from.is_none_or(|from| end >= from)
-            && self.ends_before.is_none_or(|before| end < before)
+            && self.ends_from.is_none_or(|from| expires_at >= from)
+            && self.ends_before.is_none_or(|before| expires_at < before)
             && (self.policy.as_ref()).is_none_or(|policy| certificate.policies.contains(policy))
     }
 }

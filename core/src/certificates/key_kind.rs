@@ -36,9 +36,9 @@ impl FromStr for KeyKind {
     type Err = KeyKindError;
 
     fn from_str(text: &str) -> Result<Self, KeyKindError> {
-        let mut all = Self::ALL.into_iter();
-        let same = all.find(|kind| kind.as_str().eq_ignore_ascii_case(text));
-        same.ok_or(KeyKindError)
+        let mut kinds = Self::ALL.into_iter();
+        let matching = kinds.find(|kind| kind.as_str().eq_ignore_ascii_case(text));
+        matching.ok_or(KeyKindError)
     }
 }
 

@@ -23,27 +23,28 @@ impl Certificate {
     /// Returns whether a pending certificate has waited too long for activation. Manually
     /// registered ones wait until they expire.
     pub fn has_activation_timed_out(&self, now: Timestamp) -> bool {
-        let most = match self.origin.as_str() {
+        let timeout = match self.origin.as_str() {
             ORIGIN_CLAIM => CLAIM_ACTIVATION_TIMEOUT,
             ORIGIN_FIRST_CONNECT => JIT_ACTIVATION_TIMEOUT,
             _ => return false,
         };
-        self.status == Status::PendingActivation && self.made_at + most <= now
+        self.status == Status::PendingActivation && self.made_at + timeout <= now
     }
 }
 
 /// Builds the AWS-compatible event for a newly registered certificate.
 pub fn registered_event(
     certificate: &Certificate,
-    authority: CertificateId,
+    ca_id: CertificateId,
     address: IpAddr,
     now: Timestamp,
 ) -> Message {
-    let authority = authority.to_string();
+    let ca_id = ca_id.to_string();
+
     let mut body = r#"{"certificateId":"#.to_owned();
     write_string(&mut body, &certificate.id.to_string());
     body.push_str(r#","caCertificateId":"#);
-    write_string(&mut body, &authority);
+    write_string(&mut body, &ca_id);
     body.push_str(r#","timestamp":"#);
     write_display(&mut body, now.millis());
     body.push_str(r#","certificateStatus":"#);
@@ -54,7 +55,8 @@ pub fn registered_event(
     body.push_str(r#","sourceIp":"#);
     write_string(&mut body, &address.to_canonical().to_string());
     body.push('}');
-    let topic = format!("$aws/events/certificates/registered/{authority}");
+
+    let topic = format!("$aws/events/certificates/registered/{ca_id}");
     Message::from_cluster(topic, body.into(), Qos::AtLeastOnce, now)
 }
 

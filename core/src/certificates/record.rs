@@ -112,32 +112,34 @@ pub enum CertificateUpdate {
 /// response.
 pub fn decide_update(
     current: Option<&Certificate>,
-    mut wanted: Certificate,
-    expect: CertificatePrecondition,
+    mut updated: Certificate,
+    precondition: CertificatePrecondition,
     now: Timestamp,
 ) -> Result<CertificateUpdate, CertificateConflict> {
-    wanted.normalize_attachments();
-    wanted.check()?;
-    let wanted = Certificate {
+    updated.normalize_attachments();
+    updated.check()?;
+    let updated = Certificate {
         revision: current.map_or(1, |current| current.revision + 1),
         made_at: current.map_or(now, |current| current.made_at),
-        last_used: current.map_or(wanted.last_used, |current| current.last_used),
+        last_used: current.map_or(updated.last_used, |current| current.last_used),
         warned: current.and_then(|current| current.warned),
         changed_at: now,
-        ..wanted
+        ..updated
     };
+
     if let Some(current) = current {
-        let same = Certificate {
+        let candidate = Certificate {
             revision: current.revision,
             changed_at: current.changed_at,
-            ..wanted.clone()
+            ..updated.clone()
         };
-        if same == *current {
-            return Ok(CertificateUpdate::Unchanged(Box::new(same)));
+        if candidate == *current {
+            return Ok(CertificateUpdate::Unchanged(Box::new(candidate)));
         }
     }
+
     let revision = current.map(|current| current.revision);
-    let is_expected = match expect {
+    let is_expected = match precondition {
         CertificatePrecondition::Anything => true,
         CertificatePrecondition::Nothing => revision.is_none(),
         CertificatePrecondition::Revision(expected) => revision == Some(expected),
@@ -145,13 +147,14 @@ pub fn decide_update(
     if !is_expected {
         return Err(CertificateConflict::Revision { revision });
     }
+
     if let Some(from) = current.map(|current| current.status)
-        && !from.may_become(wanted.status)
+        && !from.may_become(updated.status)
     {
-        let to = wanted.status;
+        let to = updated.status;
         return Err(CertificateConflict::Status { from, to });
     }
-    Ok(CertificateUpdate::Changed(Box::new(wanted)))
+    Ok(CertificateUpdate::Changed(Box::new(updated)))
 }
 
 impl Certificate {
@@ -212,13 +215,14 @@ impl Certificate {
     }
 
     fn check(&self) -> Result<(), CertificateConflict> {
-        let too_large = |what: &'static str| Err(CertificateConflict::TooLarge(what.into()));
+        let too_large = |reason: &'static str| Err(CertificateConflict::TooLarge(reason.into()));
         if self.pem.len() > PEM_BYTES_MAX {
             return too_large("its PEM text can have at most 4 KiB");
         }
         if self.policies.len() > POLICIES_MAX {
             return too_large("at most 10 policies can be attached to it");
         }
+
         let inline_bytes: usize = self
             .inline_policies
             .values()
@@ -230,6 +234,7 @@ impl Certificate {
         if self.devices().count() > DEVICES_MAX {
             return too_large("it can be attached to at most 100 devices");
         }
+
         let texts = [&self.serial, &self.common_name, &self.origin];
         if texts.iter().any(|text| text.len() > TEXT_BYTES_MAX) {
             return too_large("its names can have at most 256 bytes");

@@ -91,10 +91,10 @@ impl fmt::Display for RevocationReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Certificate => f.write_str("the certificate is revoked or inactive"),
-            Self::Device(made_before) => write!(
+            Self::Device(issued_before) => write!(
                 f,
                 "certificates of this device that were issued before {} are revoked",
-                made_before.rfc3339()
+                issued_before.rfc3339()
             ),
         }
     }
@@ -136,39 +136,43 @@ impl Revocations {
     /// Returns the updates to store for `order`, or none if it changes nothing. Expired updates are
     /// pruned oldest first, and replaying the rest must give the same state. A reinstatement
     /// therefore lives as long as the revocation that it undoes.
-    pub fn updates_to_store(&self, order: RevocationUpdate) -> Vec<RevocationUpdate> {
-        match order {
+    pub fn updates_to_store(&self, update: RevocationUpdate) -> Vec<RevocationUpdate> {
+        match update {
             RevocationUpdate::Refuse { id, until } => {
-                let known = self.certificates.get(&id);
-                let is_known = known.is_some_and(|known| *known >= ceil_seconds(until));
-                if is_known { Vec::new() } else { vec![order] }
+                let existing = self.certificates.get(&id);
+                let is_stored = existing.is_some_and(|existing| *existing >= ceil_seconds(until));
+                if is_stored { Vec::new() } else { vec![update] }
             },
             RevocationUpdate::Admit { id, .. } => {
                 let until = self
                     .certificates
                     .get(&id)
                     .map(|until| timestamp_from_seconds(*until));
-                let admitted = until.map(|until| RevocationUpdate::Admit { id, until });
-                admitted.into_iter().collect()
+                let admission = until.map(|until| RevocationUpdate::Admit { id, until });
+                admission.into_iter().collect()
             },
             RevocationUpdate::AdmitDevice { device, .. } => {
                 let until = self.devices.get(&device).map(|ban| ban.until);
-                let admitted = until.map(|until| RevocationUpdate::AdmitDevice { device, until });
-                admitted.into_iter().collect()
+                let admission = until.map(|until| RevocationUpdate::AdmitDevice { device, until });
+                admission.into_iter().collect()
             },
             RevocationUpdate::RefuseDevice {
                 ref device,
-                made_before,
+                made_before: issued_before,
                 until,
             } => {
-                let ban = Ban { made_before, until };
+                let ban = Ban {
+                    made_before: issued_before,
+                    until,
+                };
                 match self.devices.get(device) {
-                    Some(known) if *known == ban => Vec::new(),
-                    Some(known) => {
-                        let (device, until) = (device.clone(), known.until);
-                        vec![RevocationUpdate::AdmitDevice { device, until }, order]
+                    Some(existing) if *existing == ban => Vec::new(),
+                    Some(existing) => {
+                        let device = device.clone();
+                        let until = existing.until;
+                        vec![RevocationUpdate::AdmitDevice { device, until }, update]
                     },
-                    None => vec![order],
+                    None => vec![update],
                 }
             },
         }
@@ -183,25 +187,31 @@ impl Revocations {
         Some(self.recent.range(first..).cloned().collect())
     }
 
-    pub fn apply(&mut self, order: RevocationUpdate) {
+    pub fn apply(&mut self, update: RevocationUpdate) {
         if self.recent.len() >= RECENT_MAX {
             self.recent.pop_front();
         }
-        self.recent.push_back(order.clone());
+        self.recent.push_back(update.clone());
         self.applied += 1;
 
-        match order {
+        match update {
             RevocationUpdate::Refuse { id, until } => {
-                let known = self.certificates.entry(id).or_default();
-                *known = (*known).max(ceil_seconds(until));
+                let expiry = self.certificates.entry(id).or_default();
+                *expiry = (*expiry).max(ceil_seconds(until));
             },
             RevocationUpdate::Admit { id, .. } => drop(self.certificates.remove(&id)),
             RevocationUpdate::RefuseDevice {
                 device,
-                made_before,
+                made_before: issued_before,
                 until,
             } => {
-                self.devices.insert(device, Ban { made_before, until });
+                self.devices.insert(
+                    device,
+                    Ban {
+                        made_before: issued_before,
+                        until,
+                    },
+                );
             },
             RevocationUpdate::AdmitDevice { device, .. } => {
                 self.devices.remove(&device);
@@ -227,16 +237,16 @@ impl Revocations {
     /// Returns the reason to reject a certificate, if any.
     pub fn rejection_reason(
         &self,
-        shown: PresentedCertificate<'_>,
+        presented: PresentedCertificate<'_>,
         now: Timestamp,
     ) -> Option<RevocationReason> {
-        if self.contains(&shown.id) {
+        if self.contains(&presented.id) {
             return Some(RevocationReason::Certificate);
         }
-        let ban = self.devices.get(shown.device)?;
+        let ban = self.devices.get(presented.device)?;
         // Undo the backdating to get the issuance time, and compare whole seconds.
-        let made_at = shown.not_before + BACKDATE_MAX;
-        let is_old = made_at.seconds() < ban.made_before.seconds();
+        let issued_at = presented.not_before + BACKDATE_MAX;
+        let is_old = issued_at.seconds() < ban.made_before.seconds();
         (is_old && now < ban.until).then_some(RevocationReason::Device(ban.made_before))
     }
 

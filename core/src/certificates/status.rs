@@ -61,9 +61,9 @@ impl FromStr for Status {
         if text.eq_ignore_ascii_case("register_inactive") {
             return Ok(Self::Inactive);
         }
-        let mut all = Self::ALL.into_iter();
-        let same = all.find(|status| status.as_str().eq_ignore_ascii_case(text));
-        same.ok_or(StatusError)
+        let mut statuses = Self::ALL.into_iter();
+        let matching = statuses.find(|status| status.as_str().eq_ignore_ascii_case(text));
+        matching.ok_or(StatusError)
     }
 }
 

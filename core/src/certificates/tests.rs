@@ -135,59 +135,66 @@ fn a_rejected_update_explains_the_conflict() {
 fn last_used_is_hourly_and_monotonic() {
     let minute = Duration::from_mins(1);
     let hour = floor_to_hour(NOW);
-    let mut known = certificate(Status::Active);
-    let mut noted = Vec::new();
+    let mut stored = certificate(Status::Active);
+    let mut recorded = Vec::new();
     for minutes in [0, 1, 59, 60, 61, 30, 200] {
-        if let Some(next) = known.with_last_used(hour + minutes * minute) {
-            noted.push(minutes);
-            known = next;
+        if let Some(next) = stored.with_last_used(hour + minutes * minute) {
+            recorded.push(minutes);
+            stored = next;
         }
     }
-    assert_eq!(noted, [0, 60, 200]);
-    assert_eq!(known.last_used, Some(hour + 180 * minute));
-    let said = Certificate {
+    assert_eq!(recorded, [0, 60, 200]);
+    assert_eq!(stored.last_used, Some(hour + 180 * minute));
+
+    let update = Certificate {
         last_used: None,
         status: Status::Inactive,
-        ..known.clone()
+        ..stored.clone()
     };
-    let Ok(CertificateUpdate::Changed(kept)) =
-        decide_update(Some(&known), said, CertificatePrecondition::Anything, NOW)
-    else {
+    let Ok(CertificateUpdate::Changed(updated)) = decide_update(
+        Some(&stored),
+        update,
+        CertificatePrecondition::Anything,
+        NOW,
+    ) else {
         panic!("expected a changed record");
     };
     assert_eq!(
-        kept.last_used, known.last_used,
+        updated.last_used, stored.last_used,
         "an update preserves `last_used`"
     );
 }
 
 #[test]
 fn expiry_warnings_are_sent_at_thirty_and_seven_days() {
-    let told = |known: &Certificate| {
-        let mut known = known.clone();
-        let (mut told, begin) = (Vec::new(), known.not_before);
+    let warnings = |record: &Certificate| {
+        let mut record = record.clone();
+        let (mut warnings, start) = (Vec::new(), record.not_before);
         for day in 0..400 {
-            if let Some(within) = known.warning(begin + day * DAY) {
-                told.push((day, within));
-                known.warned = Some(within);
+            if let Some(window) = record.warning(start + day * DAY) {
+                warnings.push((day, window));
+                record.warned = Some(window);
             }
         }
-        told
+        warnings
     };
+
     let year = certificate(Status::Active);
     assert_eq!(
-        told(&year),
+        warnings(&year),
         [(335, ExpiryWindow::Month), (358, ExpiryWindow::Week)]
     );
+
     // A device does not renew before two thirds of the lifetime.
     let short = Certificate {
         not_after: year.not_before + 60 * DAY,
         ..year.clone()
     };
     assert_eq!(
-        told(&short),
+        warnings(&short),
         [(40, ExpiryWindow::Month), (53, ExpiryWindow::Week)]
     );
+
     for silent in [
         certificate(Status::Inactive),
         Certificate {
@@ -195,13 +202,14 @@ fn expiry_warnings_are_sent_at_thirty_and_seven_days() {
             ..year.clone()
         },
     ] {
-        assert_eq!(told(&silent), []);
+        assert_eq!(warnings(&silent), []);
     }
     assert_eq!(
         year.expiry_window(year.not_after),
         None,
         "the certificate has expired"
     );
+
     let event = expiring_event(&device(1), &id(1), NOW, NOW);
     assert_eq!(event.topic, "$aws/events/certificates/expiring/cam-1");
     let body: serde_json::Value = serde_json::from_slice(&event.payload).unwrap();
@@ -266,36 +274,38 @@ fn every_condition_of_a_filter_has_to_hold() {
 #[test]
 fn a_device_ban_rejects_old_certificates_and_accepts_new_ones() {
     let stolen = device(1);
-    let mut refused = Revocations::default();
-    refused.apply(RevocationUpdate::RefuseDevice {
+    let mut revocations = Revocations::default();
+    revocations.apply(RevocationUpdate::RefuseDevice {
         device: stolen.clone(),
         made_before: NOW,
         until: NOW + DAY,
     });
-    let why = |device: &DeviceId, made: Timestamp, now| {
+
+    let reason = |device: &DeviceId, issued_at: Timestamp, now| {
         // Backdated by an hour, as CAs do.
-        let not_before = Timestamp::from_millis(made.millis() - 3_600_000);
-        let shown = PresentedCertificate {
+        let not_before = Timestamp::from_millis(issued_at.millis() - 3_600_000);
+        let presented = PresentedCertificate {
             id: id(3),
             not_before,
             device,
         };
-        refused.rejection_reason(shown, now)
+        revocations.rejection_reason(presented, now)
     };
+
     let second = Duration::from_secs(1);
     let before = Timestamp::from_millis(NOW.millis() - 1000);
     assert_eq!(
-        why(&stolen, before, NOW),
+        reason(&stolen, before, NOW),
         Some(RevocationReason::Device(NOW))
     );
     assert_eq!(
-        why(&stolen, NOW, NOW),
+        reason(&stolen, NOW, NOW),
         None,
         "a certificate issued at the cutoff is valid"
     );
-    assert_eq!(why(&stolen, NOW + second, NOW + second), None);
-    assert_eq!(why(&stolen, before, NOW + DAY), None);
-    assert_eq!(why(&device(2), NOW, NOW), None);
+    assert_eq!(reason(&stolen, NOW + second, NOW + second), None);
+    assert_eq!(reason(&stolen, before, NOW + DAY), None);
+    assert_eq!(reason(&device(2), NOW, NOW), None);
 }
 
 #[test]

@@ -93,7 +93,8 @@ impl Author {
         let kind = record.map_or(Kind::Device, |record| record.kind);
         let author = match input {
             Input::Connect(connect) => Some(Self::client(client, connect.kind)),
-            Input::Disconnect(end) => (end.reason == DisconnectReason::ClientInitiated)
+            Input::Disconnect(disconnect) => (disconnect.reason
+                == DisconnectReason::ClientInitiated)
                 .then(|| Self::client(client, kind)),
             Input::Heartbeat(_) | Input::Announced(_) | Input::Heard { .. } => {
                 Some(Self::client(client, kind))
@@ -121,6 +122,7 @@ impl Author {
             | Input::ExpireShadow { .. }
             | Input::Failed { .. } => None,
         };
+
         author.unwrap_or_else(|| Self::new(AuthorKind::System, "umbel"))
     }
 

@@ -93,8 +93,8 @@ impl Cursor {
     }
 
     pub fn set(&mut self, shard: ShardId, position: Position) {
-        if let Some(known) = self.0.get_mut(usize::from(shard.0)) {
-            *known = position;
+        if let Some(slot) = self.0.get_mut(usize::from(shard.0)) {
+            *slot = position;
         }
     }
 

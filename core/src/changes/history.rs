@@ -96,6 +96,7 @@ impl History {
         if is_inherited && after.desired().is_none() {
             return None;
         }
+
         let is_deleted = before.version() > 0 && !before.exists();
         let hides_base = is_inherited && device.is_some();
         Some(Self {
@@ -134,10 +135,14 @@ impl History {
                 !covers(scope, client, Some(&device))
             })
         };
-        if let Some(visible) = self.entries.iter().position(is_outside) {
-            self.dropped += (self.entries.len() - visible) as u64;
-            self.base_version = self.entries.get(visible).map_or(0, |hidden| hidden.version);
-            self.entries.truncate(visible);
+
+        if let Some(visible_count) = self.entries.iter().position(is_outside) {
+            self.dropped += (self.entries.len() - visible_count) as u64;
+            self.base_version = self
+                .entries
+                .get(visible_count)
+                .map_or(0, |hidden| hidden.version);
+            self.entries.truncate(visible_count);
             self.hides_base = self
                 .entries
                 .back()
@@ -202,11 +207,14 @@ impl History {
 
     /// Merges two successive changes by the device, so that they do not evict another author's change.
     fn merge_device_entries(&mut self) -> Option<()> {
-        let is_own = |entry: &Entry| entry.edit.author.kind == AuthorKind::Device;
-        let protected = self.entries.iter().rposition(|entry| !is_own(entry))?;
+        let is_by_device = |entry: &Entry| entry.edit.author.kind == AuthorKind::Device;
+        let protected = self
+            .entries
+            .iter()
+            .rposition(|entry| !is_by_device(entry))?;
         let entries = self.entries.make_contiguous().get(..protected)?;
         let index = entries.windows(2).rposition(|pair| {
-            pair.iter().all(is_own)
+            pair.iter().all(is_by_device)
                 && pair
                     .last()
                     .is_some_and(|older| older.registration.is_none())
@@ -235,6 +243,7 @@ impl History {
             let Some(values) = entry.pending_values().and_then(parse_tree) else {
                 continue;
             };
+
             // `reported` comes first, because many devices clear each desired value that they report.
             let desired = shadow.desired().map(Section::tree);
             entry.progress = match shadow::delta(&values, shadow.reported().map(Section::tree)) {
@@ -258,6 +267,7 @@ impl History {
         let parse = |json: &str| members(json).unwrap_or_default();
         let mut desired = self.desired.as_deref().map(parse).unwrap_or_default();
         let mut revisions = Vec::with_capacity(self.entries.len() + 1);
+
         for entry in self.entries {
             let before = apply_merge_patch(&desired, &parse(&entry.undo));
             revisions.push(Revision {
@@ -322,19 +332,19 @@ pub fn changes_desired(before: &Shadow, after: &Shadow) -> bool {
 /// entry. Does not allocate.
 pub fn reaches_desired(before: &Shadow, after: &Shadow) -> bool {
     fn reaches(desired: &Object, before: Option<&Object>, after: &Object) -> bool {
-        desired.iter().any(|(name, wanted)| {
+        desired.iter().any(|(name, target)| {
             match (
-                wanted,
+                target,
                 before.and_then(|before| before.get(name)),
                 after.get(name),
             ) {
                 (_, _, None) => false,
-                (Node::Object(wanted), Some(Node::Object(old)), Some(Node::Object(new))) => {
-                    reaches(wanted, Some(old), new)
+                (Node::Object(target), Some(Node::Object(old)), Some(Node::Object(new))) => {
+                    reaches(target, Some(old), new)
                 },
                 (Node::Object(_), _, Some(Node::Object(_))) => true,
                 (_, old, Some(new)) => {
-                    wanted.same_value(new) && old.is_none_or(|old| !wanted.same_value(old))
+                    target.same_value(new) && old.is_none_or(|old| !target.same_value(old))
                 },
             }
         })

@@ -106,6 +106,7 @@ impl Change {
                 }),
                 RecordWrite::RemoveShadow { .. } | RecordWrite::DropSessionRows => None,
             };
+
             if let Some(change) = change {
                 needs_record = false;
                 visit(change);
@@ -128,14 +129,14 @@ impl Change {
 
 /// No reader of the log gets `metadata`, and each timestamp would take five bytes.
 fn without_timestamps(stored: &StoredShadow) -> StoredShadow {
-    let values = |section: &StoredSection| StoredSection {
+    let strip = |section: &StoredSection| StoredSection {
         state: section.state.clone(),
         stamps: Vec::new(),
     };
     StoredShadow {
         document: stored.document.as_ref().map(|document| StoredDocument {
-            desired: document.desired.as_ref().map(values),
-            reported: document.reported.as_ref().map(values),
+            desired: document.desired.as_ref().map(strip),
+            reported: document.reported.as_ref().map(strip),
         }),
         ..*stored
     }

@@ -47,6 +47,7 @@ impl ReadScope {
         let unedited = device.filter(|device| device.revision == record.device_revision);
         let client = &record.client;
         let created_at = record.device_created_at;
+
         let was_covered = |scope: &AccessScope, registration: &Registration| {
             let device = created_at.map(|at| DeviceRecord {
                 listed: registration.is_listed,
@@ -55,6 +56,7 @@ impl ReadScope {
             });
             covers(scope, client, device.as_ref())
         };
+
         // A reader of all shadows misses none of their changes, and needs no notice for them.
         let shadows = if self.shadows == AccessScope::Everything {
             &self.devices
@@ -86,6 +88,7 @@ impl ReadScope {
                 shows_device || shows_shadows || has_left
             },
         };
+
         record.messages = Vec::new();
         is_visible.then_some(record)
     }

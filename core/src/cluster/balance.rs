@@ -36,6 +36,7 @@ impl ConnectionCounts {
         {
             return 0;
         }
+
         self.0
             .values()
             .map(|count| count.saturating_sub(share))
@@ -44,20 +45,23 @@ impl ConnectionCounts {
 
     /// Plans a step that disconnects at most `rate` clients per second in the whole cluster.
     pub fn step(&self, rate: NonZeroU32) -> RebalanceStep {
-        let (share, mut surplus) = (self.share(), self.surplus());
+        let share = self.share();
+        let mut surplus = self.surplus();
         let mut budget = surplus.min(u64::from(rate.get()) * STEP_SECONDS_MAX);
         let mut step = RebalanceStep {
             duration: Duration::from_secs(budget) / rate.get(),
             ..RebalanceStep::default()
         };
+
         let deficit = |count: &u64| share.saturating_sub(*count);
         let deficit_max = self.0.values().map(deficit).max().unwrap_or_default();
+
         for (node, count) in &self.0 {
             let excess = count.saturating_sub(share);
             if excess > 0 && budget > 0 {
-                let part = (budget * excess).div_ceil(surplus);
-                step.disconnects.insert(*node, part);
-                budget -= part;
+                let disconnects = (budget * excess).div_ceil(surplus);
+                step.disconnects.insert(*node, disconnects);
+                budget -= disconnects;
                 surplus -= excess;
             } else if deficit(count) * 2 > deficit_max {
                 // Redirects are spread evenly, and would overfill a gateway that lacks only a few.

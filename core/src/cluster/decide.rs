@@ -29,10 +29,12 @@ pub fn decide(
             outcome: *outcome,
         });
     }
-    let made = map.identity.is_some();
-    if !made && !matches!(request.command, Command::Init(_)) {
+
+    let is_initialized = map.identity.is_some();
+    if !is_initialized && !matches!(request.command, Command::Init(_)) {
         return Err(ClusterCommandError::NotInitialised);
     }
+
     let mut counters = map.counters;
     let (mut rows, outcome) = match decide_with_counters(map, &request.command, now, &mut counters)?
     {
@@ -42,19 +44,21 @@ pub fn decide(
     if rows.is_empty() {
         return Ok(Decision { rows, outcome });
     }
-    let place = counters.next_request;
+
+    let index = counters.next_request;
     counters.next_request += 1;
     counters.revision += 1;
-    let remembered = CompletedRequest {
+    let completed = CompletedRequest {
         id: request.id,
         outcome,
     };
-    rows.push(Row::Request(place, Some(remembered)));
-    let forgotten = map
+    rows.push(Row::Request(index, Some(completed)));
+
+    let evicted = map
         .requests
         .keys()
-        .filter(|old| **old + RECENT_REQUESTS_MAX <= place);
-    rows.extend(forgotten.map(|old| Row::Request(*old, None)));
+        .filter(|old| **old + RECENT_REQUESTS_MAX <= index);
+    rows.extend(evicted.map(|old| Row::Request(*old, None)));
     rows.push(Row::Counters(counters));
     Ok(Decision { rows, outcome })
 }
@@ -76,8 +80,11 @@ fn decide_with_counters(
         Command::AdmitNamed { name, key, profile } => {
             names::admit(map, (name, *key), profile, now, counters)?
         },
-        Command::CreateToken { hash, lives } => {
-            let rows = join::create_token(map, *hash, *lives, now)?;
+        Command::CreateToken {
+            hash,
+            lives: validity,
+        } => {
+            let rows = join::create_token(map, *hash, *validity, now)?;
             (rows, Outcome::Done)
         },
         Command::RotateGossipKey { key } => {
@@ -131,7 +138,10 @@ fn decide_simple(
         ),
         Command::Drained { node } => drained(map, *node),
         Command::Remove { node, force } => remove(map, *node, *force, now),
-        Command::HandedOver { node, heir } => handed_over(map, *node, *heir, now),
+        Command::HandedOver {
+            node,
+            heir: successor,
+        } => handed_over(map, *node, *successor, now),
         Command::Assign {
             shard,
             replicas,
@@ -231,6 +241,7 @@ fn report(
     addresses.check()?;
     check_text("version", version)?;
     join::check_release(map, version)?;
+
     // Accept an address that the map lists for another node. Addresses assigned in startup order
     // can swap, and one node must report first. Peers are identified by their certificates.
     update_node(map, id, |node| {
@@ -275,6 +286,7 @@ pub(super) fn remove(
         .nodes
         .get(&id)
         .ok_or(ClusterCommandError::UnknownNode(id))?;
+
     let has_to_move = map.hands_over_data() || map.drains_in_place() && holds_replicas(map, id);
     match node.state {
         NodeState::Removed => return Ok(Vec::new()),
@@ -286,6 +298,7 @@ pub(super) fn remove(
         NodeState::Active | NodeState::Draining if force => check_can_leave(map, id, node)?,
         NodeState::Active | NodeState::Draining => return Err(state_error(id, node)),
     }
+
     let mut rows = mark_removed(map, id)?;
     if map.hands_over_data() && node.state != NodeState::Joining {
         rows.push(Row::Departure(
@@ -302,19 +315,28 @@ pub(super) fn remove(
 fn handed_over(
     map: &ClusterMap,
     id: NodeId,
-    heir: NodeId,
+    successor_id: NodeId,
     now: Timestamp,
 ) -> Result<Vec<Row>, ClusterCommandError> {
-    let (node, successor) = (member(map, id)?, member(map, heir)?);
+    let node = member(map, id)?;
+    let successor = member(map, successor_id)?;
     if node.state != NodeState::Leaving || holds_replicas(map, id) {
         return Err(state_error(id, node));
     }
     // An heir that is leaving may already have listed the data that it hands over.
     if !successor.is_active() {
-        return Err(state_error(heir, successor));
+        return Err(state_error(successor_id, successor));
     }
-    let (mut rows, heir) = (mark_removed(map, id)?, Some(heir));
-    rows.push(Row::Departure(id, Departure { at: now, heir }));
+
+    let mut rows = mark_removed(map, id)?;
+    let successor_id = Some(successor_id);
+    rows.push(Row::Departure(
+        id,
+        Departure {
+            at: now,
+            heir: successor_id,
+        },
+    ));
     Ok(rows)
 }
 
@@ -328,8 +350,8 @@ fn mark_removed(map: &ClusterMap, id: NodeId) -> Result<Vec<Row>, ClusterCommand
     let mut rows = update_node(map, id, |node| node.state = NodeState::Removed)?;
     // An admitted node that never started must not rejoin with its old token.
     let tokens = map.tokens.iter();
-    let spent = tokens.filter(|(_, token)| token.used.is_some_and(|used| used.node == id));
-    rows.extend(spent.map(|(hash, _)| Row::Token(*hash, None)));
+    let used_tokens = tokens.filter(|(_, token)| token.used.is_some_and(|used| used.node == id));
+    rows.extend(used_tokens.map(|(hash, _)| Row::Token(*hash, None)));
     Ok(rows)
 }
 
@@ -348,10 +370,10 @@ fn require_other_with_role(
     map: &ClusterMap,
     id: NodeId,
     role: &'static str,
-    has: fn(&Roles) -> bool,
+    has_role: fn(&Roles) -> bool,
 ) -> Result<(), ClusterCommandError> {
-    let mut rest = map.nodes.iter().filter(|(other, _)| **other != id);
-    if rest.any(|(_, node)| node.is_active() && has(&node.profile.roles)) {
+    let mut others = map.nodes.iter().filter(|(other, _)| **other != id);
+    if others.any(|(_, node)| node.is_active() && has_role(&node.profile.roles)) {
         Ok(())
     } else {
         Err(ClusterCommandError::LastNode {

@@ -91,22 +91,25 @@ impl Formation {
     /// Evaluates one round of probes. `None` stands for a seed that did not resolve, did not respond
     /// or did not prove the secret.
     pub fn step(&mut self, seeds: &[Option<SeedStatus>]) -> FormationStep {
-        let (mut clusters, mut candidates) = (BTreeSet::new(), BTreeMap::new());
+        let mut clusters = BTreeSet::new();
+        let mut candidates = BTreeMap::new();
         for status in seeds.iter().flatten() {
             match status {
-                SeedStatus::Member(authority) => drop(clusters.insert(*authority)),
+                SeedStatus::Member(ca_hash) => drop(clusters.insert(*ca_hash)),
                 SeedStatus::Empty(other) => drop(candidates.insert(other.instance, other)),
             }
         }
-        if let Some(authority) = clusters.pop_first() {
+
+        if let Some(ca_hash) = clusters.pop_first() {
             self.has_seen_cluster = true;
             self.me.vote = None;
             return if clusters.is_empty() {
-                FormationStep::Join(authority)
+                FormationStep::Join(ca_hash)
             } else {
                 FormationStep::Wait(WaitReason::SeveralClusters)
             };
         }
+
         candidates.remove(&self.me.instance);
         let others: Vec<&Candidate> = candidates.into_values().collect();
         let founder = match self.choose_founder(&others, seeds.contains(&None)) {
@@ -133,14 +136,18 @@ impl Formation {
         if has_unknown {
             return Err(WaitReason::SeedUnknown);
         }
+
         let mut names = BTreeSet::from([&self.me.name]);
-        if let Some(twin) = others.iter().find(|other| !names.insert(&other.name)) {
-            return Err(WaitReason::DuplicateName(twin.name.clone()));
+        if let Some(duplicate) = others.iter().find(|other| !names.insert(&other.name)) {
+            return Err(WaitReason::DuplicateName(duplicate.name.clone()));
         }
-        let found = names.len();
+        let count = names.len();
         match names.first() {
-            Some(lowest) if found == expected => Ok((*lowest).clone()),
-            _ => Err(WaitReason::Count { found, expected }),
+            Some(lowest) if count == expected => Ok((*lowest).clone()),
+            _ => Err(WaitReason::Count {
+                found: count,
+                expected,
+            }),
         }
     }
 }

@@ -34,16 +34,17 @@ impl ClusterMap {
     /// can decrypt.
     pub fn active_gossip_key(&self, now: Timestamp) -> Option<u32> {
         let mut newest_first = self.gossip_keys.iter().rev();
-        let ripe = newest_first.find(|(_, key)| key.age(now) >= KEY_PROPAGATION_DELAY);
-        ripe.or_else(|| self.gossip_keys.first_key_value())
+        let propagated = newest_first.find(|(_, key)| key.age(now) >= KEY_PROPAGATION_DELAY);
+        propagated
+            .or_else(|| self.gossip_keys.first_key_value())
             .map(|(id, _)| *id)
     }
 
     /// Returns the time until [`Self::active_gossip_key`] changes without a map update, if it will.
     pub fn next_key_in(&self, now: Timestamp) -> Option<Duration> {
         let (newest, key) = self.gossip_keys.last_key_value()?;
-        let waits = self.active_gossip_key(now) != Some(*newest);
-        waits.then(|| (key.created_at + KEY_PROPAGATION_DELAY).since(now))
+        let is_pending = self.active_gossip_key(now) != Some(*newest);
+        is_pending.then(|| (key.created_at + KEY_PROPAGATION_DELAY).since(now))
     }
 
     /// Returns whether a rotation is in progress, so that an older key still decrypts.
@@ -77,11 +78,12 @@ pub(super) fn rotate(
             max: KEYS_MAX,
         });
     }
-    let added = GossipKey {
+
+    let new_key = GossipKey {
         key: key.clone(),
         created_at: now,
     };
-    Ok(vec![Row::GossipKey(id, Some(added))])
+    Ok(vec![Row::GossipKey(id, Some(new_key))])
 }
 
 /// Deletes all keys but the newest, once no node encrypts with them.
@@ -90,6 +92,6 @@ pub(super) fn remove_retired(map: &ClusterMap, now: Timestamp) -> Vec<Row> {
         return Vec::new();
     }
     let newest = map.gossip_keys.keys().next_back();
-    let spent = map.gossip_keys.keys().filter(|id| Some(*id) != newest);
-    spent.map(|id| Row::GossipKey(*id, None)).collect()
+    let retired = map.gossip_keys.keys().filter(|id| Some(*id) != newest);
+    retired.map(|id| Row::GossipKey(*id, None)).collect()
 }

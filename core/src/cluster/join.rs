@@ -39,6 +39,7 @@ pub(super) fn init(
             Err(ClusterCommandError::AlreadyInitialised)
         };
     }
+
     check_init(init)?;
     let now = init.created_at;
     let identity = Identity {
@@ -55,19 +56,21 @@ pub(super) fn init(
         key: init.gossip_key.clone(),
         created_at: now,
     };
+
     let mut rows = vec![
         Row::Identity(identity),
         Row::Authority(init.authority.clone()),
         Row::Node(init.node, node),
         Row::GossipKey(counters.next_key, Some(key)),
     ];
-    let alone = Assignment {
+    let assignment = Assignment {
         replicas: vec![init.node],
         epoch: 1,
         ..Assignment::default()
     };
     let shards = (0..init.shards).map(ShardId).chain([ShardId::META]);
-    rows.extend(shards.map(|shard| Row::Shard(shard, alone.clone())));
+    rows.extend(shards.map(|shard| Row::Shard(shard, assignment.clone())));
+
     counters.next_key += 1;
     counters.next_node = init.node.0 + 1;
     Ok((rows, Outcome::Done))
@@ -75,7 +78,8 @@ pub(super) fn init(
 
 fn check_init(init: &Init) -> Result<(), ClusterCommandError> {
     init.profile.check()?;
-    let invalid = |what: &'static str| Err(ClusterCommandError::Invalid { what: what.into() });
+
+    let invalid = |field: &'static str| Err(ClusterCommandError::Invalid { what: field.into() });
     if init.shards == 0 || init.shards > SHARDS_MAX {
         return invalid("shards");
     }
@@ -91,29 +95,35 @@ fn check_init(init: &Init) -> Result<(), ClusterCommandError> {
 pub(super) fn create_token(
     map: &ClusterMap,
     hash: TokenHash,
-    lives: Duration,
+    validity: Duration,
     now: Timestamp,
 ) -> Result<Vec<Row>, ClusterCommandError> {
-    if lives.is_zero() || lives > TOKEN_LIFETIME_MAX || map.tokens.contains_key(&hash) {
+    if validity.is_zero() || validity > TOKEN_LIFETIME_MAX || map.tokens.contains_key(&hash) {
         return Err(ClusterCommandError::Invalid {
             what: "token".into(),
         });
     }
-    let stale = |token: &Token| token.expires <= now;
-    let good = map.tokens.values().filter(|token| !stale(token)).count();
-    if good >= TOKENS_MAX {
+
+    let is_expired = |token: &Token| token.expires <= now;
+    let valid_count = map
+        .tokens
+        .values()
+        .filter(|token| !is_expired(token))
+        .count();
+    if valid_count >= TOKENS_MAX {
         return Err(ClusterCommandError::TooMany {
             what: "join tokens".into(),
             max: TOKENS_MAX,
         });
     }
+
     let token = Token {
-        expires: now + lives,
+        expires: now + validity,
         used: None,
     };
     let mut rows = vec![Row::Token(hash, Some(token))];
-    let old = map.tokens.iter().filter(|(_, token)| stale(token));
-    rows.extend(old.map(|(hash, _)| Row::Token(*hash, None)));
+    let expired = map.tokens.iter().filter(|(_, token)| is_expired(token));
+    rows.extend(expired.map(|(hash, _)| Row::Token(*hash, None)));
     Ok(rows)
 }
 
@@ -131,20 +141,21 @@ pub(super) fn admit(
     if token.expires <= now {
         return Err(ClusterCommandError::Token);
     }
-    if let Some(used) = token.used {
+    if let Some(usage) = token.used {
         // A retry with the same key gets the same ID. Any other key is rejected.
-        return if used.key == key && !map.is_removed(used.node) {
-            Ok((Vec::new(), Outcome::Admitted(used.node)))
+        return if usage.key == key && !map.is_removed(usage.node) {
+            Ok((Vec::new(), Outcome::Admitted(usage.node)))
         } else {
             Err(ClusterCommandError::Token)
         };
     }
-    let (id, node) = add_node(map, profile, now, counters)?;
-    let used = Token {
+
+    let (id, node_row) = add_node(map, profile, now, counters)?;
+    let usage = Token {
         used: Some(TokenUse { key, node: id }),
         ..*token
     };
-    let rows = vec![node, Row::Token(hash, Some(used))];
+    let rows = vec![node_row, Row::Token(hash, Some(usage))];
     Ok((rows, Outcome::Admitted(id)))
 }
 
@@ -164,6 +175,7 @@ pub(super) fn add_node(
             max: NODES_MAX,
         });
     }
+
     let id = NodeId(counters.next_node);
     counters.next_node += 1;
     let node = Node {

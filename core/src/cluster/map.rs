@@ -229,12 +229,12 @@ impl ClusterMap {
             Row::Settings(settings) => self.settings = settings,
             Row::Replicas(count) => self.replicas = Some(count),
             Row::Repairs(repairs) => self.repairs = repairs,
-            Row::Authority(authority) => self.authority = Some(authority),
+            Row::Authority(ca) => self.authority = Some(ca),
             Row::Node(id, node) => put(&mut self.nodes, id, Some(node)),
             Row::Shard(id, shard) => put(&mut self.shards, id, Some(shard)),
             Row::Token(hash, token) => put(&mut self.tokens, hash, token),
             Row::GossipKey(id, key) => put(&mut self.gossip_keys, id, key),
-            Row::Request(place, request) => put(&mut self.requests, place, request),
+            Row::Request(index, request) => put(&mut self.requests, index, request),
             Row::Name(name, holder) => put(&mut self.names, name, holder),
             Row::Departure(id, departure) => put(&mut self.departures, id, Some(departure)),
         }
@@ -252,12 +252,14 @@ impl ClusterMap {
         );
         let shards = self.shards.iter();
         rows.extend(shards.map(|(id, shard)| Row::Shard(*id, shard.clone())));
+
         let tokens = self.tokens.iter();
         rows.extend(tokens.map(|(hash, token)| Row::Token(*hash, Some(*token))));
         let keys = self.gossip_keys.iter();
         rows.extend(keys.map(|(id, key)| Row::GossipKey(*id, Some(key.clone()))));
         let requests = self.requests.iter();
-        rows.extend(requests.map(|(place, kept)| Row::Request(*place, Some(kept.clone()))));
+        rows.extend(requests.map(|(index, request)| Row::Request(*index, Some(request.clone()))));
+
         let names = self.names.iter();
         rows.extend(names.map(|(name, holder)| Row::Name(name.clone(), Some(*holder))));
         let departures = self.departures.iter();

@@ -32,12 +32,13 @@ pub(super) fn admit(
     let is_retry = map
         .names
         .get(name)
-        .is_some_and(|held| held.key == Some(key));
+        .is_some_and(|holder| holder.key == Some(key));
     let mut rows = match map.member_named(name) {
         Some(node) if is_retry => return Ok((Vec::new(), Outcome::Admitted(node))),
         Some(node) => remove(map, node, true, now)?,
         None => Vec::new(),
     };
+
     // The new node may have the address of the member that it replaces.
     let mut remaining = map.clone();
     for row in &rows {
@@ -64,7 +65,8 @@ pub(super) fn set(
     if map.member_named(name) == Some(node) {
         return Ok(Vec::new());
     }
-    let previous = map.names.iter().filter(|(_, held)| held.node == node);
+
+    let previous = map.names.iter().filter(|(_, holder)| holder.node == node);
     let mut rows: Vec<Row> = previous
         .map(|(old, _)| Row::Name(old.clone(), None))
         .collect();

@@ -39,7 +39,7 @@ impl fmt::Display for Roles {
             (self.gateway, "gateway"),
         ];
         let mut separator = "";
-        for (_, name) in names.into_iter().filter(|(has, _)| *has) {
+        for (_, name) in names.into_iter().filter(|(has_role, _)| *has_role) {
             write!(f, "{separator}{name}")?;
             separator = ",";
         }
@@ -128,9 +128,9 @@ impl Addresses {
     }
 }
 
-pub(super) fn check_text(what: &'static str, text: &str) -> Result<(), ClusterCommandError> {
+pub(super) fn check_text(field: &'static str, text: &str) -> Result<(), ClusterCommandError> {
     if text.len() > TEXT_BYTES_MAX || text.chars().any(char::is_control) {
-        return Err(ClusterCommandError::Invalid { what: what.into() });
+        return Err(ClusterCommandError::Invalid { what: field.into() });
     }
     Ok(())
 }

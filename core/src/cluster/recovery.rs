@@ -27,28 +27,30 @@ pub struct RecoveryParams {
 /// marked removed, so that their IDs are never reused. Settings are kept.
 pub fn recover_cluster(
     map: &ClusterMap,
-    new: &RecoveryParams,
+    params: &RecoveryParams,
 ) -> Result<Vec<Row>, ClusterCommandError> {
-    let lost = map.identity.ok_or(ClusterCommandError::NotInitialised)?;
-    if !map.nodes.contains_key(&new.node) {
-        return Err(ClusterCommandError::UnknownNode(new.node));
+    let old_identity = map.identity.ok_or(ClusterCommandError::NotInitialised)?;
+    if !map.nodes.contains_key(&params.node) {
+        return Err(ClusterCommandError::UnknownNode(params.node));
     }
-    if new.gossip_key.expose().len() != KEY_BYTES || new.cluster == lost.cluster {
+    if params.gossip_key.expose().len() != KEY_BYTES || params.cluster == old_identity.cluster {
         return Err(ClusterCommandError::Invalid {
             what: "new cluster".into(),
         });
     }
+
     let mut rows = vec![
         Row::Identity(Identity {
-            cluster: new.cluster,
-            shards: lost.shards,
-            created_at: new.now,
+            cluster: params.cluster,
+            shards: old_identity.shards,
+            created_at: params.now,
         }),
-        Row::Authority(new.authority.clone()),
+        Row::Authority(params.authority.clone()),
     ];
+
     rows.extend(map.nodes.iter().map(|(id, node)| {
         let mut node: Node = node.clone();
-        if *id == new.node {
+        if *id == params.node {
             node.state = NodeState::Active;
             node.profile.roles = Roles::default();
         } else {
@@ -56,23 +58,26 @@ pub fn recover_cluster(
         }
         Row::Node(*id, node)
     }));
-    rows.extend(lost_nodes(map, new).chain(cancel_rebuilds(map)));
+    rows.extend(lost_nodes(map, params).chain(cancel_rebuilds(map)));
+
     rows.extend(map.shards.iter().map(|(shard, row)| {
-        let alone = Assignment {
-            replicas: vec![new.node],
+        let assignment = Assignment {
+            replicas: vec![params.node],
             epoch: row.epoch + 1,
             ..Assignment::default()
         };
-        Row::Shard(*shard, alone)
+        Row::Shard(*shard, assignment)
     }));
+
     rows.extend(map.tokens.keys().map(|hash| Row::Token(*hash, None)));
     rows.extend(map.gossip_keys.keys().map(|id| Row::GossipKey(*id, None)));
     let key = GossipKey {
-        key: new.gossip_key.clone(),
-        created_at: new.now,
+        key: params.gossip_key.clone(),
+        created_at: params.now,
     };
     rows.push(Row::GossipKey(map.counters.next_key, Some(key)));
-    rows.extend(map.requests.keys().map(|place| Row::Request(*place, None)));
+
+    rows.extend(map.requests.keys().map(|index| Row::Request(*index, None)));
     rows.push(Row::Counters(Counters {
         next_key: map.counters.next_key + 1,
         revision: map.counters.revision + 1,
@@ -91,10 +96,19 @@ fn cancel_rebuilds(map: &ClusterMap) -> Option<Row> {
 }
 
 /// Records that the data of the other members is lost.
-fn lost_nodes(map: &ClusterMap, new: &RecoveryParams) -> impl Iterator<Item = Row> {
-    let (at, heir) = (new.now, None);
+fn lost_nodes(map: &ClusterMap, params: &RecoveryParams) -> impl Iterator<Item = Row> {
+    let at = params.now;
+    let successor = None;
     let others = map
         .members()
-        .filter(|(id, _)| *id != new.node && map.hands_over_data());
-    others.map(move |(id, _)| Row::Departure(id, Departure { at, heir }))
+        .filter(|(id, _)| *id != params.node && map.hands_over_data());
+    others.map(move |(id, _)| {
+        Row::Departure(
+            id,
+            Departure {
+                at,
+                heir: successor,
+            },
+        )
+    })
 }

@@ -36,8 +36,8 @@ impl Release {
     }
 
     /// Returns the running version within a [held version](Self::held_version).
-    pub fn running_version(held: &str) -> Option<&str> {
-        held.split_once(HOLD_MARKER).map(|(_, running)| running)
+    pub fn running_version(version: &str) -> Option<&str> {
+        version.split_once(HOLD_MARKER).map(|(_, running)| running)
     }
 
     /// The release of a version like `0.2.0` or `0.2.0-rc.1`.

@@ -175,6 +175,7 @@ pub fn plan_repair(
     if let Some(node) = lost.iter().find(is_running) {
         return Err(RepairError::Running(*node));
     }
+
     let (remaining, _) = remove_all(map, lost, Timestamp::default())?;
     if remaining.oldest_release() < Release::V0_4 {
         return Err(RepairError::Release);
@@ -194,6 +195,7 @@ pub fn plan_repair(
         shards: BTreeMap::new(),
         skipped: BTreeMap::new(),
     };
+
     for shard in (0..map.shard_count()).map(ShardId) {
         let choice = match map.repairs.pending(shard) {
             None if has_quorum(shard, surveys) => continue,
@@ -292,14 +294,15 @@ fn choose_source(
             (node, 0, Loss::All)
         },
     };
-    let previous = map
+
+    let previous_term = map
         .repairs
         .shards
         .get(&shard)
         .map_or(0, |rebuild| rebuild.term);
     Ok(Rebuild {
         source,
-        term: term.max(previous) + TERM_GAP,
+        term: term.max(previous_term) + TERM_GAP,
         loss,
         is_done: false,
     })
@@ -360,6 +363,7 @@ pub(super) fn finish(map: &ClusterMap, shard: ShardId, term: u64) -> Vec<Row> {
     else {
         return Vec::new();
     };
+
     let mut repairs = map.repairs.clone();
     repairs.shards.insert(
         shard,

@@ -37,18 +37,20 @@ pub(super) fn assign(
             what: "replicas".into(),
         });
     }
+
     let mut seen = BTreeSet::new();
     for node in replicas.iter().chain(learners) {
-        let known = map
+        let member = map
             .nodes
             .get(node)
             .ok_or(ClusterCommandError::UnknownNode(*node))?;
-        if !known.is_member() || !seen.insert(*node) {
+        if !member.is_member() || !seen.insert(*node) {
             return Err(ClusterCommandError::Invalid {
                 what: "replicas".into(),
             });
         }
     }
+
     let pinned = row.pinned && row.preferred() == replicas.first().copied();
     Ok(updated_rows(
         shard,
@@ -80,13 +82,14 @@ pub(super) fn prefer(
     let row = row(map, shard)?;
     let mut replicas = row.replicas.clone();
     if let Some(node) = node {
-        let place = replicas.iter().position(|replica| *replica == node);
-        let place = place.ok_or_else(|| ClusterCommandError::Invalid {
+        let index = replicas.iter().position(|replica| *replica == node);
+        let index = index.ok_or_else(|| ClusterCommandError::Invalid {
             what: "preferred owner (it holds no replica)".into(),
         })?;
-        let first = replicas.remove(place);
-        replicas.insert(0, first);
+        let preferred = replicas.remove(index);
+        replicas.insert(0, preferred);
     }
+
     let learners = row.learners.clone();
     Ok(updated_rows(
         shard,
@@ -109,15 +112,16 @@ fn updated_rows(
     pinned: bool,
 ) -> Vec<Row> {
     let (replicas, learners) = lists;
-    let same = row.replicas == replicas && row.learners == learners && row.pinned == pinned;
-    if same {
+    let is_unchanged = row.replicas == replicas && row.learners == learners && row.pinned == pinned;
+    if is_unchanged {
         return Vec::new();
     }
-    let after = Assignment {
+
+    let updated = Assignment {
         replicas,
         learners,
         pinned,
         epoch: row.epoch + 1,
     };
-    vec![Row::Shard(shard, after)]
+    vec![Row::Shard(shard, updated)]
 }

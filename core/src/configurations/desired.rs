@@ -24,26 +24,29 @@ pub enum ConfigAction {
 /// label belongs to another application.
 ///
 /// Invariants: an update is never repeated, and changed content always gets a different label.
-pub fn plan_shadow_update(held: &ConfigShadow, wanted: &EffectiveConfig) -> ConfigAction {
-    let told = held.label();
-    if told.is_none() && !held.desired.is_empty() {
+pub fn plan_shadow_update(shadow: &ConfigShadow, config: &EffectiveConfig) -> ConfigAction {
+    let current_label = shadow.label();
+    if current_label.is_none() && !shadow.desired.is_empty() {
         return ConfigAction::Unmanaged;
     }
-    let is_told = told.is_some_and(|told| told.version == wanted.version);
-    if is_told && held.body() == wanted.body {
+    let is_same_version =
+        current_label.is_some_and(|current_label| current_label.version == config.version);
+    if is_same_version && shadow.body() == config.body {
         return ConfigAction::UpToDate;
     }
+
     let label = Label {
-        version: wanted.version,
-        mark: is_ambiguous(held, wanted).then(|| content_hash(&wanted.body)),
+        version: config.version,
+        mark: is_ambiguous(shadow, config).then(|| content_hash(&config.body)),
     };
-    let mut desired = wanted.body.clone();
+    let mut desired = config.body.clone();
     desired.insert(VERSION, Json::Text(label.to_string().into()));
-    let patch = Json::Object(difference(&held.desired, &desired));
+    let patch = Json::Object(difference(&shadow.desired, &desired));
     let state = JsonObject::from_iter([(Arc::from("desired"), patch)]);
+
     let mut request = String::from("{\"state\":");
     json::write_value(&mut request, &Json::Object(state));
-    if let Some(version) = held.version {
+    if let Some(version) = shadow.version {
         request.push_str(",\"version\":");
         request.push_str(&version.to_string());
     }
@@ -53,29 +56,29 @@ pub fn plan_shadow_update(held: &ConfigShadow, wanted: &EffectiveConfig) -> Conf
 
 impl EffectiveConfig {
     /// Whether the device returns to a configuration that it had before, as after an aborted rollout.
-    pub fn is_restored(&self, held: &ConfigShadow) -> bool {
-        let content = Some(content_hash(&self.body));
-        let is_older = held
+    pub fn is_restored(&self, shadow: &ConfigShadow) -> bool {
+        let hash = Some(content_hash(&self.body));
+        let is_older = shadow
             .label()
             .is_some_and(|label| self.version < label.version);
-        self.issued == content
-            || held
+        self.issued == hash
+            || shadow
                 .reported_label()
-                .is_some_and(|label| label.mark == content)
+                .is_some_and(|label| label.mark == hash)
             || (is_older && self.issued.is_some())
     }
 }
 
 /// Returns whether the device may know different content under the same version. Versions are
 /// immutable, but another configuration may apply now, or another layer may have changed.
-fn is_ambiguous(held: &ConfigShadow, wanted: &EffectiveConfig) -> bool {
-    let plain = Some(Label {
-        version: wanted.version,
+fn is_ambiguous(shadow: &ConfigShadow, config: &EffectiveConfig) -> bool {
+    let unmarked = Some(Label {
+        version: config.version,
         mark: None,
     });
-    let is_same = |label: Option<Label>| label.is_some_and(|one| one.version == wanted.version);
-    match wanted.issued {
-        Some(content) => content != content_hash(&wanted.body) || held.label() == plain,
-        None => is_same(held.label()) || is_same(held.reported_label()),
+    let is_same = |label: Option<Label>| label.is_some_and(|label| label.version == config.version);
+    match config.issued {
+        Some(hash) => hash != content_hash(&config.body) || shadow.label() == unmarked,
+        None => is_same(shadow.label()) || is_same(shadow.reported_label()),
     }
 }

@@ -49,53 +49,57 @@ pub struct Merged {
 pub fn merge<'a>(layers: impl IntoIterator<Item = Layer<'a>>) -> Merged {
     let mut merged = Merged::default();
     for layer in layers {
-        let Merged { members, origins } = &mut merged;
-        apply_layer(members, origins, layer, "");
+        let Merged {
+            members: fields,
+            origins,
+        } = &mut merged;
+        apply_layer(fields, origins, layer, "");
     }
     merged
 }
 
 fn apply_layer(
-    members: &mut JsonObject,
+    fields: &mut JsonObject,
     origins: &mut BTreeMap<String, Origin>,
     layer: Layer<'_>,
-    place: &str,
+    pointer: &str,
 ) {
     for (name, value) in layer.body.iter() {
-        let place = format!("{place}/{}", escape_token(name));
-        let before = members.remove(name);
+        let pointer = format!("{pointer}/{}", escape_token(name));
+        let previous = fields.remove(name);
         let Json::Object(body) = value else {
-            remove_origins(origins, &place);
+            remove_origins(origins, &pointer);
             if *value != Json::Null {
-                members.insert(name, value.clone());
-                origins.insert(place, layer.origin.clone());
+                fields.insert(name, value.clone());
+                origins.insert(pointer, layer.origin.clone());
             }
             continue;
         };
-        let mut inner = if let Some(Json::Object(inner)) = before {
+
+        let mut inner = if let Some(Json::Object(inner)) = previous {
             inner
         } else {
-            remove_origins(origins, &place);
+            remove_origins(origins, &pointer);
             JsonObject::default()
         };
-        apply_layer(&mut inner, origins, Layer { body, ..layer }, &place);
+        apply_layer(&mut inner, origins, Layer { body, ..layer }, &pointer);
         if inner.is_empty() {
-            origins.insert(place, layer.origin.clone());
+            origins.insert(pointer, layer.origin.clone());
         } else {
-            origins.remove(&place);
+            origins.remove(&pointer);
         }
-        members.insert(name, Json::Object(inner));
+        fields.insert(name, Json::Object(inner));
     }
 }
 
 /// Removes the origins at and below a pointer.
-fn remove_origins(origins: &mut BTreeMap<String, Origin>, place: &str) {
-    origins.remove(place);
-    let below = format!("{place}/");
-    let after = origins.range(below.clone()..);
-    let after = after.take_while(|(known, _)| known.starts_with(&below));
-    let gone: Vec<_> = after.map(|(known, _)| known.clone()).collect();
-    for place in gone {
-        origins.remove(&place);
+fn remove_origins(origins: &mut BTreeMap<String, Origin>, pointer: &str) {
+    origins.remove(pointer);
+    let prefix = format!("{pointer}/");
+    let descendants = origins.range(prefix.clone()..);
+    let descendants = descendants.take_while(|(key, _)| key.starts_with(&prefix));
+    let removed: Vec<_> = descendants.map(|(key, _)| key.clone()).collect();
+    for pointer in removed {
+        origins.remove(&pointer);
     }
 }

@@ -17,7 +17,7 @@ pub const PIN_ATTRIBUTE: &str = "config-pin";
 pub const EXCLUDE_ATTRIBUTE: &str = "config-exclude";
 
 /// Returns whether the device's configuration depends only on its type and site.
-pub fn has_no_overrides(said: &Attributes) -> bool {
+pub fn has_no_overrides(attributes: &Attributes) -> bool {
     [
         PATCH_ATTRIBUTE,
         PIN_ATTRIBUTE,
@@ -25,7 +25,7 @@ pub fn has_no_overrides(said: &Attributes) -> bool {
         STAGED_ATTRIBUTE,
     ]
     .iter()
-    .all(|name| !said.free.contains_key(*name))
+    .all(|name| !attributes.free.contains_key(*name))
 }
 
 /// Splits at spaces and commas.
@@ -34,23 +34,25 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     words.filter(|word| !word.is_empty())
 }
 
-pub(super) fn is_excluded(said: &Attributes, name: &Name) -> bool {
-    let left_out = said.free.get(EXCLUDE_ATTRIBUTE).map(String::as_str);
-    let mut left_out = words(left_out.unwrap_or_default());
-    left_out.any(|word| word == "*" || word == name.as_str())
+pub(super) fn is_excluded(attributes: &Attributes, name: &Name) -> bool {
+    let excluded = attributes.free.get(EXCLUDE_ATTRIBUTE).map(String::as_str);
+    let mut excluded = words(excluded.unwrap_or_default());
+    excluded.any(|word| word == "*" || word == name.as_str())
 }
 
-pub(super) fn device_patch(said: &Attributes) -> Result<Option<JsonObject>, EffectiveConfigError> {
-    let Some(text) = said.free.get(PATCH_ATTRIBUTE) else {
+pub(super) fn device_patch(
+    attributes: &Attributes,
+) -> Result<Option<JsonObject>, EffectiveConfigError> {
+    let Some(text) = attributes.free.get(PATCH_ATTRIBUTE) else {
         return Ok(None);
     };
-    let own = json::members(text)
+    let patch = json::members(text)
         .map_err(|error| EffectiveConfigError::InvalidPatch(error.to_string()))?;
-    match RESERVED.iter().find(|name| own.get(name).is_some()) {
+    match RESERVED.iter().find(|name| patch.get(name).is_some()) {
         Some(name) => Err(EffectiveConfigError::InvalidPatch(format!(
             "`{name}` is reserved by Umbel"
         ))),
-        None => Ok(Some(own)),
+        None => Ok(Some(patch)),
     }
 }
 
@@ -58,8 +60,10 @@ pub(super) fn device_patch(said: &Attributes) -> Result<Option<JsonObject>, Effe
 pub(super) struct Pins<'a>(Vec<(Option<&'a str>, Version)>);
 
 impl<'a> Pins<'a> {
-    pub(super) fn from_attributes(said: &'a Attributes) -> Result<Self, EffectiveConfigError> {
-        let pins = said.free.get(PIN_ATTRIBUTE).map(String::as_str);
+    pub(super) fn from_attributes(
+        attributes: &'a Attributes,
+    ) -> Result<Self, EffectiveConfigError> {
+        let pins = attributes.free.get(PIN_ATTRIBUTE).map(String::as_str);
         let pins = words(pins.unwrap_or_default()).map(|word| {
             let (name, version) = match word.rsplit_once('/') {
                 Some((name, version)) => (Some(name), version),
@@ -75,13 +79,18 @@ impl<'a> Pins<'a> {
 
     /// Returns the pinned version of a configuration. A pin without a name applies to every
     /// configuration that has the version.
-    pub(super) fn version(&self, name: &Name, one: &Configuration) -> Option<Version> {
-        let named = self.0.iter().find(|(of, _)| *of == Some(name.as_str()));
-        let any = || {
-            let mut any = self.0.iter();
-            any.find(|(of, version)| of.is_none() && one.versions.contains_key(version))
+    pub(super) fn version(&self, name: &Name, configuration: &Configuration) -> Option<Version> {
+        let named_pin = self
+            .0
+            .iter()
+            .find(|(pin_name, _)| *pin_name == Some(name.as_str()));
+        let unnamed_pin = || {
+            let mut unnamed_pin = self.0.iter();
+            unnamed_pin.find(|(pin_name, version)| {
+                pin_name.is_none() && configuration.versions.contains_key(version)
+            })
         };
-        named.or_else(any).map(|(_, pin)| *pin)
+        named_pin.or_else(unnamed_pin).map(|(_, pin)| *pin)
     }
 
     /// Checks that every pin matches a layer.
@@ -89,17 +98,19 @@ impl<'a> Pins<'a> {
         &self,
         layers: &(impl Iterator<Item = &'o Origin> + Clone),
     ) -> Result<(), EffectiveConfigError> {
-        for (of, pin) in &self.0 {
-            let mut held = layers.clone();
-            let is_met = held.any(|layer| match layer {
+        for (pin_name, pin) in &self.0 {
+            let mut origins = layers.clone();
+            let is_matched = origins.any(|layer| match layer {
                 Origin::Configuration(name, version) => {
-                    version == pin && of.is_none_or(|of| of == name.as_str())
+                    version == pin && pin_name.is_none_or(|pin_name| pin_name == name.as_str())
                 },
                 Origin::Device => false,
             });
-            if !is_met {
-                let of = of.map(|of| format!("{of}/")).unwrap_or_default();
-                return Err(EffectiveConfigError::UnknownPin(format!("{of}{pin}")));
+            if !is_matched {
+                let pin_name = pin_name
+                    .map(|pin_name| format!("{pin_name}/"))
+                    .unwrap_or_default();
+                return Err(EffectiveConfigError::UnknownPin(format!("{pin_name}{pin}")));
             }
         }
         Ok(())

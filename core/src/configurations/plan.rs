@@ -79,9 +79,9 @@ pub fn resources(catalog: &Catalog) -> Resources {
 
 impl ConfigPlan {
     /// Creates an empty plan.
-    pub fn new(terms: ConfigDelivery) -> Self {
+    pub fn new(delivery: ConfigDelivery) -> Self {
         Self {
-            terms,
+            terms: delivery,
             ..Self::default()
         }
     }
@@ -93,37 +93,41 @@ impl ConfigPlan {
         if changed.is_empty() {
             return None;
         }
+
         let mut next = Self {
             number: self.number + 1,
             resources: resources.clone(),
             ..self.clone()
         };
         for name in &changed {
-            let one = resources
+            let configuration = resources
                 .get(name)
-                .and_then(|one| Configuration::from_resource(one));
-            let one = one.map(Arc::new);
-            if let Some(before) = next.known.set(name, one.clone()) {
-                next.update_index(name, &before, false);
+                .and_then(|configuration| Configuration::from_resource(configuration));
+            let configuration = configuration.map(Arc::new);
+            if let Some(previous) = next.known.set(name, configuration.clone()) {
+                next.update_index(name, &previous, false);
             }
-            if let Some(one) = one {
-                next.update_index(name, &one, true);
+            if let Some(configuration) = configuration {
+                next.update_index(name, &configuration, true);
             }
         }
         Some(next)
     }
 
     /// Adds a configuration to the list for its type and site, or removes it.
-    fn update_index(&mut self, name: &Name, one: &Configuration, is_added: bool) {
-        let reach = (one.device_type.clone(), one.site.clone());
-        let listed = self.reaches.get(&reach);
-        let mut names = listed.map(|names| names.to_vec()).unwrap_or_default();
+    fn update_index(&mut self, name: &Name, configuration: &Configuration, is_added: bool) {
+        let scope = (
+            configuration.device_type.clone(),
+            configuration.site.clone(),
+        );
+        let existing = self.reaches.get(&scope);
+        let mut names = existing.map(|names| names.to_vec()).unwrap_or_default();
         names.retain(|other| other != name);
         if is_added {
             names.insert(names.partition_point(|other| other < name), name.clone());
         }
         self.reaches
-            .set(&reach, (!names.is_empty()).then(|| names.into()));
+            .set(&scope, (!names.is_empty()).then(|| names.into()));
     }
 
     pub fn delivery(&self) -> &ConfigDelivery {
@@ -144,45 +148,57 @@ impl ConfigPlan {
     /// applies or the device is excluded.
     pub fn resolve(
         &self,
-        said: &Attributes,
+        attributes: &Attributes,
     ) -> Result<Option<EffectiveConfig>, EffectiveConfigError> {
         if self.is_empty() {
             return Ok(None);
         }
-        let (pins, own) = (Pins::from_attributes(said)?, overrides::device_patch(said)?);
-        let reaches = matching_scopes(said.device_type.as_deref(), said.site.as_deref());
-        let names = reaches.iter().filter_map(|reach| self.reaches.get(reach));
+
+        let pins = Pins::from_attributes(attributes)?;
+        let patch = overrides::device_patch(attributes)?;
+        let scopes = matching_scopes(
+            attributes.device_type.as_deref(),
+            attributes.site.as_deref(),
+        );
+        let names = scopes.iter().filter_map(|scope| self.reaches.get(scope));
+
         let mut layers = Vec::new();
         for name in names
             .flat_map(|names| names.iter())
-            .filter(|name| !overrides::is_excluded(said, name))
+            .filter(|name| !overrides::is_excluded(attributes, name))
         {
-            let Some(one) = self.known.get(name) else {
+            let Some(configuration) = self.known.get(name) else {
                 continue;
             };
-            let pinned = pins.version(name, one);
-            let version = pinned.unwrap_or_else(|| staged::version(said, name, one));
-            let Some(body) = one.versions.get(&version) else {
+            let pinned = pins.version(name, configuration);
+            let version =
+                pinned.unwrap_or_else(|| staged::version(attributes, name, configuration));
+            let Some(body) = configuration.versions.get(&version) else {
                 return Err(EffectiveConfigError::UnknownPin(format!(
                     "{name}/{version}"
                 )));
             };
             layers.push((Origin::Configuration(name.clone(), version), body));
         }
+
         let Some((Origin::Configuration(_, version), _)) = layers.last() else {
             return Ok(None);
         };
         let version = *version;
         pins.check_matched(&layers.iter().map(|(origin, _)| origin))?;
-        layers.extend(own.as_ref().map(|own| (Origin::Device, own)));
+
+        layers.extend(patch.as_ref().map(|patch| (Origin::Device, patch)));
         let layers = layers.iter().map(|(origin, body)| Layer { origin, body });
-        let Merged { members, origins } = merge(layers);
-        self.check_fits(&members)?;
+        let Merged {
+            members: fields,
+            origins,
+        } = merge(layers);
+        self.check_fits(&fields)?;
         Ok(Some(EffectiveConfig {
             version,
-            body: members,
+            body: fields,
             origins,
-            issued: said.derived.issued.get(&version).copied(),
+            issued: attributes.derived.issued.get(&version).copied(),
         }))
     }
 
@@ -190,25 +206,35 @@ impl ConfigPlan {
     /// reason.
     pub(crate) fn stageable(
         &self,
-        said: &Attributes,
+        attributes: &Attributes,
         name: &Name,
     ) -> Result<&Configuration, String> {
-        let Some(one) = self.known.get(name) else {
+        let Some(configuration) = self.known.get(name) else {
             return Err(format!("there is no configuration `{name}`"));
         };
-        let reach = (one.device_type.clone(), one.site.clone());
-        if !matching_scopes(said.device_type.as_deref(), said.site.as_deref()).contains(&reach) {
+
+        let scope = (
+            configuration.device_type.clone(),
+            configuration.site.clone(),
+        );
+        if !matching_scopes(
+            attributes.device_type.as_deref(),
+            attributes.site.as_deref(),
+        )
+        .contains(&scope)
+        {
             return Err(format!("`{name}` is for another type or site"));
         }
-        if overrides::is_excluded(said, name) {
+        if overrides::is_excluded(attributes, name) {
             return Err(format!("it is excluded from `{name}`"));
         }
-        match Pins::from_attributes(said)
+
+        match Pins::from_attributes(attributes)
             .ok()
-            .and_then(|pins| pins.version(name, one))
+            .and_then(|pins| pins.version(name, configuration))
         {
             Some(version) => Err(format!("it is pinned to {version}")),
-            None => Ok(one.as_ref()),
+            None => Ok(configuration.as_ref()),
         }
     }
 
@@ -221,6 +247,7 @@ impl ConfigPlan {
         } = self.terms;
         Patch::check(body, depth_max)
             .map_err(|error| EffectiveConfigError::Shape(error.message))?;
+
         let mut text = String::new();
         json::write_value(&mut text, &Json::Object(body.clone()));
         let bytes = text.len() + VERSION_BYTES;
@@ -233,35 +260,42 @@ impl ConfigPlan {
     /// Checks that a configuration merges validly with the others for all devices. The error names
     /// the failing version, or type and site.
     pub fn check(&self, name: &Name) -> Result<(), (String, EffectiveConfigError)> {
-        let Some(one) = self.known.get(name) else {
+        let Some(configuration) = self.known.get(name) else {
             return Ok(());
         };
-        for (version, body) in &one.versions {
-            let fits = self.check_fits(body);
-            fits.map_err(|misfit| (format!("version {version}"), misfit))?;
+        for (version, body) in &configuration.versions {
+            let result = self.check_fits(body);
+            result.map_err(|error| (format!("version {version}"), error))?;
         }
+
         // `None` represents all types or sites that no configuration names.
-        let types = one.device_type.as_ref().map_or_else(
+        let types = configuration.device_type.as_ref().map_or_else(
             || self.distinct_values(|(device_type, _)| device_type),
-            |only| vec![Some(only)],
+            |value| vec![Some(value)],
         );
-        let sites = one.site.as_ref().map_or_else(
+        let sites = configuration.site.as_ref().map_or_else(
             || self.distinct_values(|(_, site)| site),
-            |only| vec![Some(only)],
+            |value| vec![Some(value)],
         );
         let pairs = types
             .iter()
             .flat_map(|device_type| sites.iter().map(move |site| (*device_type, *site)));
+
         for (device_type, site) in pairs.take(PAIRS_MAX) {
-            let said = Attributes {
+            let attributes = Attributes {
                 device_type: device_type.cloned(),
                 site: site.cloned(),
                 ..Attributes::default()
             };
-            if let Err(misfit) = self.resolve(&said) {
-                let any = |word: Option<&String>| word.map_or("*", String::as_str).to_owned();
-                let whom = format!("type {}, site {}", any(device_type), any(site));
-                return Err((whom, misfit));
+            if let Err(error) = self.resolve(&attributes) {
+                let or_wildcard =
+                    |value: Option<&String>| value.map_or("*", String::as_str).to_owned();
+                let scope = format!(
+                    "type {}, site {}",
+                    or_wildcard(device_type),
+                    or_wildcard(site)
+                );
+                return Err((scope, error));
             }
         }
         Ok(())
@@ -270,32 +304,34 @@ impl ConfigPlan {
     /// Returns the types or sites that any configuration names, plus `None`.
     fn distinct_values(
         &self,
-        part: impl Fn(&ConfigScope) -> &Option<String>,
+        select: impl Fn(&ConfigScope) -> &Option<String>,
     ) -> Vec<Option<&String>> {
-        let mut named: Vec<_> = self
+        let mut values: Vec<_> = self
             .reaches
             .iter()
-            .map(|(reach, _)| part(reach).as_ref())
+            .map(|(scope, _)| select(scope).as_ref())
             .collect();
-        named.push(None);
-        named.sort_unstable();
-        named.dedup();
-        named
+        values.push(None);
+        values.sort_unstable();
+        values.dedup();
+        values
     }
 }
 
 /// Returns the scopes that match a device, most general first.
 fn matching_scopes(device_type: Option<&str>, site: Option<&str>) -> Vec<ConfigScope> {
-    let (device_type, site) = (device_type.map(str::to_owned), site.map(str::to_owned));
-    let mut reaches = vec![(None, None)];
+    let device_type = device_type.map(str::to_owned);
+    let site = site.map(str::to_owned);
+
+    let mut scopes = vec![(None, None)];
     if device_type.is_some() {
-        reaches.push((device_type.clone(), None));
+        scopes.push((device_type.clone(), None));
     }
     if site.is_some() {
-        reaches.push((None, site.clone()));
+        scopes.push((None, site.clone()));
         if device_type.is_some() {
-            reaches.push((device_type, site));
+            scopes.push((device_type, site));
         }
     }
-    reaches
+    scopes
 }

@@ -22,18 +22,18 @@ fn scalar() -> impl Strategy<Value = Json> {
 }
 
 fn object(leaf: impl Strategy<Value = Json> + 'static) -> impl Strategy<Value = JsonObject> {
-    let members = |value: BoxedStrategy<Json>| {
+    let fields = |value: BoxedStrategy<Json>| {
         prop::collection::btree_map(prop::sample::select(&KEYS[..]), value, 0..4).prop_map(
-            |members| {
-                let members = members.into_iter();
-                members
+            |fields| {
+                let fields = fields.into_iter();
+                fields
                     .map(|(key, value)| (key.into(), value))
                     .collect::<JsonObject>()
             },
         )
     };
-    let tree = leaf.prop_recursive(3, 16, 4, move |inner| members(inner).prop_map(Json::Object));
-    members(tree.boxed())
+    let tree = leaf.prop_recursive(3, 16, 4, move |inner| fields(inner).prop_map(Json::Object));
+    fields(tree.boxed())
 }
 
 /// Generates a layer. Nulls remove fields.
@@ -50,21 +50,21 @@ fn origins(count: usize) -> Vec<Origin> {
 }
 
 /// Collects the leaf values with their JSON pointers.
-fn leaves(members: &JsonObject, at: &str, found: &mut Vec<(String, Json)>) {
-    for (name, value) in members.iter() {
-        let at = format!("{at}/{}", escape_token(name));
+fn leaves(fields: &JsonObject, pointer: &str, out: &mut Vec<(String, Json)>) {
+    for (name, value) in fields.iter() {
+        let pointer = format!("{pointer}/{}", escape_token(name));
         if let Json::Object(inner) = value
             && !inner.is_empty()
         {
-            leaves(inner, &at, found);
+            leaves(inner, &pointer, out);
         } else {
-            found.push((at, value.clone()));
+            out.push((pointer, value.clone()));
         }
     }
 }
 
-fn section(members: &JsonObject) -> Object {
-    shadow::merge(None, Patch::check(members, 20).expect("a patch"), 1)
+fn section(fields: &JsonObject) -> Object {
+    shadow::merge(None, Patch::check(fields, 20).expect("a patch"), 1)
 }
 
 fn state(section: &Object) -> JsonObject {
@@ -83,10 +83,11 @@ fn wanted(body: JsonObject, minor: u64) -> EffectiveConfig {
 }
 
 /// Applies the planned update, and returns the new shadow and its label.
-fn apply_update(held: &ConfigShadow, wanted: &EffectiveConfig) -> Option<(ConfigShadow, Label)> {
-    let ConfigAction::Update(label, request) = plan_shadow_update(held, wanted) else {
+fn apply_update(current: &ConfigShadow, config: &EffectiveConfig) -> Option<(ConfigShadow, Label)> {
+    let ConfigAction::Update(label, request) = plan_shadow_update(current, config) else {
         return None;
     };
+
     let request = json::members(std::str::from_utf8(&request).expect("text")).expect("JSON");
     let state_patch = request
         .get("state")
@@ -94,10 +95,11 @@ fn apply_update(held: &ConfigShadow, wanted: &EffectiveConfig) -> Option<(Config
         .expect("state");
     let patch = state_patch.get("desired").and_then(Json::as_object);
     let patch = Patch::check(patch.expect("desired"), 20).expect("a patch");
+
     let next = ConfigShadow {
-        desired: state(&shadow::merge(Some(&section(&held.desired)), patch, 2)),
-        version: Some(held.version.unwrap_or_default() + 1),
-        ..held.clone()
+        desired: state(&shadow::merge(Some(&section(&current.desired)), patch, 2)),
+        version: Some(current.version.unwrap_or_default() + 1),
+        ..current.clone()
     };
     Some((next, label))
 }

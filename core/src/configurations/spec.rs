@@ -33,32 +33,37 @@ pub struct Configuration {
 
 impl Configuration {
     pub fn from_resource(resource: &Resource) -> Option<Self> {
-        let mut said = resource.fields();
-        let activation = match said.remove(STATUS_FIELD) {
+        let mut fields = resource.fields();
+        let activation = match fields.remove(STATUS_FIELD) {
             Some(Json::Number(revision)) => revision.as_u64()?,
             _ => 0,
         };
-        let read = read(&Spec::new(&said)).ok()?;
-        Some(Self { activation, ..read })
+        let configuration = read(&Spec::new(&fields)).ok()?;
+        Some(Self {
+            activation,
+            ..configuration
+        })
     }
 }
 
 pub(crate) fn scope_of(spec: &JsonObject) -> ConfigurationScope {
     ["type", "site"].map(|field| {
-        let only = spec.get(field).and_then(Json::as_str);
-        only.filter(|only| *only != ANY).map(Arc::from)
+        let value = spec.get(field).and_then(Json::as_str);
+        value.filter(|value| *value != ANY).map(Arc::from)
     })
 }
 
 impl Catalog {
     /// A new version of a configuration, and the other configurations that can apply to the same device.
     pub fn overlapping_configurations(&self, name: &Name, resource: Resource) -> Resources {
-        let own = scope_of(&resource.fields());
+        let own_scope = scope_of(&resource.fields());
         let overlaps = |other: &ConfigurationScope| {
-            let mut pairs = own.iter().zip(other);
-            pairs.all(|(own, other)| own.is_none() || other.is_none() || own == other)
+            let mut pairs = own_scope.iter().zip(other);
+            pairs.all(|(own_scope, other)| {
+                own_scope.is_none() || other.is_none() || own_scope == other
+            })
         };
-        let others = self.reaches.iter().filter(|(_, reach)| overlaps(reach));
+        let others = self.reaches.iter().filter(|(_, scope)| overlaps(scope));
         let others = others.filter_map(|(other, _)| {
             let resource = self.get(Kind::Configuration, other)?;
             Some((other.clone(), Arc::clone(resource)))
@@ -70,14 +75,14 @@ impl Catalog {
 /// Computes the status stored with the spec: [`Configuration::activation`].
 pub(crate) fn status(
     current: Option<&Resource>,
-    wanted: &JsonObject,
+    new_spec: &JsonObject,
     revision: u64,
 ) -> Option<Json> {
-    let active = read(&Spec::new(wanted)).ok()?.active;
-    let same = current
+    let active = read(&Spec::new(new_spec)).ok()?.active;
+    let unchanged = current
         .and_then(Configuration::from_resource)
         .filter(|current| current.active == active);
-    let activation = same.map_or(revision, |same| same.activation);
+    let activation = unchanged.map_or(revision, |unchanged| unchanged.activation);
     (activation > 0).then(|| Json::Number(Number::Plain(activation.into())))
 }
 
@@ -88,25 +93,26 @@ pub(crate) fn check(spec: &Spec<'_>) -> Result<(), InvalidField> {
 /// Validates the new versions, or all of them against a changed schema. Release 0.3 ignored some
 /// bounds, and the versions that it stored must not block an activation.
 pub(crate) fn check_schema(
-    before: Option<&JsonObject>,
-    wanted: &JsonObject,
+    old_spec: Option<&JsonObject>,
+    new_spec: &JsonObject,
 ) -> Result<(), InvalidField> {
-    let Some(schema) = wanted.get("schema") else {
+    let Some(schema) = new_spec.get("schema") else {
         return Ok(());
     };
+
     // Release 0.3 also dropped `const: null`.
     let stripped = schema
         .as_object()
         .map(|schema| Json::Object(apply_merge_patch(&JsonObject::default(), schema)));
-    let unchanged = before.filter(|before| {
-        before
+    let unchanged = old_spec.filter(|old_spec| {
+        old_spec
             .get("schema")
             .is_some_and(|old| old == schema || Some(old) == stripped.as_ref())
     });
 
-    let mut added = versions(&Spec::new(wanted))?;
-    if let Some(before) = unchanged {
-        let stored = versions(&Spec::new(before))?;
+    let mut added = versions(&Spec::new(new_spec))?;
+    if let Some(old_spec) = unchanged {
+        let stored = versions(&Spec::new(old_spec))?;
         added.retain(|version, _| !stored.contains_key(version));
     }
     if added.is_empty() {
@@ -134,28 +140,30 @@ pub fn has_schema_of_0_4(spec: &JsonObject) -> bool {
 }
 
 /// Keeps `const: null` in the schemas of a whole spec. In a patch, it removes the keyword.
-pub(crate) fn preserve_constants(kind: Kind, submitted: &JsonObject, wanted: &mut JsonObject) {
+pub(crate) fn preserve_constants(kind: Kind, submitted: &JsonObject, new_spec: &mut JsonObject) {
     for (owner, field) in [(Kind::Configuration, "schema"), (Kind::Type, "shadows")] {
         if kind == owner
             && let Some(submitted) = submitted.get(field)
-            && let Some(mut stored) = wanted.remove(field)
+            && let Some(mut stored) = new_spec.remove(field)
         {
             schema::restore_constants(submitted, &mut stored);
-            wanted.insert(field, stored);
+            new_spec.insert(field, stored);
         }
     }
 }
 
 fn read(spec: &Spec<'_>) -> Result<Configuration, InvalidField> {
-    let known = ["description", "type", "site", "active", "versions"];
-    spec.deny_unknown_fields(&[&known[..], &["schema"]].concat())?;
+    let known_fields = ["description", "type", "site", "active", "versions"];
+    spec.deny_unknown_fields(&[&known_fields[..], &["schema"]].concat())?;
     spec.text("description")?;
+
     let versions = versions(spec)?;
     let latest = versions.last_key_value().map(|(latest, _)| *latest);
     let latest = latest.ok_or_else(|| {
         let detail = "a configuration requires at least one version: `versions: {v1.0: {…}}`";
         spec.error("versions", detail)
     })?;
+
     let active = match spec.text("active")? {
         None => latest,
         Some(text) => {
@@ -168,13 +176,14 @@ fn read(spec: &Spec<'_>) -> Result<Configuration, InvalidField> {
             active
         },
     };
-    let only = |member: &str| -> Result<Option<String>, InvalidField> {
-        let only = spec.text_up_to(member, FACT_BYTES_MAX)?;
-        Ok(only.filter(|only| *only != ANY).map(str::to_owned))
+
+    let filter = |field: &str| -> Result<Option<String>, InvalidField> {
+        let filter = spec.text_up_to(field, FACT_BYTES_MAX)?;
+        Ok(filter.filter(|filter| *filter != ANY).map(str::to_owned))
     };
     Ok(Configuration {
-        device_type: only("type")?,
-        site: only("site")?,
+        device_type: filter("type")?,
+        site: filter("site")?,
         active,
         activation: 0,
         versions,
@@ -182,24 +191,27 @@ fn read(spec: &Spec<'_>) -> Result<Configuration, InvalidField> {
 }
 
 fn versions(spec: &Spec<'_>) -> Result<BTreeMap<Version, JsonObject>, InvalidField> {
-    let all = match spec.fields().get("versions") {
+    let bodies = match spec.fields().get("versions") {
         None => return Ok(BTreeMap::new()),
-        Some(Json::Object(all)) => all,
+        Some(Json::Object(bodies)) => bodies,
         Some(_) => return Err(spec.error("versions", "must be an object")),
     };
+
     let mut versions = BTreeMap::new();
-    for (name, body) in all.iter() {
-        let at = format!("{}/{}", spec.pointer("versions"), escape_token(name));
+    for (name, body) in bodies.iter() {
+        let pointer = format!("{}/{}", spec.pointer("versions"), escape_token(name));
         let version = name.parse::<Version>();
-        let version = version.map_err(|error| InvalidField::new(at.clone(), error.to_string()))?;
+        let version =
+            version.map_err(|error| InvalidField::new(pointer.clone(), error.to_string()))?;
+
         let Json::Object(body) = body else {
-            return Err(InvalidField::new(at, "must be an object"));
+            return Err(InvalidField::new(pointer, "must be an object"));
         };
-        if let Some(taken) = RESERVED.iter().find(|name| body.get(name).is_some()) {
-            let detail = format!("`{taken}` is reserved by Umbel: use another name");
-            return Err(InvalidField::new(format!("{at}/{taken}"), detail));
+        if let Some(reserved) = RESERVED.iter().find(|name| body.get(name).is_some()) {
+            let detail = format!("`{reserved}` is reserved by Umbel: use another name");
+            return Err(InvalidField::new(format!("{pointer}/{reserved}"), detail));
         }
-        Patch::check(body, DEPTH_MAX).map_err(|error| InvalidField::new(at, error.message))?;
+        Patch::check(body, DEPTH_MAX).map_err(|error| InvalidField::new(pointer, error.message))?;
         versions.insert(version, body.clone());
     }
     Ok(versions)
@@ -209,26 +221,29 @@ fn versions(spec: &Spec<'_>) -> Result<BTreeMap<Version, JsonObject>, InvalidFie
 /// version, because devices and users rely on its immutability.
 pub(crate) fn preserve_versions(
     kind: Kind,
-    before: Option<&JsonObject>,
-    said: &JsonObject,
-    wanted: &mut JsonObject,
+    previous: Option<&JsonObject>,
+    supplied: &JsonObject,
+    new_spec: &mut JsonObject,
 ) -> Result<(), ChangeError> {
     let versions = |spec: &JsonObject| spec.get("versions").and_then(Json::as_object).cloned();
-    let (Kind::Configuration, Some(mut after)) = (kind, versions(wanted)) else {
+    let (Kind::Configuration, Some(mut new_versions)) = (kind, versions(new_spec)) else {
         return Ok(());
     };
-    let said = versions(said).unwrap_or_default();
-    for (name, body) in said.iter().filter(|(_, body)| **body != Json::Null) {
-        after.insert(name, body.clone());
+
+    let supplied = versions(supplied).unwrap_or_default();
+    for (name, body) in supplied.iter().filter(|(_, body)| **body != Json::Null) {
+        new_versions.insert(name, body.clone());
     }
-    let before = before.and_then(versions).unwrap_or_default();
-    for (name, body) in after.iter() {
-        if before.get(name).is_some_and(|before| before != body) {
+
+    let previous = previous.and_then(versions).unwrap_or_default();
+    for (name, body) in new_versions.iter() {
+        if previous.get(name).is_some_and(|previous| previous != body) {
             let detail = "a version cannot be changed: add a new version instead";
             let pointer = format!("/spec/versions/{}", escape_token(name));
             return Err(ChangeError::Invalid(InvalidField::new(pointer, detail)));
         }
     }
-    wanted.insert("versions", Json::Object(after));
+
+    new_spec.insert("versions", Json::Object(new_versions));
     Ok(())
 }

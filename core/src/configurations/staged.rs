@@ -11,33 +11,38 @@ use crate::{
 
 pub(crate) const STAGED_ATTRIBUTE: &str = "config-rollout";
 
-fn entries(said: &Attributes) -> impl Iterator<Item = (&str, &str)> {
-    let words = said.free.get(STAGED_ATTRIBUTE).into_iter();
+fn entries(attributes: &Attributes) -> impl Iterator<Item = (&str, &str)> {
+    let words = attributes.free.get(STAGED_ATTRIBUTE).into_iter();
     let words = words.flat_map(|text| text.split(' '));
     words.filter_map(|word| word.split_once('/'))
 }
 
 /// Returns the version that an unpinned device should run.
-pub(crate) fn version(said: &Attributes, name: &Name, one: &Configuration) -> Version {
-    let staged = entries(said).find(|(of, _)| *of == name.as_str());
+pub(crate) fn version(
+    attributes: &Attributes,
+    name: &Name,
+    configuration: &Configuration,
+) -> Version {
+    let staged = entries(attributes).find(|(entry_name, _)| *entry_name == name.as_str());
     let staged = staged.and_then(|(_, entry)| {
         let (version, activation) = entry.split_once('@')?;
-        (activation.parse() == Ok(one.activation)).then(|| version.parse().ok())?
+        (activation.parse() == Ok(configuration.activation)).then(|| version.parse().ok())?
     });
-    let staged = staged.filter(|version| one.versions.contains_key(version));
-    staged.unwrap_or(one.active)
+    let staged = staged.filter(|version| configuration.versions.contains_key(version));
+    staged.unwrap_or(configuration.active)
 }
 
 /// Returns the attribute value that stages this version, or `None` if no attribute is required.
 pub(crate) fn attribute_with(
-    said: &Attributes,
+    attributes: &Attributes,
     name: &Name,
-    one: &Configuration,
+    configuration: &Configuration,
     version: Version,
 ) -> Option<String> {
-    let others = entries(said).filter(|(of, _)| *of != name.as_str());
-    let others = others.map(|(of, entry)| format!("{of}/{entry}"));
-    let own = (version != one.active).then(|| format!("{name}/{version}@{}", one.activation));
-    let words: Vec<_> = others.chain(own).collect();
+    let others = entries(attributes).filter(|(entry_name, _)| *entry_name != name.as_str());
+    let others = others.map(|(entry_name, entry)| format!("{entry_name}/{entry}"));
+    let new_entry = (version != configuration.active)
+        .then(|| format!("{name}/{version}@{}", configuration.activation));
+    let words: Vec<_> = others.chain(new_entry).collect();
     (!words.is_empty()).then(|| words.join(" "))
 }

@@ -47,9 +47,9 @@ fn text(members: &JsonObject) -> String {
 }
 
 /// Returns a device's effective version and content.
-fn effective(plan: &ConfigPlan, said: &Attributes) -> Option<(String, String)> {
-    let wanted = plan.resolve(said).expect("it fits")?;
-    Some((wanted.version.to_string(), text(&wanted.body)))
+fn effective(plan: &ConfigPlan, attributes: &Attributes) -> Option<(String, String)> {
+    let resolved = plan.resolve(attributes).expect("it fits")?;
+    Some((resolved.version.to_string(), text(&resolved.body)))
 }
 
 const LAYERS: [(&str, &str); 5] = [
@@ -226,21 +226,26 @@ fn a_shadow_that_umbel_did_not_make_is_left_alone() {
 }
 
 /// Returns the labels sent for a sequence of versions and contents to a device that never reports.
-fn labels(turns: &[(&str, u8)]) -> Vec<String> {
+fn labels(versions: &[(&str, u8)]) -> Vec<String> {
     use crate::{
         shadow::{self, Origin, Request, Shadow},
         topic::{ShadowKind, Verb},
     };
     let device = crate::ids::DeviceId::parse("d").expect("an id");
-    let (mut said, mut current) = (Attributes::default(), Shadow::default());
-    let labels = turns.iter().map(|(version, content)| {
+    let (mut attributes, mut current) = (Attributes::default(), Shadow::default());
+
+    let labels = versions.iter().map(|(version, content)| {
         let spec = format!(r#"{{"versions":{{"{version}":{{"a":{content}}}}}}}"#);
-        let wanted = plan(&[("all", &spec)]).resolve(&said).unwrap().unwrap();
+        let resolved = plan(&[("all", &spec)])
+            .resolve(&attributes)
+            .unwrap()
+            .unwrap();
         let ConfigAction::Update(label, payload) =
-            plan_shadow_update(&ConfigShadow::from_shadow(&current), &wanted)
+            plan_shadow_update(&ConfigShadow::from_shadow(&current), &resolved)
         else {
             panic!("expected an update");
         };
+
         let request = Request {
             shadow: ShadowKind::Classic,
             verb: Verb::Update,
@@ -251,8 +256,8 @@ fn labels(turns: &[(&str, u8)]) -> Vec<String> {
         current = shadow::handle(&device, &current, &request, now, &limits)
             .next
             .unwrap();
-        if let Some(more) = record_issued(&said.derived.issued, &current) {
-            said.derived.issued = more;
+        if let Some(issued) = record_issued(&attributes.derived.issued, &current) {
+            attributes.derived.issued = issued;
         }
         label.to_string()
     });
@@ -261,7 +266,7 @@ fn labels(turns: &[(&str, u8)]) -> Vec<String> {
 
 #[test]
 fn a_label_always_identifies_the_same_content() {
-    let told = labels(&[
+    let issued = labels(&[
         ("v1.0", 1),
         ("v1.1", 2),
         ("v1.0", 3),
@@ -269,9 +274,9 @@ fn a_label_always_identifies_the_same_content() {
         ("v1.0", 3),
         ("v1.0", 1),
     ]);
-    let other = told[2].as_str();
-    assert!(other.starts_with("v1.0+"), "{told:?}");
-    assert_eq!(told, ["v1.0", "v1.1", other, "v1.1", other, "v1.0"]);
+    let other = issued[2].as_str();
+    assert!(other.starts_with("v1.0+"), "{issued:?}");
+    assert_eq!(issued, ["v1.0", "v1.1", other, "v1.1", other, "v1.0"]);
 }
 
 fn apply_specs(specs: &[&str]) -> Result<String, (String, String)> {
@@ -434,7 +439,7 @@ fn a_stored_shadow_and_its_get_response_parse_equally() {
         topic::{ShadowKind, Verb},
     };
     let device = DeviceId::parse("d").expect("an id");
-    let ask = |shadow: &Shadow, verb, body: &'static str| {
+    let handle = |shadow: &Shadow, verb, body: &'static str| {
         let request = Request {
             shadow: ShadowKind::Classic,
             verb,
@@ -444,21 +449,23 @@ fn a_stored_shadow_and_its_get_response_parse_equally() {
         let now = Timestamp::from_millis(7_000);
         shadow::handle(&device, shadow, &request, now, &shadow::Limits::default())
     };
+
     let update = r#"{"state":{"desired":{"a":{"b":[1.5]},"version":"v1.0"},"reported":{"version":"v0.9+00000001"}}}"#;
-    let made = ask(&Shadow::default(), Verb::Update, update);
-    let made = made.next.expect("a shadow");
-    let Reply::Accepted(answer) = ask(&made, Verb::Get, "").reply else {
+    let updated = handle(&Shadow::default(), Verb::Update, update);
+    let updated = updated.next.expect("a shadow");
+    let Reply::Accepted(response) = handle(&updated, Verb::Get, "").reply else {
         panic!("refused")
     };
-    let held =
-        ConfigShadow::from_response(std::str::from_utf8(&answer).expect("text")).expect("JSON");
-    assert_eq!(held, ConfigShadow::from_shadow(&made));
-    assert_eq!(held.told_at, Some(Timestamp::from_millis(7_000)));
+
+    let parsed =
+        ConfigShadow::from_response(std::str::from_utf8(&response).expect("text")).expect("JSON");
+    assert_eq!(parsed, ConfigShadow::from_shadow(&updated));
+    assert_eq!(parsed.told_at, Some(Timestamp::from_millis(7_000)));
     assert_eq!(
-        reported_version(&made),
-        held.reported_label().map(|label| label.version)
+        reported_version(&updated),
+        parsed.reported_label().map(|label| label.version)
     );
-    assert_eq!(text(&held.body()), r#"{"a":{"b":[1.5]}}"#);
+    assert_eq!(text(&parsed.body()), r#"{"a":{"b":[1.5]}}"#);
 }
 
 #[test]

@@ -26,12 +26,13 @@ impl Contracts {
         let Some(shadow) = plan.delivery().shadow.clone().map(ShadowKind::Named) else {
             return Ok(());
         };
+
         let enforced = self.by_type.iter().filter_map(|(device_type, contracts)| {
             let contract = contracts.get(&shadow)?;
             let applies = configuration
                 .device_type
                 .as_ref()
-                .is_none_or(|only| only == device_type);
+                .is_none_or(|target_type| target_type == device_type);
             (applies && !contract.only_warns).then_some((device_type, contract))
         });
         let pairs = enforced.flat_map(|target| {
@@ -78,7 +79,7 @@ fn without_values(merged: &JsonObject, layer: &JsonObject) -> JsonObject {
             (Json::Object(merged), Some(Json::Object(layer))) => {
                 Json::Object(without_values(merged, layer))
             },
-            (_, own) if own == Some(value) => return None,
+            (_, layer_value) if layer_value == Some(value) => return None,
             _ => value.clone(),
         };
         Some((Arc::clone(name), rest))

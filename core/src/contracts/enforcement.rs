@@ -61,6 +61,7 @@ impl Contract {
             violation.add_to_responses("warning", change);
             return Verdict::Warned(violation);
         };
+
         let error = ShadowError::violates_schema(&violation.pointer, &violation.detail);
         *change = write.rejection(request, error);
         violation.add_to_responses("violation", change);
@@ -90,6 +91,7 @@ impl Contract {
             // Umbel adds this field to every configuration.
             desired.remove(VERSION);
         }
+
         let before = Json::Object(before);
         let error = schema::Validator::new(schema)
             .validate(Some(&before), &Json::Object(desired))
@@ -109,10 +111,10 @@ impl ShadowWrite<'_> {
 
 impl Violation {
     fn add_to_responses(&self, name: &str, change: &mut Change) {
-        let ending = format!(r#","{name}":{}}}"#, serde_json::json!(self));
+        let suffix = format!(r#","{name}":{}}}"#, serde_json::json!(self));
         let extend = |body: &mut Bytes| {
             if let Some(fields) = body.strip_suffix(b"}") {
-                *body = [fields, ending.as_bytes()].concat().into();
+                *body = [fields, suffix.as_bytes()].concat().into();
             }
         };
 

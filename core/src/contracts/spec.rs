@@ -16,6 +16,7 @@ pub(crate) fn read(device_type: &Spec<'_>) -> Result<ByShadow, InvalidField> {
     let Some(shadows) = device_type.object("shadows")? else {
         return Ok(contracts);
     };
+
     for (name, _) in shadows.fields().iter() {
         let kind = match ShadowName::parse(name) {
             Ok(name) if name.as_str() == "$classic" => ShadowKind::Classic,

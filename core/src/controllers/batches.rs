@@ -15,12 +15,12 @@ impl Import {
     /// Returns JSON documents of about `rows` rows each. A controller is never split, and each
     /// batch includes the rows of this import that it references. Fails on errors that no single
     /// batch would reveal.
-    pub fn batches(&self, rows: usize) -> Result<impl Iterator<Item = Value>, ImportError> {
+    pub fn batches(&self, batch_size: usize) -> Result<impl Iterator<Item = Value>, ImportError> {
         self.check_addresses()?;
         let mut batches = vec![BTreeSet::new()];
         for unit in self.units() {
             match batches.last_mut() {
-                Some(last) if last.len() < rows => last.extend(unit),
+                Some(last) if last.len() < batch_size => last.extend(unit),
                 _ => batches.push(unit),
             }
         }
@@ -47,6 +47,7 @@ impl Import {
                 .or_default()
                 .extend(devices.chain([*key]));
         }
+
         let wired: BTreeSet<_> = wirings.values().flatten().copied().collect();
         let others = self.rows.keys().filter(|key| !wired.contains(key));
         others
@@ -72,9 +73,9 @@ impl Import {
             let rows = keys
                 .filter_map(|key| self.rows.get(key))
                 .map(|(number, row)| {
-                    let mut members = row.to_json_object();
-                    members.insert(ROW_NUMBER.to_owned(), (*number).into());
-                    Value::Object(members)
+                    let mut fields = row.to_json_object();
+                    fields.insert(ROW_NUMBER.to_owned(), (*number).into());
+                    Value::Object(fields)
                 });
             tables.insert(table.name().to_owned(), rows.collect());
         }

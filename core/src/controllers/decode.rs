@@ -76,11 +76,11 @@ pub struct Frame {
 }
 
 impl From<MissingMetadata> for Frame {
-    fn from(unknown: MissingMetadata) -> Self {
+    fn from(missing: MissingMetadata) -> Self {
         let mut frame = Self::default();
         frame.decoded.error = Some(DecodeError::Metadata {
-            label: unknown.label(),
-            message: unknown.to_string(),
+            label: missing.label(),
+            message: missing.to_string(),
         });
         frame
     }
@@ -96,29 +96,33 @@ pub fn decode(
     let Some(controller) = snapshot.controller(topic.mac)? else {
         return Ok(MissingMetadata::Mac(topic.mac).into());
     };
-    let is_at = |row: &Row, column, number: u8| row.integer(column) == Some(number.into());
-    let wired = controller
+
+    let has_number = |row: &Row, column, number: u8| row.integer(column) == Some(number.into());
+    let sensor_id = controller
         .rows(Table::Connectors)
-        .filter(|connector| is_at(connector, "connectornumber", topic.connector))
+        .filter(|connector| has_number(connector, "connectornumber", topic.connector))
         .flat_map(|connector| controller.pins(connector.id()))
-        .find(|pin| is_at(pin, "position", topic.position))
+        .find(|pin| has_number(pin, "position", topic.position))
         .and_then(|pin| pin.integer("deviceid"));
-    let Some(sensor) = wired.map_or(Ok(None), |id| snapshot.row(Table::Devices, id))? else {
+    let Some(sensor) = sensor_id.map_or(Ok(None), |id| snapshot.row(Table::Devices, id))? else {
         return Ok(MissingMetadata::Pin(topic).into());
     };
+
     let datapoints = snapshot.template(sensor)?.map(super::Group::datapoints);
-    let Some(datapoints) = datapoints.filter(|all| !all.is_empty()) else {
+    let Some(datapoints) = datapoints.filter(|datapoints| !datapoints.is_empty()) else {
         return Ok(MissingMetadata::Datapoints(sensor.id()).into());
     };
+
     let (readings, error) = read(&datapoints, &message.payload, message.received_at);
-    let found = datapoints
+    let decoded_points = datapoints
         .iter()
-        .filter(|one| readings.get(&one.metric).is_some());
+        .filter(|datapoint| readings.get(&datapoint.metric).is_some());
     let ids = RowIds {
         controller: controller.id,
         device: sensor.id(),
-        datapoints: found.map(|one| one.row.id()).collect(),
+        datapoints: decoded_points.map(|datapoint| datapoint.row.id()).collect(),
     };
+
     let report = (!readings.is_empty()).then(|| Report {
         device: sensor_device(sensor.id()),
         stream: std::sync::Arc::clone(&stream.name),
@@ -159,22 +163,24 @@ fn format(datapoints: &[Datapoint<'_>], payload: &[u8]) -> Result<(Format, Strin
     }
     let text = str::from_utf8(payload).map_err(|cause| malformed(&cause))?;
     let text = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\0' | '\u{feff}'));
+
     // An already decoded value belongs to the data point with the field's name, or else to the
     // first.
-    let plain = |member: &str| {
-        let mut all = datapoints.iter();
-        let called = all.find(|one| one.metric.eq_ignore_ascii_case(member));
-        let metric = called
+    let number_format = |field: &str| {
+        let mut candidates = datapoints.iter();
+        let matching = candidates.find(|datapoint| datapoint.metric.eq_ignore_ascii_case(field));
+        let metric = matching
             .or_else(|| datapoints.first())
-            .map(|one| one.metric.clone());
+            .map(|datapoint| datapoint.metric.clone());
         Format::Number(metric.unwrap_or_default(), Scale::IDENTITY)
     };
     if !text.starts_with('{') {
-        return Ok((plain(""), text.to_owned()));
+        return Ok((number_format(""), text.to_owned()));
     }
+
     let object: Value = serde_json::from_str(text).map_err(|cause| malformed(&cause))?;
-    let member = |name: &str| object.get(name).filter(|value| !value.is_null());
-    if let Some(data) = member("data") {
+    let field = |name: &str| object.get(name).filter(|value| !value.is_null());
+    if let Some(data) = field("data") {
         let data = data
             .as_str()
             .ok_or_else(|| malformed(&"`data` is not a string"))?;
@@ -187,8 +193,9 @@ fn format(datapoints: &[Datapoint<'_>], payload: &[u8]) -> Result<(Format, Strin
         };
         return Ok((Format::Frame(Some(Encoding::Hex), fields), data));
     }
-    let mut found = PLAIN_VALUE_FIELDS
+
+    let mut values = PLAIN_VALUE_FIELDS
         .into_iter()
-        .filter_map(|name| Some((plain(name), member(name)?.to_string())));
-    found.next().ok_or(DecodeError::Empty)
+        .filter_map(|name| Some((number_format(name), field(name)?.to_string())));
+    values.next().ok_or(DecodeError::Empty)
 }

@@ -11,9 +11,9 @@ pub fn csv_header(table: Table) -> String {
 
 pub fn csv_line(row: &Row) -> String {
     // Spreadsheets take 020050100001 for a number, and 02005e100001 too.
-    let mac = row.table.position("macaddress");
-    let text = |(at, cell): (usize, &Option<Cell>)| match cell {
-        Some(Cell::Text(text)) if Some(at) == mac => {
+    let mac_column = row.table.position("macaddress");
+    let text = |(index, cell): (usize, &Option<Cell>)| match cell {
+        Some(Cell::Text(text)) if Some(index) == mac_column => {
             let pairs = text.as_bytes().chunks(2).map(String::from_utf8_lossy);
             pairs.collect::<Vec<_>>().join(":")
         },
@@ -21,6 +21,7 @@ pub fn csv_line(row: &Row) -> String {
         Some(Cell::Text(text)) => spreadsheet::escape_formulas(text).into_owned(),
         cell => cell.as_ref().map(Cell::to_string).unwrap_or_default(),
     };
+
     line(row.cells.iter().enumerate().map(text))
 }
 

@@ -44,14 +44,14 @@ impl ImportError {
 
 impl fmt::Display for ImportError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let place = [
+        let location = [
             self.table.map(|table| format!("table {table}")),
             self.row.map(|row| format!("row {row}")),
             self.column.map(|column| format!("column {column}")),
         ];
-        let place: Vec<_> = place.into_iter().flatten().collect();
-        let colon = if place.is_empty() { "" } else { ": " };
-        write!(f, "{}{colon}{}", place.join(", "), self.detail)
+        let location: Vec<_> = location.into_iter().flatten().collect();
+        let colon = if location.is_empty() { "" } else { ": " };
+        write!(f, "{}{colon}{}", location.join(", "), self.detail)
     }
 }
 
@@ -74,19 +74,21 @@ type Positions = Vec<Option<usize>>;
 impl Import {
     /// Reads several files. A CSV file of an unknown table is ignored with a warning, unless no file has a known table.
     pub fn from_files<'a>(files: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Self {
-        let (mut import, mut foreign) = (Self::default(), Vec::new());
+        let mut import = Self::default();
+        let mut unrelated_errors = Vec::new();
         for (name, bytes) in files {
-            let earlier = import.faults.len();
+            let errors_before = import.faults.len();
             import.add_file(name, bytes);
             if std::mem::take(&mut import.is_foreign) {
-                foreign.extend(import.faults.split_off(earlier));
+                unrelated_errors.extend(import.faults.split_off(errors_before));
             }
         }
-        for fault in foreign {
+
+        for error in unrelated_errors {
             if import.is_empty() {
-                import.add_error(fault);
+                import.add_error(error);
             } else {
-                import.warn(format!("{fault}; the file is ignored"));
+                import.warn(format!("{error}; the file is ignored"));
             }
         }
         import
@@ -95,14 +97,15 @@ impl Import {
     /// Adds a file: JSON with a list for each table, or one table as CSV or as a JSON list. Which table that is follows from
     /// the name, or else from the columns.
     pub fn add_file(&mut self, name: &str, bytes: &[u8]) {
-        let read = self.decode_text(name, bytes);
-        let read = read.and_then(|text| match text.trim_start().chars().next() {
+        let result = self.decode_text(name, bytes);
+        let result = result.and_then(|text| match text.trim_start().chars().next() {
             None => Err("it is empty".to_owned()),
             Some('{' | '[') => self.add_json(name, &text),
             Some(_) => self.add_csv(name, &text),
         });
-        if let Err(why) = read {
-            let detail = format!("{}: {why}", truncate_for_display(name));
+
+        if let Err(reason) = result {
+            let detail = format!("{}: {reason}", truncate_for_display(name));
             self.add_error(ImportError {
                 detail,
                 ..ImportError::default()
@@ -111,15 +114,16 @@ impl Import {
     }
 
     /// Adds one row with this ID. The row may omit its key.
-    pub fn add_row(&mut self, table: Table, id: Id, mut members: Map<String, Value>) {
+    pub fn add_row(&mut self, table: Table, id: Id, mut fields: Map<String, Value>) {
         let is_key = |name: &String| table.position(&normalized(name)) == Some(0);
-        if !members.keys().any(is_key) {
-            members.insert(table.key().to_owned(), id.into());
+        if !fields.keys().any(is_key) {
+            fields.insert(table.key().to_owned(), id.into());
         }
-        self.add_object(table, 1, &members);
+        self.add_object(table, 1, &fields);
+
         // Unlike a database export, a single row has no reason to contain unknown columns.
-        if let Some(foreign) = members.keys().find(|name| table.column(name).is_none()) {
-            let detail = format!("{table} has no column `{}`", truncate_for_display(foreign));
+        if let Some(unknown) = fields.keys().find(|name| table.column(name).is_none()) {
+            let detail = format!("{table} has no column `{}`", truncate_for_display(unknown));
             self.add_error(ImportError {
                 detail,
                 ..ImportError::default()
@@ -144,17 +148,18 @@ impl Import {
     }
 
     fn decode_text<'a>(&mut self, name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, String> {
-        let why = match text::decode(bytes) {
-            Ok(read) => return Ok(read),
-            Err(why) => why,
+        let error = match text::decode(bytes) {
+            Ok(decoded) => return Ok(decoded),
+            Err(error) => error,
         };
+
         // JSON has no code pages.
         let guessed = text::windows_1252(bytes)
-            .filter(|read| {
-                why != text::TextEncodingError::InvalidUtf16
-                    && !read.trim_start().starts_with(['{', '['])
+            .filter(|decoded| {
+                error != text::TextEncodingError::InvalidUtf16
+                    && !decoded.trim_start().starts_with(['{', '['])
             })
-            .ok_or_else(|| why.to_string())?;
+            .ok_or_else(|| error.to_string())?;
         self.warn(format!(
             "{}: it is not UTF-8, and is read as Windows-1252",
             truncate_for_display(name)
@@ -163,7 +168,8 @@ impl Import {
     }
 
     fn add_json(&mut self, name: &str, text: &str) -> Result<(), String> {
-        let document = serde_json::from_str(text).map_err(|why| format!("invalid JSON: {why}"))?;
+        let document =
+            serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))?;
         let tables = match document {
             Value::Object(tables) => tables,
             list @ (Value::Array(_)
@@ -180,9 +186,11 @@ impl Import {
                 Map::from_iter([(table_of(name, &columns)?.name().to_owned(), list)])
             },
         };
+
         if !tables.keys().any(|name| Table::parse(name).is_some()) {
             return Err(format!("it has none of the tables {}", all_tables()));
         }
+
         for (name, rows) in &tables {
             match (Table::parse(name), rows) {
                 (None, _) => self.warn(format!(
@@ -193,8 +201,8 @@ impl Import {
                 (Some(_), Value::Null) => {},
                 (Some(table), Value::Array(rows)) => {
                     for (number, row) in (1..).zip(rows) {
-                        let not_one = || format!("row {number} of {table} is not an object");
-                        self.add_object(table, number, row.as_object().ok_or_else(not_one)?);
+                        let not_an_object = || format!("row {number} of {table} is not an object");
+                        self.add_object(table, number, row.as_object().ok_or_else(not_an_object)?);
                     }
                 },
                 (Some(table), _) => return Err(format!("{table} is not a list of rows")),
@@ -203,39 +211,45 @@ impl Import {
         Ok(())
     }
 
-    fn add_object(&mut self, table: Table, number: usize, members: &Map<String, Value>) {
-        let said = members.get(ROW_NUMBER).and_then(Value::as_u64);
-        let number = said.and_then(|said| said.try_into().ok()).unwrap_or(number);
-        let names: Vec<_> = members.keys().map(String::as_str).collect();
+    fn add_object(&mut self, table: Table, number: usize, fields: &Map<String, Value>) {
+        let row_number = fields.get(ROW_NUMBER).and_then(Value::as_u64);
+        let number = row_number
+            .and_then(|row_number| row_number.try_into().ok())
+            .unwrap_or(number);
+        let names: Vec<_> = fields.keys().map(String::as_str).collect();
         let Some(positions) = self.positions(table, number, &names) else {
             return;
         };
-        let text = |value: &Value| match value {
+
+        let to_text = |value: &Value| match value {
             Value::Null => Ok(String::new()),
-            Value::String(text) => Ok(text.clone()),
+            Value::String(to_text) => Ok(to_text.clone()),
             Value::Bool(_) | Value::Number(_) => Ok(value.to_string()),
             Value::Array(_) | Value::Object(_) => Err("must be a string or a number".to_owned()),
         };
-        self.add(table, number, &positions, members.values().map(text));
+        self.add(table, number, &positions, fields.values().map(to_text));
     }
 
     fn add_csv(&mut self, name: &str, text: &str) -> Result<(), String> {
         let sheet = Sheet::new(text)?;
-        let mut known: Option<(Table, Positions)> = None;
+        let mut header: Option<(Table, Positions)> = None;
         for record in sheet.records() {
             let record = record?;
-            let (number, fields) = (record.line, record.fields());
-            let Some((table, positions)) = &known else {
-                known = self.header(name, number, &fields, sheet.delimiter())?;
-                if known.is_none() {
+            let number = record.line;
+            let fields = record.fields();
+            let Some((table, positions)) = &header else {
+                header = self.header(name, number, &fields, sheet.delimiter())?;
+                if header.is_none() {
                     return Ok(());
                 }
                 continue;
             };
+
             if fields.len() != positions.len() {
-                let (has, wanted) = (fields.len(), positions.len());
+                let actual = fields.len();
+                let expected = positions.len();
                 return Err(format!(
-                    "row {number} of {table} has {has} fields, but the header has {wanted}"
+                    "row {number} of {table} has {actual} fields, but the header has {expected}"
                 ));
             }
             let fields = fields.iter().map(|field| Ok(unescape_field(field)));
@@ -252,18 +266,20 @@ impl Import {
         fields: &[&str],
         delimiter: char,
     ) -> Result<Option<(Table, Positions)>, String> {
-        let between = delimiter.to_string();
-        let quoted = format!(
+        let separator = delimiter.to_string();
+        let header_hint = format!(
             " (the header is `{}`)",
-            truncate_for_display(&fields.join(between.as_str()))
+            truncate_for_display(&fields.join(separator.as_str()))
         );
+
         let table = table_of(name, fields);
         self.is_foreign = table.is_err();
-        let table = table.map_err(|why| format!("{why}{quoted}"))?;
-        let earlier = self.faults.len();
+        let table = table.map_err(|reason| format!("{reason}{header_hint}"))?;
+
+        let errors_before = self.faults.len();
         let positions = self.positions(table, number, fields);
-        if let Some(fault) = self.faults.get_mut(earlier) {
-            fault.detail.push_str(&quoted);
+        if let Some(error) = self.faults.get_mut(errors_before) {
+            error.detail.push_str(&header_hint);
         }
         Ok(positions.map(|positions| (table, positions)))
     }
@@ -274,19 +290,25 @@ impl Import {
             .iter()
             .map(|name| table.position(&normalized(name)))
             .collect();
-        let has = |at: usize| positions.iter().filter(|one| **one == Some(at)).count();
-        let foreign = names
+        let occurrences = |index: usize| {
+            positions
+                .iter()
+                .filter(|position| **position == Some(index))
+                .count()
+        };
+        let unknown = names
             .iter()
             .zip(&positions)
-            .filter(|(name, at)| at.is_none() && **name != ROW_NUMBER);
-        let foreign: Vec<_> = foreign.map(|(name, _)| *name).collect();
-        for (at, column) in table.columns().iter().enumerate() {
-            let is_slip = |name: &&&str| {
+            .filter(|(name, index)| index.is_none() && **name != ROW_NUMBER);
+        let unknown: Vec<_> = unknown.map(|(name, _)| *name).collect();
+
+        for (index, column) in table.columns().iter().enumerate() {
+            let is_typo = |name: &&&str| {
                 column.name.len() > 4 && distance(&normalized(name), column.name) == 1
             };
-            let detail = match (has(at), foreign.iter().find(is_slip)) {
-                (0, Some(slip)) => {
-                    format!("is missing; is `{}` misspelt?", truncate_for_display(slip))
+            let detail = match (occurrences(index), unknown.iter().find(is_typo)) {
+                (0, Some(typo)) => {
+                    format!("is missing; is `{}` misspelt?", truncate_for_display(typo))
                 },
                 (0, None) if column.is_required => "is missing".to_owned(),
                 (0 | 1, _) => continue,
@@ -295,7 +317,8 @@ impl Import {
             self.add_error(ImportError::at(table, number, column.name, detail));
             return None;
         }
-        for name in foreign.into_iter().filter(|name| !name.trim().is_empty()) {
+
+        for name in unknown.into_iter().filter(|name| !name.trim().is_empty()) {
             self.warn(format!(
                 "table {table}: the column `{}` is ignored",
                 truncate_for_display(name)
@@ -312,42 +335,47 @@ impl Import {
         fields: impl Iterator<Item = Result<String, String>>,
     ) {
         let mut cells: Vec<Option<Cell>> = vec![None; table.columns().len()];
-        let mut is_whole = true;
-        for (at, field) in positions.iter().zip(fields) {
-            let place = at.and_then(|at| table.columns().get(at).zip(cells.get_mut(at)));
-            let Some((column, cell)) = place else {
+        let mut is_valid = true;
+        for (index, field) in positions.iter().zip(fields) {
+            let target =
+                index.and_then(|index| table.columns().get(index).zip(cells.get_mut(index)));
+            let Some((column, cell)) = target else {
                 continue;
             };
-            let read = field.and_then(|text| match column.parse_cell(&text)? {
+
+            let parsed = field.and_then(|text| match column.parse_cell(&text)? {
                 None if column.is_required => Err("must not be empty".to_owned()),
-                read => Ok(read),
+                parsed => Ok(parsed),
             });
-            match read {
-                Ok(read) => *cell = read,
+            match parsed {
+                Ok(parsed) => *cell = parsed,
                 Err(detail) => {
-                    is_whole = false;
+                    is_valid = false;
                     self.add_error(ImportError::at(table, number, column.name, detail));
                 },
             }
         }
-        if is_whole {
+
+        if is_valid {
             self.insert_row(number, Row { table, cells });
         }
     }
 
     fn insert_row(&mut self, number: usize, row: Row) {
-        let (table, id) = (row.table, row.id());
-        if let Some(word) = row
+        let table = row.table;
+        let id = row.id();
+        if let Some(name) = row
             .text("dataencoding")
-            .filter(|word| encoding(word).is_none())
+            .filter(|name| encoding(name).is_none())
         {
             self.warn(format!(
-                "table {table}: the encoding `{word}` is read as an unsigned integer"
+                "table {table}: the encoding `{name}` is read as an unsigned integer"
             ));
         }
+
         match self.rows.get(&(table, id)) {
-            Some((earlier, other)) if *other != row => {
-                let detail = format!("row {earlier} already has the id {id}");
+            Some((earlier_row, other)) if *other != row => {
+                let detail = format!("row {earlier_row} already has the id {id}");
                 self.add_error(ImportError::at(table, number, table.key(), detail));
             },
             Some(_) => {},
@@ -355,9 +383,9 @@ impl Import {
         }
     }
 
-    fn add_error(&mut self, fault: ImportError) {
+    fn add_error(&mut self, error: ImportError) {
         if self.faults.len() < ERRORS_MAX {
-            self.faults.push(fault);
+            self.faults.push(error);
         }
     }
 
@@ -373,14 +401,15 @@ impl Import {
 fn table_of(name: &str, columns: &[&str]) -> Result<Table, String> {
     let file = name.rsplit(['/', '\\']).next().unwrap_or_default();
     let stem = file.rsplit_once('.').map_or(file, |(stem, _)| stem);
-    let named = Table::parse(stem.trim_end_matches(|c: char| !c.is_alphabetic()));
+    let by_name = Table::parse(stem.trim_end_matches(|c: char| !c.is_alphabetic()));
+
     let has_key = |table: &Table| {
         columns
             .iter()
             .any(|column| normalized(column) == table.key())
     };
-    let found = named.or_else(|| Table::ALL.into_iter().rfind(has_key));
-    found.ok_or_else(|| {
+    let identified = by_name.or_else(|| Table::ALL.into_iter().rfind(has_key));
+    identified.ok_or_else(|| {
         format!(
             "neither the file name nor the columns identify it as one of {}",
             all_tables()

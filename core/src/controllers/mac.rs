@@ -15,17 +15,17 @@ impl Mac {
     /// optional `f2-` or `0x` prefix.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim().to_ascii_lowercase();
-        let behind = |prefix| Self::parse_separated(text.strip_prefix(prefix)?);
+        let parse_after = |prefix| Self::parse_separated(text.strip_prefix(prefix)?);
         // Try the whole text first: `f2-00-5e-10-00-a1` is a complete address.
         Self::parse_separated(&text)
-            .or_else(|| behind("f2-"))
-            .or_else(|| behind("0x"))
+            .or_else(|| parse_after("f2-"))
+            .or_else(|| parse_after("0x"))
     }
 
     /// Parses only the form `02:00:5e:10:00:a1`, in either case.
     pub fn with_colons(text: &str) -> Option<Self> {
-        let is_so = text.len() == 17 && text.split(':').all(|pair| pair.len() == 2);
-        is_so.then(|| Self::from_groups(text.split(':')))?
+        let has_colons = text.len() == 17 && text.split(':').all(|pair| pair.len() == 2);
+        has_colons.then(|| Self::from_groups(text.split(':')))?
     }
 
     /// The controller's name in the registry.
@@ -40,15 +40,17 @@ impl Mac {
     fn from_groups<'a>(groups: impl Iterator<Item = &'a str> + Clone) -> Option<Self> {
         let count = groups.clone().count();
         let width = [1, 2, 3, 6].contains(&count).then(|| 12 / count)?;
+
         let mut number = 0_u64;
         for group in groups {
             // Some programs leave out the zero before a single digit.
-            let fits = group.len() == width || (width, group.len()) == (2, 1);
-            if !fits || !group.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            let has_valid_width = group.len() == width || (width, group.len()) == (2, 1);
+            if !has_valid_width || !group.bytes().all(|byte| byte.is_ascii_hexdigit()) {
                 return None;
             }
             number = number << (4 * width) | u64::from_str_radix(group, 16).ok()?;
         }
+
         let [_, _, bytes @ ..] = number.to_be_bytes();
         Some(Self(bytes))
     }

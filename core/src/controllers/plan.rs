@@ -69,15 +69,18 @@ impl Registration {
         if record.is_none() && self.attributes.values().all(Option::is_none) {
             return None;
         }
+
         let is_typed = record.is_some_and(|record| record.attributes.device_type.is_some());
-        let is_so = |record: &DeviceRecord| {
-            let mut wanted = self.attributes.iter();
+        let is_up_to_date = |record: &DeviceRecord| {
+            let mut attributes = self.attributes.iter();
             record.listed
-                && wanted.all(|(name, value)| record.attributes.free.get(*name) == value.as_ref())
+                && attributes
+                    .all(|(name, value)| record.attributes.free.get(*name) == value.as_ref())
         };
-        if is_typed && record.is_some_and(is_so) {
+        if is_typed && record.is_some_and(is_up_to_date) {
             return None;
         }
+
         let patch = if is_typed {
             json!({ "attributes": self.attributes })
         } else {
@@ -120,12 +123,14 @@ pub fn plan(snapshot: &Snapshot, edit: Edit<'_>) -> PlanResult {
         faults: Vec::new(),
         plan: Plan::default(),
     };
+
     match edit {
         Edit::Import(import) => draft.import(import),
         Edit::Delete(table, id) => draft.delete(table, id),
     }
     draft.stage();
     draft.faults.truncate(ERRORS_MAX);
+
     if !draft.missing.is_empty() {
         PlanResult::Missing(draft.missing)
     } else if !draft.faults.is_empty() {
@@ -158,11 +163,12 @@ impl Draft<'_> {
                     .push(ImportError::at(row.table, *number, column, detail)),
             }
         }
+
         // Validate after placing all rows, because two rows may swap unique values.
         let mut devices = BTreeSet::new();
         for (number, row, group) in placed {
-            let fault = self.check(number, row, group);
-            self.faults.extend(fault);
+            let error = self.check(number, row, group);
+            self.faults.extend(error);
             devices.extend(row.integer("deviceid"));
         }
         for device in devices {
@@ -172,22 +178,29 @@ impl Draft<'_> {
 
     /// Places a row and returns its group.
     fn put(&mut self, row: &Row) -> Result<Id, (&'static str, String)> {
-        let (table, id) = (row.table, row.id());
+        let table = row.table;
+        let id = row.id();
         let group = self.place(row)?;
-        let taken = self.take(table, id);
+        let removed = self.take(table, id);
+
         let counts = self.plan.counts.entry(table).or_default();
-        match taken.first() {
+        match removed.first() {
             None => counts.created += 1,
-            Some(before) if before == row => counts.unchanged += 1,
-            Some(before) => {
+            Some(previous) if previous == row => counts.unchanged += 1,
+            Some(previous) => {
                 counts.updated += 1;
                 if self.plan.warnings.len() < ERRORS_MAX {
-                    self.plan.warnings.extend(lost_values_warning(before, row));
+                    self.plan
+                        .warnings
+                        .extend(lost_values_warning(previous, row));
                 }
             },
         }
+
         // A connector's pins move with it.
-        let pins = taken.into_iter().filter(|one| one.table != table);
+        let pins = removed
+            .into_iter()
+            .filter(|removed_row| removed_row.table != table);
         for row in pins.chain([row.clone()]) {
             let sensor = row.integer("deviceid").filter(|_| row.table == Table::Pins);
             let keys = [
@@ -218,8 +231,10 @@ impl Draft<'_> {
     }
 
     fn check(&mut self, number: usize, row: &Row, group: Id) -> Option<ImportError> {
-        let (table, id) = (row.table, row.id());
-        let fault = |column, detail| Some(ImportError::at(table, number, column, detail));
+        let table = row.table;
+        let id = row.id();
+        let error_at = |column, detail| Some(ImportError::at(table, number, column, detail));
+
         if let Some(mac) = row.mac() {
             let mut others = self
                 .index(Key::Mac(mac))
@@ -229,12 +244,13 @@ impl Draft<'_> {
                 .find(|other| self.group(table, *other).device().and_then(Row::mac) == Some(mac));
             return other.map(|other| duplicate_mac_error(number, row, other));
         }
+
         if let Some(sensor) = row.integer("deviceid").filter(|_| table == Table::Pins) {
             if self.containing_group(Table::Devices, sensor).is_none() {
-                return fault("deviceid", no_row(Table::Devices, sensor));
+                return error_at("deviceid", no_row(Table::Devices, sensor));
             }
             if self.index(Key::Sensor(sensor)).len() > CONTROLLERS_PER_SENSOR_MAX {
-                return fault(
+                return error_at(
                     "deviceid",
                     format!(
                         "a device can be wired to at most {CONTROLLERS_PER_SENSOR_MAX} controllers"
@@ -242,12 +258,16 @@ impl Draft<'_> {
                 );
             }
         }
-        let (_, most) = ROWS_MAX.into_iter().find(|(of, _)| *of == table)?;
+
+        let (_, limit) = ROWS_MAX
+            .into_iter()
+            .find(|(limited_table, _)| *limited_table == table)?;
         let group = self.group(table, group);
-        if group.rows(table).nth(most).is_some() {
-            let detail = format!("a controller or template can have at most {most} {table}");
-            return fault(table.key(), detail);
+        if group.rows(table).nth(limit).is_some() {
+            let detail = format!("a controller or template can have at most {limit} {table}");
+            return error_at(table.key(), detail);
         }
+
         let (parent, column) = match table {
             Table::Connectors => ("controllerid", "connectornumber"),
             Table::Pins => ("connectorid", "position"),
@@ -255,11 +275,11 @@ impl Draft<'_> {
                 return None;
             },
         };
-        let place = |row: &Row| (row.integer(parent), row.integer(column));
+        let position = |row: &Row| (row.integer(parent), row.integer(column));
         let other = group
             .rows(table)
-            .find(|other| other.id() != id && place(other) == place(row))?;
-        fault(
+            .find(|other| other.id() != id && position(other) == position(row))?;
+        error_at(
             column,
             format!(
                 "the row with {} {} has the same position",
@@ -275,9 +295,11 @@ impl Draft<'_> {
         let Some(row) = group.device().cloned() else {
             return;
         };
+
         let is_wired = !self.index(Key::Sensor(id)).is_empty();
         let controller = row.mac().filter(|_| has_connectors || !is_wired);
         let is_sensor = is_wired || (controller.is_none() && !has_connectors);
+
         let names = [
             controller.map(|mac| (mac.device(), CONTROLLER_TYPE)),
             is_sensor.then(|| (sensor_device(id), SENSOR_TYPE)),
@@ -295,6 +317,7 @@ impl Draft<'_> {
         } else {
             self.take(table, id);
         }
+
         if table != Table::Devices {
             return;
         }
@@ -310,16 +333,16 @@ impl Draft<'_> {
 
     /// Removes a row from its group. Returns the row, followed by a connector's pins.
     fn take(&mut self, table: Table, id: Id) -> Vec<Row> {
-        let mut taken = Vec::new();
+        let mut removed = Vec::new();
         for group in self.candidates(table, id) {
             let rows = &mut self.group(table, group).rows;
-            taken.extend(rows.remove(&(table, id)));
+            removed.extend(rows.remove(&(table, id)));
             if table == Table::Connectors {
                 let pins = rows.extract_if(.., |_, row| row.integer("connectorid") == Some(id));
-                taken.extend(pins.map(|(_, pin)| pin));
+                removed.extend(pins.map(|(_, pin)| pin));
             }
         }
-        taken
+        removed
     }
 
     /// The group that has a row.
@@ -349,8 +372,8 @@ impl Draft<'_> {
         entry.or_insert_with(|| stored.cloned().unwrap_or(Group { id, rows }))
     }
 
-    fn read<T: Default>(&mut self, read: Result<T, MissingKey>) -> T {
-        read.unwrap_or_else(|MissingKey(key)| {
+    fn read<T: Default>(&mut self, result: Result<T, MissingKey>) -> T {
+        result.unwrap_or_else(|MissingKey(key)| {
             self.missing.insert(key);
             T::default()
         })
@@ -358,27 +381,38 @@ impl Draft<'_> {
 
     /// Turns the groups into changes.
     fn stage(&mut self) {
-        let [mut widen, mut gain, mut lose, mut narrow] = <[Vec<Change>; 4]>::default();
+        let [
+            mut widen_indexes,
+            mut add_rows,
+            mut remove_rows,
+            mut narrow_indexes,
+        ] = <[Vec<Change>; 4]>::default();
+
         // For each index: the IDs to keep and the IDs to remove.
         let mut indexes = BTreeMap::<Key, [BTreeSet<Id>; 2]>::new();
         for ((table, id), group) in std::mem::take(&mut self.groups) {
             let before = self.read(self.snapshot.group(table, id));
-            let (had, has) = (
-                before.map(Group::index_keys).unwrap_or_default(),
-                group.index_keys(),
-            );
-            for key in had.union(&has) {
-                let [stays, goes] = indexes.entry(*key).or_default();
-                if has.contains(key) { stays } else { goes }.insert(id);
+            let old_keys = before.map(Group::index_keys).unwrap_or_default();
+            let new_keys = group.index_keys();
+            for key in old_keys.union(&new_keys) {
+                let [kept_ids, removed_ids] = indexes.entry(*key).or_default();
+                if new_keys.contains(key) {
+                    kept_ids
+                } else {
+                    removed_ids
+                }
+                .insert(id);
             }
+
             // A group may gain some rows and lose others, which their new group must have first.
-            let mut wide = before.cloned().unwrap_or_else(|| group.clone());
-            wide.rows.extend(group.rows.clone());
-            gain.extend(group_change(Key::Row(table, id), before, &wide));
-            lose.extend(group_change(Key::Row(table, id), Some(&wide), &group));
+            let mut widened = before.cloned().unwrap_or_else(|| group.clone());
+            widened.rows.extend(group.rows.clone());
+            add_rows.extend(group_change(Key::Row(table, id), before, &widened));
+            remove_rows.extend(group_change(Key::Row(table, id), Some(&widened), &group));
         }
-        for (key, [stays, goes]) in indexes {
-            if let (Key::Mac(mac), true) = (key, stays.is_empty()) {
+
+        for (key, [kept_ids, removed_ids]) in indexes {
+            if let (Key::Mac(mac), true) = (key, kept_ids.is_empty()) {
                 self.plan.registrations.push(Registration::new(
                     mac.device(),
                     CONTROLLER_TYPE,
@@ -386,17 +420,19 @@ impl Draft<'_> {
                 ));
             }
             let before = self.read(self.snapshot.index(key));
-            let wide = &before | &stays;
-            widen.extend(index_change(key, &before, &wide));
-            narrow.extend(index_change(key, &wide, &(&wide - &goes)));
+            let widened = &before | &kept_ids;
+            widen_indexes.extend(index_change(key, &before, &widened));
+            narrow_indexes.extend(index_change(key, &widened, &(&widened - &removed_ids)));
         }
-        self.plan.stages = [widen, gain, lose, narrow];
+
+        self.plan.stages = [widen_indexes, add_rows, remove_rows, narrow_indexes];
     }
 }
 
 fn group_change(key: Key, before: Option<&Group>, after: &Group) -> Option<Change> {
     let has_rows = |group: &&Group| !group.rows.is_empty();
-    let (before, after) = (before.filter(has_rows), Some(after).filter(has_rows));
+    let before = before.filter(has_rows);
+    let after = Some(after).filter(has_rows);
     (before != after).then(|| Change {
         key,
         before: before.cloned().map(Record::Group),
@@ -415,11 +451,13 @@ fn index_change(key: Key, before: &BTreeSet<Id>, after: &BTreeSet<Id>) -> Option
 
 /// Warns if a replaced row loses values, which is rarely intended when a file omits columns.
 fn lost_values_warning(before: &Row, after: &Row) -> Option<String> {
-    let (had, has) = (before.to_json_object(), after.to_json_object());
+    let old_fields = before.to_json_object();
+    let new_fields = after.to_json_object();
     let names = after.table.columns().iter().map(|column| column.name);
     let lost: Vec<_> = names
-        .filter(|name| had.contains_key(*name) && !has.contains_key(*name))
+        .filter(|name| old_fields.contains_key(*name) && !new_fields.contains_key(*name))
         .collect();
+
     (!lost.is_empty()).then(|| {
         format!(
             "table {}: the row with the id {} loses its {}, since a row is replaced as a whole",

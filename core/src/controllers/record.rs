@@ -138,6 +138,7 @@ impl Snapshot {
         } else {
             self.index(Key::Row(table, id))?
         };
+
         for group in groups {
             let group = self.group(table.root(), group)?;
             if let Some(row) = group.and_then(|group| group.get(table, id)) {

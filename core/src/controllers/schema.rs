@@ -148,8 +148,8 @@ impl Table {
     pub fn parse(name: &str) -> Option<Self> {
         let name = normalized(name);
         let name = name.strip_suffix('s').unwrap_or(&name);
-        let is_it = |table: &Self| table.name().strip_suffix('s') == Some(name);
-        Self::ALL.into_iter().find(is_it)
+        let is_match = |table: &Self| table.name().strip_suffix('s') == Some(name);
+        Self::ALL.into_iter().find(is_match)
     }
 
     /// Returns the columns, primary key first.
@@ -201,8 +201,8 @@ impl fmt::Display for Table {
 /// qualifiers.
 pub(super) fn normalized(name: &str) -> String {
     let last = name.rsplit('.').next().unwrap_or_default();
-    let kept = last.chars().filter(|c| c.is_alphanumeric());
-    kept.map(|c| c.to_ascii_lowercase()).collect()
+    let alphanumeric = last.chars().filter(|c| c.is_alphanumeric());
+    alphanumeric.map(|c| c.to_ascii_lowercase()).collect()
 }
 
 /// A non-null value. The variant order is part of the storage format.
@@ -225,15 +225,16 @@ impl fmt::Display for Cell {
 
 impl Column {
     /// Parses a value of this column.
-    pub(super) fn parse_cell(self, said: &str) -> Result<Option<Cell>, String> {
+    pub(super) fn parse_cell(self, input: &str) -> Result<Option<Cell>, String> {
         let text = if self.kind == Kind::Affix {
-            said
+            input
         } else {
-            said.trim()
+            input.trim()
         };
         if text.is_empty() {
             return Ok(None);
         }
+
         let cell = match self.kind {
             Kind::Integer(min, max) => parse_integer(text, min, max),
             Kind::Connector => parse_integer(text.strip_prefix(['J', 'j']).unwrap_or(text), 0, 255),
@@ -248,8 +249,9 @@ impl Column {
                 .map(|mac| Cell::Text(mac.to_string()))
                 .ok_or_else(|| "a MAC address like 02:00:5e:10:00:a1".to_owned()),
         };
-        let wrong = |wanted| format!("`{}` is not {wanted}", truncate_for_display(text));
-        cell.map(Some).map_err(wrong)
+
+        let mismatch = |expected| format!("`{}` is not {expected}", truncate_for_display(text));
+        cell.map(Some).map_err(mismatch)
     }
 }
 
@@ -259,8 +261,8 @@ fn parse_integer(text: &str, min: i32, max: i32) -> Result<Cell, String> {
     let parts = parts.filter(|(_, rest)| matches!(*rest, "0" | "00"));
     let number = parts.map_or(text, |(number, _)| number).parse().ok();
     let number = number.filter(|number| (min..=max).contains(number));
-    let wanted = || format!("a whole number from {min} to {max}");
-    number.map(Cell::Whole).ok_or_else(wanted)
+    let expected = || format!("a whole number from {min} to {max}");
+    number.map(Cell::Whole).ok_or_else(expected)
 }
 
 fn parse_text(text: &str, max: usize) -> Result<Cell, String> {
@@ -306,7 +308,7 @@ impl Row {
     /// Converts the row to a JSON object without nulls.
     pub fn to_json_object(&self) -> Map<String, Value> {
         let cells = self.table.columns().iter().zip(&self.cells);
-        let member = |(column, cell): (&Column, &Option<Cell>)| {
+        let to_field = |(column, cell): (&Column, &Option<Cell>)| {
             let value = match cell.as_ref()? {
                 Cell::Whole(number) => Value::from(*number),
                 Cell::Text(text) => Value::from(text.as_str()),
@@ -314,7 +316,7 @@ impl Row {
             };
             Some((column.name.to_owned(), value))
         };
-        cells.filter_map(member).collect()
+        cells.filter_map(to_field).collect()
     }
 
     fn cell(&self, column: &str) -> Option<&Cell> {
@@ -323,8 +325,8 @@ impl Row {
 
     /// Makes a column null.
     pub fn clear(&mut self, column: &str) {
-        let at = self.table.position(column);
-        if let Some(cell) = at.and_then(|at| self.cells.get_mut(at)) {
+        let index = self.table.position(column);
+        if let Some(cell) = index.and_then(|index| self.cells.get_mut(index)) {
             *cell = None;
         }
     }

@@ -243,14 +243,16 @@ fn a_payload_gives_the_values_that_it_holds() {
 #[test]
 fn missing_metadata_is_reported() {
     let mut store = Store::default().with(&sample_tables());
-    let why =
+    let error =
         |store: &Store, topic: &str| store.decode(topic, "1").decoded.error.unwrap().to_string();
-    assert!(why(&store, &TOPIC.replace("a1", "ff")).contains("MAC address 02005e1000ff"));
-    assert!(why(&store, &TOPIC.replace("J1", "J2")).contains("connector J2"));
+    assert!(error(&store, &TOPIC.replace("a1", "ff")).contains("MAC address 02005e1000ff"));
+    assert!(error(&store, &TOPIC.replace("J1", "J2")).contains("connector J2"));
+
     store.apply(Edit::Delete(Table::DeviceTemplates, 2), usize::MAX);
-    assert!(why(&store, TOPIC).contains("no template with data points"));
+    assert!(error(&store, TOPIC).contains("no template with data points"));
     store.apply(Edit::Delete(Table::Devices, 5), usize::MAX);
-    assert!(why(&store, TOPIC).contains("position 1"));
+    assert!(error(&store, TOPIC).contains("position 1"));
+
     for id in [1, 2] {
         store.apply(Edit::Delete(Table::Devices, id), usize::MAX);
     }
@@ -302,7 +304,7 @@ fn a_row_that_loses_values_is_warned_of() {
 
 #[test]
 fn an_error_names_table_row_and_column() {
-    for (text, told) in [
+    for (text, expected) in [
         (
             "pinid,connectorid,position\r\n1,1,1\r\n\r\n2,1,x\r\n",
             "table pins, row 4, column position: `x` is not",
@@ -330,15 +332,15 @@ fn an_error_names_table_row_and_column() {
         (r#"{"things":[]}"#, "none of the tables"),
         ("a,b\n", "neither the file name nor the columns"),
     ] {
-        let fault = file("body", text).faults[0].to_string();
-        assert!(fault.contains(told), "{fault}");
+        let error = file("body", text).faults[0].to_string();
+        assert!(error.contains(expected), "{error}");
     }
 }
 
 #[test]
 fn a_conflicting_row_is_reported() {
     let store = Store::default().with(&sample_tables());
-    for (tables, told) in [
+    for (tables, expected) in [
         (
             json!({"pins": [{"pinid": 2, "connectorid": 9, "position": 1}]}),
             "column connectorid: connectors has no row with the id 9",
@@ -356,8 +358,8 @@ fn a_conflicting_row_is_reported() {
             "column macaddress: the device 1 has",
         ),
     ] {
-        let faults = store.plan(Edit::Import(&import(&tables))).unwrap_err();
-        assert!(faults[0].contains(told), "{faults:?}");
+        let errors = store.plan(Edit::Import(&import(&tables))).unwrap_err();
+        assert!(errors[0].contains(expected), "{errors:?}");
     }
 }
 

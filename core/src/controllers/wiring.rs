@@ -38,25 +38,26 @@ pub struct Datapoint<'a> {
 impl Group {
     /// The data points of a template, in the order of their ids.
     pub fn datapoints(&self) -> Vec<Datapoint<'_>> {
-        let mut all: Vec<Datapoint<'_>> = Vec::new();
+        let mut datapoints: Vec<Datapoint<'_>> = Vec::new();
         for row in self.rows(Table::Datapoints) {
             let mut metric = row.text("label").unwrap_or_default().to_owned();
-            while all.iter().any(|earlier| earlier.metric == metric) {
+            while datapoints.iter().any(|earlier| earlier.metric == metric) {
                 metric = format!("{metric} ({})", row.id());
             }
-            all.push(Datapoint { metric, row });
+            datapoints.push(Datapoint { metric, row });
         }
-        all
+        datapoints
     }
 }
 
 impl Datapoint<'_> {
     pub(super) fn field(&self) -> FrameField {
         let size = |column| usize::try_from(self.row.integer(column)?).ok();
-        let said = self.row.text("dataencoding").and_then(encoding);
-        let (number, width) = said.unwrap_or((NumberType::Unsigned, 2));
+        let declared = self.row.text("dataencoding").and_then(encoding);
+        let (number_type, width) = declared.unwrap_or((NumberType::Unsigned, 2));
         let length = size("length").unwrap_or(width);
         let decimals = self.row.integer("decimals").unwrap_or_default();
+
         FrameField {
             name: self.metric.clone(),
             offset: size("offset").unwrap_or_default(),
@@ -65,7 +66,7 @@ impl Datapoint<'_> {
             number: if length < width {
                 NumberType::Unsigned
             } else {
-                number
+                number_type
             },
             order: ByteOrder::Big,
             scale: Scale::new(1.0 / 10_f64.powi(decimals), 0.0),
@@ -73,8 +74,8 @@ impl Datapoint<'_> {
     }
 }
 
-pub(super) fn encoding(word: &str) -> Option<(NumberType, usize)> {
-    let mut all = ENCODINGS.into_iter();
-    let found = all.find(|(known, ..)| known.eq_ignore_ascii_case(word));
-    found.map(|(_, number, width)| (number, width))
+pub(super) fn encoding(name: &str) -> Option<(NumberType, usize)> {
+    let mut encodings = ENCODINGS.into_iter();
+    let entry = encodings.find(|(known_name, ..)| known_name.eq_ignore_ascii_case(name));
+    entry.map(|(_, number_type, width)| (number_type, width))
 }

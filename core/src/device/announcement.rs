@@ -22,31 +22,32 @@ pub struct Announcement {
 
 /// Applies an announcement. A device without a connection comes online only by a heartbeat, which
 /// carries a timeout.
-pub(super) fn on_announcement(scene: InputContext<'_>, said: Announcement) -> Change {
-    let Some(mut turn) = scene
+pub(super) fn on_announcement(context: InputContext<'_>, announcement: Announcement) -> Change {
+    let Some(mut update) = context
         .begin()
-        .filter(|turn| turn.record.kind == Kind::Device)
+        .filter(|update| update.record.kind == Kind::Device)
     else {
         return reply_only(Reply::NotFound);
     };
-    let record = &turn.record;
+    let record = &update.record;
     let is_connected = record.is_connected();
-    if said
+    if announcement
         .through
         .is_some_and(|epoch| epoch != record.epoch || !is_connected)
     {
         return reply_only(Reply::Done);
     }
-    match (record.presence, said.is_online) {
+
+    match (record.presence, announcement.is_online) {
         (Presence::Offline, true) if is_connected => {
-            turn.set_presence(Presence::Online, Reason::HeardAgain, Evidence::Traffic);
+            update.set_presence(Presence::Online, Reason::HeardAgain, Evidence::Traffic);
         },
         (Presence::Online, false) => {
             let reason = DisconnectReason::ClientInitiated;
             if !is_connected {
-                turn.publish_heartbeat_end(reason);
+                update.publish_heartbeat_end(reason);
             }
-            turn.set_presence(
+            update.set_presence(
                 Presence::Offline,
                 Reason::Disconnected(reason),
                 Evidence::Farewell,
@@ -54,7 +55,8 @@ pub(super) fn on_announcement(scene: InputContext<'_>, said: Announcement) -> Ch
         },
         _ => return reply_only(Reply::Done),
     }
-    turn.record.last_seen = Some(turn.now);
-    turn.mark_durable();
-    turn.finish(Some(Reply::Done))
+
+    update.record.last_seen = Some(update.now);
+    update.mark_durable();
+    update.finish(Some(Reply::Done))
 }

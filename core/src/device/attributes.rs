@@ -143,10 +143,11 @@ impl Attributes {
         if patch.iter().all(u8::is_ascii_whitespace) {
             return Ok(next);
         }
-        let Value::Object(members) = json::parse(patch, &PATCH_LIMITS)? else {
+        let Value::Object(fields) = json::parse(patch, &PATCH_LIMITS)? else {
             return Err(AttributesError::NotAnObject { field: "the patch" });
         };
-        for (key, value) in members {
+
+        for (key, value) in fields {
             match key.as_str() {
                 "type" => next.device_type = optional_text("type", value)?,
                 "site" => next.site = optional_text("site", value)?,
@@ -238,16 +239,18 @@ fn groups(value: Value) -> Result<BTreeSet<Name>, AttributesError> {
             return Err(AttributesError::NotAList);
         },
     };
+
     let groups = names.into_iter().map(|name| {
         let Value::String(name) = name else {
             return Err(AttributesError::NotText { field: "groups" });
         };
-        Name::parse(&name).map_err(|why| AttributesError::Group {
+        Name::parse(&name).map_err(|error| AttributesError::Group {
             name: truncate_name(&name),
-            why,
+            why: error,
         })
     });
     let groups: BTreeSet<_> = groups.collect::<Result<_, _>>()?;
+
     if groups.len() > GROUPS_MAX {
         return Err(AttributesError::TooMany {
             field: "groups",
@@ -263,17 +266,18 @@ fn merge(
     patch: Value,
     value_bytes_max: usize,
 ) -> Result<(), AttributesError> {
-    let members: Map<String, Value> = match patch {
+    let fields: Map<String, Value> = match patch {
         Value::Null => {
             entries.clear();
             return Ok(());
         },
-        Value::Object(members) => members,
+        Value::Object(fields) => fields,
         Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
             return Err(AttributesError::NotAnObject { field });
         },
     };
-    for (name, value) in members {
+
+    for (name, value) in fields {
         if value.is_null() {
             entries.remove(&name);
             continue;
@@ -286,6 +290,7 @@ fn merge(
         }
         entries.insert(name, text(field, value, value_bytes_max)?);
     }
+
     if entries.len() > ENTRIES_MAX {
         return Err(AttributesError::TooMany {
             field,
@@ -306,10 +311,10 @@ fn text(field: &'static str, value: Value, max: usize) -> Result<String, Attribu
 }
 
 fn is_name(name: &str, is_tag: bool) -> bool {
-    let in_any = |c: char| c.is_ascii_alphanumeric() || "_.,@/:#-".contains(c);
-    let in_tags = |c: char| " =+".contains(c) || !(c.is_ascii() || c.is_control());
-    let allowed = |c| in_any(c) || is_tag && in_tags(c);
-    (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(allowed)
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || "_.,@/:#-".contains(c);
+    let is_tag_char = |c: char| " =+".contains(c) || !(c.is_ascii() || c.is_control());
+    let is_allowed = |c| is_name_char(c) || is_tag && is_tag_char(c);
+    (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed)
 }
 
 /// Truncates untrusted text for an error message.

@@ -18,10 +18,11 @@ pub(crate) fn reason(shadow: &Shadow) -> Option<&str> {
     else {
         return None;
     };
-    let ((told, told_at), (failed, failed_at)) =
-        (desired_version(shadow)?, text(error.get(VERSION))?);
+
+    let (desired, desired_at) = desired_version(shadow)?;
+    let (failed, failed_at) = text(error.get(VERSION))?;
     let reason = text(error.get("reason")).map_or("the device gave no reason", |(text, _)| text);
-    (told == failed && failed_at >= told_at).then_some(reason)
+    (desired == failed && failed_at >= desired_at).then_some(reason)
 }
 
 /// Returns whether an update's delta would request a version that has already failed. The device

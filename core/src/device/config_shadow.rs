@@ -35,42 +35,45 @@ impl ConfigShadow {
         let Some(document) = shadow.document() else {
             return Self::default();
         };
+
         let section = |section: &Option<shadow::Section>| {
-            let read = section.as_ref().map(|section| members(section.json()));
-            read.unwrap_or_default()
+            let fields = section.as_ref().map(|section| members(section.json()));
+            fields.unwrap_or_default()
         };
-        let told_at = document.desired.as_ref().and_then(|desired| {
+        let desired_at = document.desired.as_ref().and_then(|desired| {
             let stamp = match desired.tree().get(VERSION)? {
                 Node::Leaf(_, at) => *at,
                 Node::Array(_) | Node::Object(_) => return None,
             };
             Some(timestamp_from_seconds(stamp))
         });
+
         Self {
             desired: section(&document.desired),
             reported: section(&document.reported),
             version: Some(shadow.version()),
-            told_at,
+            told_at: desired_at,
         }
     }
 
     /// Parses the accepted response to a shadow GET.
-    pub fn from_response(answer: &str) -> Result<Self, JsonError> {
-        let answer = json::members(answer)?;
-        let within = |part: &str, section: &str| {
-            let part = answer.get(part).and_then(Json::as_object)?;
+    pub fn from_response(response: &str) -> Result<Self, JsonError> {
+        let response = json::members(response)?;
+        let section_of = |part: &str, section: &str| {
+            let part = response.get(part).and_then(Json::as_object)?;
             part.get(section)?.as_object().cloned()
         };
-        let number = |members: &JsonObject, name: &str| match members.get(name) {
+        let number = |fields: &JsonObject, name: &str| match fields.get(name) {
             Some(Json::Number(number)) => number.as_u64(),
             _ => None,
         };
-        let stamps = within("metadata", "desired").unwrap_or_default();
+
+        let stamps = section_of("metadata", "desired").unwrap_or_default();
         let stamp = stamps.get(VERSION).and_then(Json::as_object);
         Ok(Self {
-            desired: within("state", "desired").unwrap_or_default(),
-            reported: within("state", "reported").unwrap_or_default(),
-            version: number(&answer, "version"),
+            desired: section_of("state", "desired").unwrap_or_default(),
+            reported: section_of("state", "reported").unwrap_or_default(),
+            version: number(&response, "version"),
             told_at: stamp
                 .and_then(|stamp| number(stamp, "timestamp"))
                 .map(timestamp_from_seconds),
@@ -127,17 +130,18 @@ pub const REPUBLISH_DELTA: &str = r#"{"state":{"desired":{}}}"#;
 pub type IssuedHashes = BTreeMap<Version, u32>;
 
 /// Returns the updated hashes if the shadow has a version that is not recorded yet.
-pub fn record_issued(before: &IssuedHashes, shadow: &Shadow) -> Option<IssuedHashes> {
-    let told = label_in(shadow.document()?.desired.as_ref()?)?;
-    if told.mark.is_some() || before.contains_key(&told.version) {
+pub fn record_issued(previous: &IssuedHashes, shadow: &Shadow) -> Option<IssuedHashes> {
+    let label = label_in(shadow.document()?.desired.as_ref()?)?;
+    if label.mark.is_some() || previous.contains_key(&label.version) {
         return None;
     }
-    let mut issued = before.clone();
+
+    let mut issued = previous.clone();
     if issued.len() >= ISSUED_MAX {
         issued.pop_first();
     }
     issued.insert(
-        told.version,
+        label.version,
         content_hash(&ConfigShadow::from_shadow(shadow).body()),
     );
     Some(issued)

@@ -57,9 +57,12 @@ impl FromStr for Version {
 
 /// Accepts only canonical digits, so that each version has one spelling.
 fn part(text: &str) -> Result<u32, ParseVersionError> {
-    let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
-    let is_short = text == "0" || !text.starts_with('0');
-    let number = text.parse().ok().filter(|_| is_plain && is_short);
+    let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+    let has_no_leading_zero = text == "0" || !text.starts_with('0');
+    let number = text
+        .parse()
+        .ok()
+        .filter(|_| is_digits && has_no_leading_zero);
     number
         .filter(|number| *number <= PART_MAX)
         .ok_or(ParseVersionError)
@@ -84,19 +87,20 @@ impl FromStr for Label {
     type Err = ParseVersionError;
 
     fn from_str(text: &str) -> Result<Self, ParseVersionError> {
-        let Some((version, mark)) = text.split_once('+') else {
+        let Some((version, hash)) = text.split_once('+') else {
             let version = text.parse()?;
             return Ok(Self {
                 version,
                 mark: None,
             });
         };
-        let is_mark = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
-        let digits = Some(mark).filter(|mark| mark.len() == 8 && mark.bytes().all(is_mark));
-        let mark = digits.and_then(|digits| u32::from_str_radix(digits, 16).ok());
+
+        let is_hex_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
+        let digits = Some(hash).filter(|hash| hash.len() == 8 && hash.bytes().all(is_hex_digit));
+        let hash = digits.and_then(|digits| u32::from_str_radix(digits, 16).ok());
         Ok(Self {
             version: version.parse()?,
-            mark: Some(mark.ok_or(ParseVersionError)?),
+            mark: Some(hash.ok_or(ParseVersionError)?),
         })
     }
 }
@@ -104,7 +108,7 @@ impl FromStr for Label {
 impl fmt::Display for Label {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.mark {
-            Some(mark) => write!(f, "{}+{mark:08x}", self.version),
+            Some(hash) => write!(f, "{}+{hash:08x}", self.version),
             None => self.version.fmt(f),
         }
     }

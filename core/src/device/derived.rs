@@ -63,6 +63,7 @@ impl ShadowFields {
                 Self::MAX
             ));
         }
+
         for name in names {
             let section = split(name).and_then(|(_, path)| path.split('.').next());
             if !matches!(section, Some("desired" | "reported" | "delta" | "hasDelta"))
@@ -83,12 +84,12 @@ impl ShadowFields {
 
     /// Rejects a shadow field that is not indexed.
     pub fn check(&self, field: &str) -> Result<(), String> {
-        let mut rests = self
+        let mut suffixes = self
             .0
             .iter()
             .filter_map(|name| field.strip_prefix(name.as_str()));
         if !field.starts_with("shadow.")
-            || rests.any(|rest| rest.is_empty() || rest.starts_with('.'))
+            || suffixes.any(|rest| rest.is_empty() || rest.starts_with('.'))
         {
             return Ok(());
         }
@@ -104,27 +105,28 @@ impl ShadowFields {
 
     /// Extracts the indexed values from a shadow.
     fn values(&self, kind: &ShadowKind, shadow: &Shadow) -> BTreeMap<String, Vec<String>> {
-        let mut found = ValueCollector::default();
+        let mut collector = ValueCollector::default();
         let Some(document) = shadow.document() else {
-            return found.values;
+            return collector.values;
         };
-        let [desired, reported] =
-            [&document.desired, &document.reported].map(|one| one.as_ref().map(Section::tree));
+        let [desired, reported] = [&document.desired, &document.reported]
+            .map(|section| section.as_ref().map(Section::tree));
+
         if kind.name() == Some(REGISTRATION) {
             for (field, path) in REGISTRATION_FIELDS {
-                found.add_at(field, reported, path);
+                collector.add_at(field, reported, path);
             }
         }
         for field in self.0.iter().filter(|name| belongs_to_shadow(name, kind)) {
             let (_, path) = split(field).unwrap_or_default();
             match path.split_once('.').unwrap_or((path, "")) {
-                ("desired", path) => found.add_at(field, desired, path),
-                ("reported", path) => found.add_at(field, reported, path),
-                ("delta", path) => found.add_at(field, document.delta().as_ref(), path),
-                _ => found.add_text(field, document.delta().is_some().to_string()),
+                ("desired", path) => collector.add_at(field, desired, path),
+                ("reported", path) => collector.add_at(field, reported, path),
+                ("delta", path) => collector.add_at(field, document.delta().as_ref(), path),
+                _ => collector.add_text(field, document.delta().is_some().to_string()),
             }
         }
-        found.values
+        collector.values
     }
 }
 
@@ -158,15 +160,15 @@ impl ValueCollector {
     fn add(&mut self, field: &str, node: &Node, path: &str) {
         match node {
             Node::Array(items) => items.iter().for_each(|item| self.add(field, item, path)),
-            Node::Object(members) if path.is_empty() => {
-                for (name, member) in members.iter() {
-                    self.add(&format!("{field}.{name}"), member, "");
+            Node::Object(fields) if path.is_empty() => {
+                for (name, child) in fields.iter() {
+                    self.add(&format!("{field}.{name}"), child, "");
                 }
             },
-            Node::Object(members) => {
+            Node::Object(fields) => {
                 let (name, rest) = path.split_once('.').unwrap_or((path, ""));
-                if let Some(member) = members.get(name) {
-                    self.add(field, member, rest);
+                if let Some(child) = fields.get(name) {
+                    self.add(field, child, rest);
                 }
             },
             Node::Leaf(..) if !path.is_empty() => {},
@@ -188,6 +190,7 @@ impl ValueCollector {
         } else {
             text
         };
+
         let fits = |text: &str| text.len() <= BYTES_MAX && !text.contains(char::is_control);
         if self.count < VALUES_MAX && fits(field) && fits(&text) {
             let values = self.values.entry(field.to_owned()).or_default();
@@ -211,14 +214,16 @@ impl DeviceRecord {
         if self.kind != Kind::Device {
             return None;
         }
-        let (now, mut next) = (&self.attributes.derived, None);
+
+        let derived = &self.attributes.derived;
+        let mut next = None;
         if rules.configuration.is_config_shadow(kind) {
             let version = config_shadow::reported_version(shadow).map_or(0, Version::number);
             if version != self.config_version {
                 next.get_or_insert_with(|| self.clone()).config_version = version;
             }
             if let Some(issued) =
-                config_shadow::record_issued(&now.issued, shadow).filter(|_| rules.groups)
+                config_shadow::record_issued(&derived.issued, shadow).filter(|_| rules.groups)
             {
                 next.get_or_insert_with(|| self.clone())
                     .attributes
@@ -226,9 +231,10 @@ impl DeviceRecord {
                     .issued = issued;
             }
         }
+
         let values = rules.shadow_fields.values(kind, shadow);
         if rules.groups
-            && now
+            && derived
                 .fields
                 .iter()
                 .filter(|(name, _)| belongs_to_shadow(name, kind))

@@ -41,12 +41,13 @@ pub fn check_enrollment(
     if !admission.admits(record) {
         return Err(EnrollmentDeniedError::Unlisted);
     }
-    let said = record
+
+    let marker = record
         .attributes
         .free
         .get(ENROLLMENT_ATTRIBUTE)
         .map(String::as_str);
-    match said {
+    match marker {
         Some(ENROLLMENT_ALLOWED) => Ok(()),
         Some(_) => Err(EnrollmentDeniedError::Taken),
         None if record.version_number.is_some() => Err(EnrollmentDeniedError::Taken),
@@ -62,9 +63,9 @@ pub fn enrollment_marker(now: Timestamp, key: &str) -> String {
 
 /// Whether a device enrolled with this key.
 pub fn enrolled_with(record: &DeviceRecord, key: &str) -> bool {
-    let note = record.attributes.free.get(ENROLLMENT_ATTRIBUTE);
-    let noted = note.and_then(|note| note.split_once(' '));
-    noted.is_some_and(|(_, noted)| !key.is_empty() && noted == key)
+    let marker = record.attributes.free.get(ENROLLMENT_ATTRIBUTE);
+    let marker_key = marker.and_then(|marker| marker.split_once(' '));
+    marker_key.is_some_and(|(_, marker_key)| !key.is_empty() && marker_key == key)
 }
 
 #[cfg(test)]
@@ -83,16 +84,18 @@ mod tests {
         assert_eq!(check_enrollment(Some(&record), Admission::Listed), unlisted);
         record.listed = true;
         assert_eq!(check_enrollment(Some(&record), Admission::Listed), Ok(()));
+
         let taken = Err(EnrollmentDeniedError::Taken);
         record.version_number = Some(VersionNumber::default());
         assert_eq!(check_enrollment(Some(&record), Admission::Open), taken);
-        let mut say = |word: &str| {
-            let said = &mut record.attributes.free;
-            drop(said.insert(ENROLLMENT_ATTRIBUTE.to_owned(), word.to_owned()));
+
+        let mut check_with = |value: &str| {
+            let attributes = &mut record.attributes.free;
+            drop(attributes.insert(ENROLLMENT_ATTRIBUTE.to_owned(), value.to_owned()));
             check_enrollment(Some(&record), Admission::Open)
         };
-        assert_eq!(say(ENROLLMENT_ALLOWED), Ok(()));
-        assert_eq!(say("2026-12-24T12:00:00Z"), taken);
+        assert_eq!(check_with(ENROLLMENT_ALLOWED), Ok(()));
+        assert_eq!(check_with("2026-12-24T12:00:00Z"), taken);
     }
 
     #[test]

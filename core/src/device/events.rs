@@ -138,6 +138,7 @@ impl EventBuilder {
             &session_identifier(subject.client, subject.epoch),
         )
         .text("principalIdentifier", subject.principal);
+
         Some(match subject.kind {
             Kind::Device => event_body.text("thingName", subject.client.as_str()),
             Kind::App => event_body,

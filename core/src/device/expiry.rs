@@ -34,10 +34,10 @@ impl DeviceRecord {
 }
 
 /// Removes an abandoned record.
-pub(super) fn expire(scene: InputContext<'_>, has_shadows: bool) -> Change {
-    match scene.begin() {
-        Some(turn) if !has_shadows && turn.record.is_abandoned(scene.now, scene.rules) => {
-            turn.finish_removed(None)
+pub(super) fn expire(context: InputContext<'_>, has_shadows: bool) -> Change {
+    match context.begin() {
+        Some(update) if !has_shadows && update.record.is_abandoned(context.now, context.rules) => {
+            update.finish_removed(None)
         },
         Some(_) | None => Change::default(),
     }
@@ -45,17 +45,22 @@ pub(super) fn expire(scene: InputContext<'_>, has_shadows: bool) -> Change {
 
 /// Removes an expired shadow tombstone. Otherwise refreshes the record's values derived from the
 /// shadow.
-pub(super) fn expire_shadow(scene: InputContext<'_>, kind: ShadowKind, current: &Shadow) -> Change {
-    if !current.is_expired_tombstone(scene.now) {
-        let record = scene
+pub(super) fn expire_shadow(
+    context: InputContext<'_>,
+    kind: ShadowKind,
+    current: &Shadow,
+) -> Change {
+    if !current.is_expired_tombstone(context.now) {
+        let record = context
             .record
-            .and_then(|record| record.updated_from_shadow(&kind, current, scene.rules));
+            .and_then(|record| record.updated_from_shadow(&kind, current, context.rules));
         return record.map_or_else(Change::default, |record| {
-            let mut turn = scene.begin_with(record);
-            turn.mark_durable();
-            turn.finish(None)
+            let mut update = context.begin_with(record);
+            update.mark_durable();
+            update.finish(None)
         });
     }
+
     Change {
         record: RecordChange::Keep,
         shadow: Some((kind.clone(), Shadow::default())),

@@ -33,7 +33,7 @@ impl Health {
 
     /// One line, with the start of the first error.
     pub fn summary(&self) -> String {
-        let line = |value: &Value| -> String {
+        let first_line = |value: &Value| -> String {
             let text = value
                 .as_str()
                 .map_or_else(|| value.to_string(), str::to_owned);
@@ -44,14 +44,15 @@ impl Health {
                 .take(120)
                 .collect()
         };
+
         let mut summary = if self.status.is_null() {
             "heartbeat without a status".to_owned()
         } else {
-            format!("heartbeat status {}", line(&self.status))
+            format!("heartbeat status {}", first_line(&self.status))
         };
         if self.has_errors() {
             summary.push_str(": ");
-            summary.push_str(&line(self.errors.get(0).unwrap_or(&self.errors)));
+            summary.push_str(&first_line(self.errors.get(0).unwrap_or(&self.errors)));
         }
         summary
     }

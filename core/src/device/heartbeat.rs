@@ -83,45 +83,47 @@ impl Rules {
             return None;
         }
         let rule = &self.heartbeats;
-        let of_type = record.attributes.device_type.as_ref();
-        let of_type = of_type.and_then(|of_type| rule.by_type.get(of_type));
-        let default = of_type.copied().unwrap_or(rule.every) * MISSED_HEARTBEATS;
+        let by_type = record.attributes.device_type.as_ref();
+        let by_type = by_type.and_then(|by_type| rule.by_type.get(by_type));
+        let default = by_type.copied().unwrap_or(rule.every) * MISSED_HEARTBEATS;
         let relayed = record.attributes.relayed.as_ref();
         relayed.map_or(Some(default), |state| state.heartbeat_timeout(default))
     }
 }
 
 /// Handles a heartbeat.
-pub(super) fn on_heartbeat(scene: InputContext<'_>, heartbeat: &Heartbeat) -> Change {
-    let speaker = heartbeat.speaker;
-    let may_be_new = speaker != HeartbeatSender::Other && scene.client.as_device().is_some();
-    let mut turn = match scene.begin() {
-        Some(turn) => turn,
-        None if may_be_new => scene.begin_new(Kind::Device),
+pub(super) fn on_heartbeat(context: InputContext<'_>, heartbeat: &Heartbeat) -> Change {
+    let sender = heartbeat.speaker;
+    let may_be_new = sender != HeartbeatSender::Other && context.client.as_device().is_some();
+    let mut update = match context.begin() {
+        Some(update) => update,
+        None if may_be_new => context.begin_new(Kind::Device),
         None => return reply_only(Reply::NotFound),
     };
-    if turn.record.kind == Kind::App {
-        if speaker != HeartbeatSender::Itself {
+
+    if update.record.kind == Kind::App {
+        if sender != HeartbeatSender::Itself {
             return reply_only(Reply::NotFound);
         }
         // The ID belongs to the app while its session exists.
-        if turn.record.session.is_some() {
+        if update.record.session.is_some() {
             return reply_only(Reply::NotListed);
         }
-        turn.record.kind = Kind::Device;
+        update.record.kind = Kind::Device;
     }
-    if !turn.rules.admission.admits(&turn.record) {
+    if !update.rules.admission.admits(&update.record) {
         return reply_only(Reply::NotListed);
     }
-    if turn.record.may_be_connected() || turn.record.presence == Presence::Online {
+    if update.record.may_be_connected() || update.record.presence == Presence::Online {
         return reply_only(Reply::Done);
     }
+
     // The owner sends the default for a message that arrived during the commit of a timeout.
-    if *heartbeat != Heartbeat::default() || turn.record.reason != Reason::HeartbeatLate {
-        turn.record.attributes.relayed = None;
+    if *heartbeat != Heartbeat::default() || update.record.reason != Reason::HeartbeatLate {
+        update.record.attributes.relayed = None;
     }
-    turn.go_online(heartbeat);
-    turn.finish(Some(Reply::Done))
+    update.go_online(heartbeat);
+    update.finish(Some(Reply::Done))
 }
 
 impl<'a> RecordUpdate<'a> {
@@ -136,6 +138,7 @@ impl<'a> RecordUpdate<'a> {
         self.record.last_seen = Some(self.now);
         let version_number = self.next_version_number();
         self.mark_durable();
+
         let subject = Subject {
             principal: &heartbeat.principal,
             ..self.heartbeat_subject()
@@ -145,12 +148,12 @@ impl<'a> RecordUpdate<'a> {
     }
 
     /// Handles a heartbeat timeout. `seen` is the time of the last heartbeat.
-    pub(super) fn on_heartbeat_timeout(&mut self, seen: Option<Timestamp>) {
+    pub(super) fn on_heartbeat_timeout(&mut self, last_seen: Option<Timestamp>) {
         if !self.record.is_online_by_heartbeat() {
             return;
         }
         self.publish_heartbeat_end(DisconnectReason::KeepAliveTimeout);
-        self.record.last_seen = self.record.last_seen.max(seen);
+        self.record.last_seen = self.record.last_seen.max(last_seen);
         self.record.flaps.count(self.now, &self.rules.flapping);
         self.set_presence(Presence::Offline, Reason::HeartbeatLate, Evidence::Silence);
         self.mark_durable();

@@ -83,12 +83,12 @@ impl UnattachedUse {
         certificate_id
             .as_bytes()
             .first_chunk()
-            .map_or(Self::Several, |start| Self::One(*start))
+            .map_or(Self::Several, |prefix| Self::One(*prefix))
     }
 
     pub(super) fn as_str(&self) -> &str {
         match self {
-            Self::One(start) => str::from_utf8(start).unwrap_or_default(),
+            Self::One(prefix) => str::from_utf8(prefix).unwrap_or_default(),
             Self::Several => "",
         }
     }

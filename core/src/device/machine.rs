@@ -22,43 +22,54 @@ pub fn handle(
     now: Timestamp,
     rules: &Rules,
 ) -> Change {
-    let scene = InputContext {
+    let context = InputContext {
         client,
         record,
         now,
         rules,
     };
+
     match input {
-        Input::Connect(connect) => match scene.begin() {
-            Some(turn) => turn.connect(*connect),
-            None => scene.begin_new(connect.kind).connect(*connect),
+        Input::Connect(connect) => match context.begin() {
+            Some(update) => update.connect(*connect),
+            None => context.begin_new(connect.kind).connect(*connect),
         },
-        Input::Disconnect(disconnect) => scene.disconnect(disconnect),
-        Input::GatewayLost { epoch } => scene.update_existing(|turn| turn.gateway_lost(epoch)),
-        Input::NeverAccepted { epoch } => scene.update_existing(|turn| turn.never_accepted(epoch)),
-        Input::Recover { gateway } => scene.update_existing(|turn| turn.recover(gateway)),
-        Input::Timer(timer) => scene.timer(timer),
-        Input::WillPublished { epoch } => scene.update_existing(|turn| turn.will_published(epoch)),
-        Input::Heartbeat(heartbeat) => heartbeat::on_heartbeat(scene, &heartbeat),
-        Input::Announced(said) => announcement::on_announcement(scene, said),
-        Input::Relayed(message) => relay::on_message(scene, &message),
+        Input::Disconnect(disconnect) => context.disconnect(disconnect),
+        Input::GatewayLost { epoch } => {
+            context.update_existing(|update| update.gateway_lost(epoch))
+        },
+        Input::NeverAccepted { epoch } => {
+            context.update_existing(|update| update.never_accepted(epoch))
+        },
+        Input::Recover { gateway } => context.update_existing(|update| update.recover(gateway)),
+        Input::Timer(timer) => context.timer(timer),
+        Input::WillPublished { epoch } => {
+            context.update_existing(|update| update.will_published(epoch))
+        },
+        Input::Heartbeat(heartbeat) => heartbeat::on_heartbeat(context, &heartbeat),
+        Input::Announced(announcement) => announcement::on_announcement(context, announcement),
+        Input::Relayed(message) => relay::on_message(context, &message),
         Input::RelayChecked { watch, status } => {
-            scene.update_existing(|update| update.on_relay_status(&watch, status))
+            context.update_existing(|update| update.on_relay_status(&watch, status))
         },
-        Input::HeartbeatLate { seen } => {
-            scene.update_existing(|turn| turn.on_heartbeat_timeout(seen))
+        Input::HeartbeatLate { seen: last_seen } => {
+            context.update_existing(|update| update.on_heartbeat_timeout(last_seen))
         },
-        Input::Heard { epoch } => scene.update_existing(|turn| turn.on_traffic(epoch)),
-        Input::Shadow { current, request } => scene.sync_derived(scene.shadow(&current, &request)),
-        Input::Create { patch } => registry::create(scene, &patch),
+        Input::Heard { epoch } => context.update_existing(|update| update.on_traffic(epoch)),
+        Input::Shadow { current, request } => {
+            context.sync_derived(context.shadow(&current, &request))
+        },
+        Input::Create { patch } => registry::create(context, &patch),
         Input::SetAttributes { patch, if_match } => {
-            registry::set_attributes(scene, &patch, if_match)
+            registry::set_attributes(context, &patch, if_match)
         },
-        Input::Delete { if_match } => registry::delete(scene, if_match),
-        Input::Expire { has_shadows } => expiry::expire(scene, has_shadows),
-        Input::ExpireShadow { kind, current } => expiry::expire_shadow(scene, kind, &current),
-        Input::Failed { message } => scene.update_existing(|turn| turn.record_error(&message)),
-        Input::Mirror(wanted) => mirror::mirror(scene, *wanted),
+        Input::Delete { if_match } => registry::delete(context, if_match),
+        Input::Expire { has_shadows } => expiry::expire(context, has_shadows),
+        Input::ExpireShadow { kind, current } => expiry::expire_shadow(context, kind, &current),
+        Input::Failed { message } => {
+            context.update_existing(|update| update.record_error(&message))
+        },
+        Input::Mirror(state) => mirror::mirror(context, *state),
     }
 }
 
@@ -101,42 +112,44 @@ impl<'a> InputContext<'a> {
 
     /// Runs `step` on the existing record. Does nothing for an unknown client.
     fn update_existing(self, step: impl FnOnce(&mut RecordUpdate<'a>)) -> Change {
-        let Some(mut turn) = self.begin() else {
+        let Some(mut update) = self.begin() else {
             return Change::default();
         };
-        step(&mut turn);
-        turn.finish(None)
+        step(&mut update);
+        update.finish(None)
     }
 
     fn disconnect(self, disconnect: Disconnect) -> Change {
-        let Some(mut turn) = self.begin() else {
+        let Some(mut update) = self.begin() else {
             return reply_only(Reply::Done);
         };
-        turn.disconnect(disconnect);
-        turn.finish(Some(Reply::Done))
+        update.disconnect(disconnect);
+        update.finish(Some(Reply::Done))
     }
 
     fn timer(self, timer: Timer) -> Change {
         match timer {
             Timer::GraceExpired { epoch, since } => {
-                self.update_existing(|turn| turn.on_grace_expired(epoch, since))
+                self.update_existing(|update| update.on_grace_expired(epoch, since))
             },
             Timer::SessionExpiry { epoch, since } => {
-                self.update_existing(|turn| turn.on_session_expiry(epoch, since))
+                self.update_existing(|update| update.on_session_expiry(epoch, since))
             },
-            Timer::WillDue { epoch, due } => self.update_existing(|turn| turn.will_due(epoch, due)),
+            Timer::WillDue { epoch, due } => {
+                self.update_existing(|update| update.will_due(epoch, due))
+            },
             Timer::Forget { epoch } => self.forget(epoch),
         }
     }
 
     fn forget(self, epoch: SessionEpoch) -> Change {
-        let Some(mut turn) = self.begin() else {
+        let Some(mut update) = self.begin() else {
             return Change::default();
         };
-        if turn.check_removable(epoch) {
-            turn.finish_removed(None)
+        if update.check_removable(epoch) {
+            update.finish_removed(None)
         } else {
-            turn.finish(None)
+            update.finish(None)
         }
     }
 
@@ -171,6 +184,7 @@ impl<'a> InputContext<'a> {
         if self.is_superseded(request) {
             return reply_only(Reply::Superseded);
         }
+
         let is_thing = self
             .record
             .is_some_and(|record| record.kind == Kind::Device);
@@ -179,6 +193,7 @@ impl<'a> InputContext<'a> {
             let error = ShadowError::thing_not_found();
             return Change::shadow_rejection(&device, request, error, self.now);
         }
+
         let outcome = shadow::handle(&device, current, request, self.now, limits);
         self.shadow_change(request.shadow.clone(), current, outcome)
     }
@@ -191,32 +206,34 @@ impl<'a> InputContext<'a> {
         mut outcome: shadow::Outcome,
     ) -> Change {
         let mut effects = Vec::with_capacity(2 + outcome.messages.len());
-        let mut adopt = None;
+        let mut next_shadow = None;
+
         if let Some(next) = outcome.next {
             if self.rules.configuration.is_config_shadow(&kind)
                 && config_failure::repeats_failed_version(current, &next)
             {
                 outcome
                     .messages
-                    .retain(|one| !one.topic.ends_with("/delta"));
+                    .retain(|message| !message.topic.ends_with("/delta"));
             }
             let write = RecordWrite::Shadow {
                 kind: kind.clone(),
                 stored: next.to_stored(),
             };
             effects.push(Effect::Persist(vec![write]));
-            adopt = Some((kind, next));
+            next_shadow = Some((kind, next));
         } else if current.is_expired_tombstone(self.now) {
             effects.push(Effect::Persist(vec![RecordWrite::RemoveShadow {
                 kind: kind.clone(),
             }]));
-            adopt = Some((kind, Shadow::default()));
+            next_shadow = Some((kind, Shadow::default()));
         }
+
         effects.push(Effect::Reply(Reply::Shadow(outcome.reply)));
         effects.extend(outcome.messages.into_iter().map(Effect::Publish));
         Change {
             record: RecordChange::Keep,
-            shadow: adopt,
+            shadow: next_shadow,
             effects,
         }
     }
@@ -310,6 +327,7 @@ impl RecordUpdate<'_> {
         effects.extend(self.before);
         effects.extend(reply.map(Effect::Reply));
         effects.extend(self.after);
+
         let record = match self.touched {
             DirtyState::Clean => RecordChange::Keep,
             DirtyState::Memory | DirtyState::Durable => RecordChange::Put(record),

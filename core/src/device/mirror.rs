@@ -46,62 +46,69 @@ pub enum Mirror {
     },
 }
 
-pub(super) fn mirror(scene: InputContext<'_>, mirror: Mirror) -> Change {
+pub(super) fn mirror(context: InputContext<'_>, mirror: Mirror) -> Change {
     match mirror {
-        Mirror::Record(said, listed) => mirror_record(scene, said, listed),
+        Mirror::Record(attributes, listed) => mirror_record(context, attributes, listed),
         Mirror::Shadow {
             kind,
             current,
             next,
         } => {
-            let Some(device) = scene.client.as_device() else {
+            let Some(device) = context.client.as_device() else {
                 return reply_only(Reply::NotFound);
             };
             let shadows = (&current, next);
             let outcome =
-                shadow::replace_shadow(&device, &kind, shadows, scene.now, &scene.rules.shadow);
-            scene.sync_derived(scene.shadow_change(kind, &current, outcome))
+                shadow::replace_shadow(&device, &kind, shadows, context.now, &context.rules.shadow);
+            context.sync_derived(context.shadow_change(kind, &current, outcome))
         },
-        Mirror::Presence { seen, is_silent } => {
-            let is_free = |turn: &RecordUpdate<'_>| {
-                turn.record.kind == Kind::Device && !turn.record.is_local()
+        Mirror::Presence {
+            seen: site_presence,
+            is_silent,
+        } => {
+            let is_remote = |update: &RecordUpdate<'_>| {
+                update.record.kind == Kind::Device && !update.record.is_local()
             };
-            let Some(mut turn) = scene.begin().filter(is_free) else {
+            let Some(mut update) = context.begin().filter(is_remote) else {
                 return Change::default();
             };
-            match seen {
-                Some(seen) => turn.apply_site_presence(seen, is_silent),
-                None => turn.leave_site(),
+
+            match site_presence {
+                Some(site_presence) => update.apply_site_presence(site_presence, is_silent),
+                None => update.leave_site(),
             }
-            if scene.record != Some(&turn.record) {
-                turn.mark_durable();
+            if context.record != Some(&update.record) {
+                update.mark_durable();
             }
-            turn.finish(None)
+            update.finish(None)
         },
     }
 }
 
-fn mirror_record(scene: InputContext<'_>, said: Attributes, listed: bool) -> Change {
-    let mut turn = scene
+fn mirror_record(context: InputContext<'_>, attributes: Attributes, listed: bool) -> Change {
+    let mut update = context
         .begin()
-        .unwrap_or_else(|| scene.begin_new(Kind::Device));
-    let record = &mut turn.record;
-    let is_new = scene.record.is_none();
-    let is_unversioned = !is_new && said.is_same_thing(&record.attributes);
+        .unwrap_or_else(|| context.begin_new(Kind::Device));
+    let record = &mut update.record;
+    let is_new = context.record.is_none();
+    let is_unversioned = !is_new && attributes.is_same_thing(&record.attributes);
+
     record.attributes = Attributes {
         derived: std::mem::take(&mut record.attributes.derived),
         unversioned: record.attributes.unversioned + u64::from(is_unversioned),
         unattached_use: record.attributes.unattached_use,
         relayed: record.attributes.relayed.take(),
-        ..said
+        ..attributes
     };
     record.revision = record.revision.saturating_add(u64::from(!is_new));
     // Only the end that created the record knows whether the device authenticated, and it expires
     // the record for both.
     record.unproven &= !is_new;
-    (record.kind, record.listed) = (Kind::Device, listed);
-    turn.mark_durable();
-    turn.finish(None)
+    record.kind = Kind::Device;
+    record.listed = listed;
+
+    update.mark_durable();
+    update.finish(None)
 }
 
 impl DeviceRecord {
@@ -119,31 +126,33 @@ impl DeviceRecord {
 }
 
 impl RecordUpdate<'_> {
-    fn apply_site_presence(&mut self, seen: SitePresence, is_silent: bool) {
-        let is_there = matches!(seen.presence, Presence::Online | Presence::Stale);
+    fn apply_site_presence(&mut self, site_presence: SitePresence, is_silent: bool) {
+        let is_present = matches!(site_presence.presence, Presence::Online | Presence::Stale);
         let record = &mut self.record;
-        let saw_it_later = !matches!(record.evidence, Evidence::None | Evidence::Site)
-            && record.since > seen.since;
-        if saw_it_later && (is_silent || !is_there) {
+        let is_local_newer = !matches!(record.evidence, Evidence::None | Evidence::Site)
+            && record.since > site_presence.since;
+        if is_local_newer && (is_silent || !is_present) {
             return;
         }
+
         // Marks the ID as used, so that no other device can enroll with it.
         record.version_number.get_or_insert_default();
         // The clock of a site may be ahead.
-        let last_seen = seen.last_at.map(|at| at.min(self.now));
+        let last_seen = site_presence.last_at.map(|at| at.min(self.now));
         record.last_seen = record.last_seen.max(last_seen);
-        if is_there && is_silent {
+
+        if is_present && is_silent {
             self.set_presence(Presence::Stale, Reason::SiteAway, Evidence::Site);
         } else {
-            self.set_presence(seen.presence, seen.reason, Evidence::Site);
-            self.record.since = seen.since.min(self.now);
+            self.set_presence(site_presence.presence, site_presence.reason, Evidence::Site);
+            self.record.since = site_presence.since.min(self.now);
         }
     }
 
     /// Marks a device offline when the site that reported it online stops reporting on it.
     pub(super) fn leave_site(&mut self) {
-        let is_there = matches!(self.record.presence, Presence::Online | Presence::Stale);
-        if is_there && self.record.evidence == Evidence::Site {
+        let is_present = matches!(self.record.presence, Presence::Online | Presence::Stale);
+        if is_present && self.record.evidence == Evidence::Site {
             self.set_presence(Presence::Offline, Reason::SiteAway, Evidence::Site);
         }
     }
@@ -158,30 +167,32 @@ impl Change {
             return self;
         };
         let is_stored = matches!(self.effects.first(), Some(Effect::Persist(_)));
-        let was = before.and_then(|before| before.attributes.site.as_deref());
+        let old_site = before.and_then(|before| before.attributes.site.as_deref());
         match next.attributes.site.as_deref() {
             _ if next.kind != Kind::Device || !is_stored => return self,
-            Some(is) if is == site || Some(is) == was => return self,
+            Some(new_site) if new_site == site || Some(new_site) == old_site => return self,
             Some(_) => {
                 return reply_only(Reply::Invalid(AttributesError::OtherSite(site.to_owned())));
             },
             None => {},
         }
-        let mut placed = next.as_ref().clone();
-        placed.attributes.site = Some(site.to_owned());
-        if before.is_some_and(|before| before.revision == placed.revision) {
-            placed.revision += 1;
+
+        let mut updated = next.as_ref().clone();
+        updated.attributes.site = Some(site.to_owned());
+        if before.is_some_and(|before| before.revision == updated.revision) {
+            updated.revision += 1;
         }
-        let placed = Arc::new(placed);
+        let updated = Arc::new(updated);
+
         for effect in &mut self.effects {
             if let Effect::Reply(Reply::Record(record)) = effect {
-                *record = Arc::clone(&placed);
+                *record = Arc::clone(&updated);
             } else if let Effect::Persist(writes) = effect {
                 writes.retain(|write| !matches!(write, RecordWrite::Record(_)));
-                writes.push(RecordWrite::Record(Arc::clone(&placed)));
+                writes.push(RecordWrite::Record(Arc::clone(&updated)));
             }
         }
-        self.record = RecordChange::Put(placed);
+        self.record = RecordChange::Put(updated);
         self
     }
 }

@@ -60,31 +60,32 @@ impl RecordUpdate<'_> {
     /// authenticated client, resume its session, or impersonate it during a short absence.
     pub(super) fn may_use_client_id(&self, connect: &Connect) -> bool {
         let holder = self.record.session.as_ref();
-        let holder = holder.filter(|held| held.expires_at().is_none_or(|at| self.now < at));
-        let newcomer = self.rules.proof(&connect.listener, connect.kind);
-        let Some(held) = holder else {
+        let holder = holder.filter(|session| session.expires_at().is_none_or(|at| self.now < at));
+        let new_proof = self.rules.proof(&connect.listener, connect.kind);
+        let Some(session) = holder else {
             // The record remembers a device's ID permanently, and an app's ID for a while.
-            return newcomer == ClientIdProof::Own || self.record.kind == connect.kind;
+            return new_proof == ClientIdProof::Own || self.record.kind == connect.kind;
         };
-        if let Some(is_allowed) = self.decide_by_claims(held, connect) {
+        if let Some(is_allowed) = self.decide_by_claims(session, connect) {
             return is_allowed;
         }
 
-        let is_same = is_same_principal(held, connect);
-        let is_listener_gone = !self.rules.proofs.contains_key(&held.listener);
-        if is_same && is_listener_gone && held.kind == Kind::Device {
+        let is_same = is_same_principal(session, connect);
+        let is_listener_gone = !self.rules.proofs.contains_key(&session.listener);
+        if is_same && is_listener_gone && session.kind == Kind::Device {
             return true; // Renamed listener: the same principal is the same device.
         }
-        match (newcomer, self.rules.proof(&held.listener, held.kind)) {
+
+        match (new_proof, self.rules.proof(&session.listener, session.kind)) {
             (ClientIdProof::Own, _)
             | (ClientIdProof::Fleet | ClientIdProof::Claim, ClientIdProof::Claim) => true,
             // After a fleet certificate is renewed, devices present the new one on the same
             // listener.
             (ClientIdProof::Fleet, ClientIdProof::Fleet) => {
-                is_same || held.listener == connect.listener
+                is_same || session.listener == connect.listener
             },
             (ClientIdProof::Account, ClientIdProof::Account) => {
-                (is_same || self.is_former_guest(held, connect)) && self.record.kind == Kind::App
+                (is_same || self.is_former_guest(session, connect)) && self.record.kind == Kind::App
             },
             (ClientIdProof::Account, ClientIdProof::Claim) => self.record.kind == Kind::App,
             (
@@ -98,50 +99,55 @@ impl RecordUpdate<'_> {
 
     /// Release 0.3 named an app without a user name after its client ID. That app may replace its
     /// session. It cannot resume it, because a user of that name has the same principal.
-    fn is_former_guest(&self, held: &Session, connect: &Connect) -> bool {
+    fn is_former_guest(&self, session: &Session, connect: &Connect) -> bool {
         let is_guest = authorizer_of(&connect.principal).is_some()
             && connect
                 .principal
                 .split_once('/')
                 .is_some_and(|(_, user)| user.is_empty());
         is_guest
-            && held.link != Link::Up
-            && held.principal.strip_prefix(&connect.principal) == Some(self.client.as_str())
+            && session.link != Link::Up
+            && session.principal.strip_prefix(&connect.principal) == Some(self.client.as_str())
     }
 
     /// Returns `None` if the listeners decide.
-    fn decide_by_claims(&self, held: &Session, connect: &Connect) -> Option<bool> {
-        let holder = IdClaim::of(&held.listener);
+    fn decide_by_claims(&self, session: &Session, connect: &Connect) -> Option<bool> {
+        let holder_claim = IdClaim::of(&session.listener);
         let is_app_id = self.record.kind == Kind::App;
+
         match IdClaim::of(&connect.listener) {
             IdClaim::Assigned => {
-                let is_connected = held.link == Link::Up
-                    && self.rules.proof(&held.listener, held.kind) == ClientIdProof::Own;
+                let is_connected = session.link == Link::Up
+                    && self.rules.proof(&session.listener, session.kind) == ClientIdProof::Own;
                 // A session from before the upgrade does not record how it got its ID.
-                let is_older = holder == IdClaim::Listener && held.principal == connect.principal;
-                Some(!is_connected || holder == IdClaim::Assigned || is_older)
+                let is_legacy =
+                    holder_claim == IdClaim::Listener && session.principal == connect.principal;
+                Some(!is_connected || holder_claim == IdClaim::Assigned || is_legacy)
             },
             IdClaim::Policy => {
                 let is_displaceable = matches!(
-                    holder,
+                    holder_claim,
                     IdClaim::Device(_) | IdClaim::Assigned | IdClaim::Policy
-                ) || held.principal == connect.principal
+                ) || session.principal == connect.principal
                     || is_app_id
-                        && self.rules.proof(&held.listener, held.kind) == ClientIdProof::Claim;
+                        && self.rules.proof(&session.listener, session.kind)
+                            == ClientIdProof::Claim;
                 Some(is_displaceable && self.record.kind == connect.kind)
             },
             claim @ (IdClaim::Device(_) | IdClaim::Successor { .. }) => (is_app_id
-                && (holder == claim || holder == IdClaim::Policy || is_predecessor(held, connect)))
+                && (holder_claim == claim
+                    || holder_claim == IdClaim::Policy
+                    || is_predecessor(session, connect)))
             .then_some(true),
             IdClaim::Authorizer => {
-                let is_same = authorizer_of(&held.principal)
+                let is_same = authorizer_of(&session.principal)
                     .is_some_and(|name| Some(name) == authorizer_of(&connect.principal));
                 (is_app_id && is_same).then_some(true)
             },
             IdClaim::Listener => {
                 let is_fleet =
                     self.rules.proof(&connect.listener, connect.kind) == ClientIdProof::Fleet;
-                (is_fleet && holder == IdClaim::Policy && !is_app_id).then_some(true)
+                (is_fleet && holder_claim == IdClaim::Policy && !is_app_id).then_some(true)
             },
         }
     }
@@ -149,14 +155,14 @@ impl RecordUpdate<'_> {
     /// Call this before the connection is counted.
     pub(super) fn record_unattached_use(&mut self, connect: &Connect) {
         let is_first = self.record.version_number.is_none();
-        let own = UnattachedUse::by(&connect.principal);
-        let used = &mut self.record.attributes.unattached_use;
-        *used = if IdClaim::of(&connect.listener) != IdClaim::Policy {
+        let this_use = UnattachedUse::by(&connect.principal);
+        let usage = &mut self.record.attributes.unattached_use;
+        *usage = if IdClaim::of(&connect.listener) != IdClaim::Policy {
             None
-        } else if is_first || *used == Some(own) {
-            Some(own)
+        } else if is_first || *usage == Some(this_use) {
+            Some(this_use)
         } else {
-            used.and(Some(UnattachedUse::Several))
+            usage.and(Some(UnattachedUse::Several))
         };
     }
 
@@ -177,12 +183,12 @@ impl RecordUpdate<'_> {
     /// Returns whether an accepted client may resume the session. A device can change its
     /// credentials, but an app's messages belong to one account.
     pub(super) fn may_resume(session: &Session, connect: &Connect) -> bool {
-        let holder = IdClaim::of(&session.listener);
+        let holder_claim = IdClaim::of(&session.listener);
         let claim = IdClaim::of(&connect.listener);
-        match (holder, claim) {
+        match (holder_claim, claim) {
             // The certificate may have been moved to another device, or detached.
-            (holder @ IdClaim::Device(_), claim) if session.kind == Kind::App => {
-                connect.kind == Kind::App && holder == claim
+            (holder_claim @ IdClaim::Device(_), claim) if session.kind == Kind::App => {
+                connect.kind == Kind::App && holder_claim == claim
             },
             (IdClaim::Policy, _) | (_, IdClaim::Policy) => is_same_principal(session, connect),
             _ => {
@@ -194,21 +200,21 @@ impl RecordUpdate<'_> {
     }
 }
 
-fn is_predecessor(held: &Session, connect: &Connect) -> bool {
-    IdClaim::predecessor(&connect.listener) == Some(held.principal.as_str())
-        && IdClaim::of(&held.listener) == IdClaim::Listener
+fn is_predecessor(session: &Session, connect: &Connect) -> bool {
+    IdClaim::predecessor(&connect.listener) == Some(session.principal.as_str())
+        && IdClaim::of(&session.listener) == IdClaim::Listener
 }
 
 fn authorizer_of(principal: &str) -> Option<&str> {
     Some(principal.strip_prefix("authorizer:")?.split_once('/')?.0)
 }
 
-fn is_same_principal(held: &Session, connect: &Connect) -> bool {
+fn is_same_principal(session: &Session, connect: &Connect) -> bool {
     // Release 0.3 kept the metrics that AWS SDKs append to a user name.
     let is_metrics =
         |rest: &str| rest.starts_with("?SDK=") && authorizer_of(&connect.principal).is_some();
-    let rest = held.principal.strip_prefix(connect.principal.as_str());
-    held.kind == connect.kind && rest.is_some_and(|rest| rest.is_empty() || is_metrics(rest))
+    let rest = session.principal.strip_prefix(connect.principal.as_str());
+    session.kind == connect.kind && rest.is_some_and(|rest| rest.is_empty() || is_metrics(rest))
 }
 
 /// The attribute of a device that names its profile.

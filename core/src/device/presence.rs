@@ -31,15 +31,15 @@ impl RecordUpdate<'_> {
     }
 
     /// Marks a client offline if it is still lost when the grace period ends.
-    pub(super) fn on_grace_expired(&mut self, epoch: SessionEpoch, began: Timestamp) {
-        let lost = Link::Lost { since: began };
+    pub(super) fn on_grace_expired(&mut self, epoch: SessionEpoch, lost_at: Timestamp) {
+        let lost = Link::Lost { since: lost_at };
         if self
             .session_for_epoch(epoch)
             .is_some_and(|session| session.link == lost)
         {
             let evidence = self.record.evidence;
             self.set_presence(Presence::Offline, Reason::GatewayLost, evidence);
-            self.end_connection(DisconnectReason::ConnectionLost, began, true);
+            self.end_connection(DisconnectReason::ConnectionLost, lost_at, true);
         }
     }
 
@@ -59,6 +59,7 @@ impl RecordUpdate<'_> {
         if matches!(session.link, Link::Down { .. }) {
             return;
         }
+
         session.link = Link::Up;
         self.record.last_seen = Some(self.now);
         match self.record.presence {
@@ -83,6 +84,7 @@ impl RecordUpdate<'_> {
             self.schedule_app_removal();
             return;
         };
+
         let epoch = session.epoch;
         match session.link {
             Link::Up => match gateway {
@@ -111,10 +113,10 @@ impl RecordUpdate<'_> {
     /// Schedules the deletion of an app's record, because apps keep using new client IDs.
     pub(super) fn schedule_app_removal(&mut self) {
         if self.record.kind == Kind::App && !self.record.listed {
-            let what = Timer::Forget {
+            let timer = Timer::Forget {
                 epoch: self.record.epoch,
             };
-            self.schedule(self.record.since, self.rules.remember, what);
+            self.schedule(self.record.since, self.rules.remember, timer);
         }
     }
 
@@ -122,8 +124,8 @@ impl RecordUpdate<'_> {
     /// is pending.
     pub(super) fn check_removable(&mut self, epoch: SessionEpoch) -> bool {
         let record = &self.record;
-        let gone = record.kind == Kind::App && !record.listed && record.session.is_none();
-        if !gone || record.epoch != epoch {
+        let is_unused = record.kind == Kind::App && !record.listed && record.session.is_none();
+        if !is_unused || record.epoch != epoch {
             return false;
         }
         if record.pending_wills.is_empty() {

@@ -56,11 +56,11 @@ impl ModelOwner {
         }
     }
 
-    fn epoch(&self, ago: usize) -> SessionEpoch {
+    fn epoch(&self, age: usize) -> SessionEpoch {
         self.epochs
             .iter()
             .rev()
-            .nth(ago)
+            .nth(age)
             .copied()
             .unwrap_or(SessionEpoch(1))
     }
@@ -74,9 +74,10 @@ impl ModelOwner {
     }
 
     #[expect(clippy::too_many_lines, reason = "one match arm per event")]
-    fn apply(&mut self, happening: &TestEvent) {
+    fn apply(&mut self, event: &TestEvent) {
         self.now = self.now + Duration::from_millis(1);
-        match *happening {
+
+        match *event {
             TestEvent::Connect {
                 kind,
                 clean_start,
@@ -91,39 +92,39 @@ impl ModelOwner {
                 ))));
             },
             TestEvent::Disconnect {
-                ago,
+                ago: age,
                 reason,
                 expiry,
                 with_will,
             } => {
-                let epoch = self.epoch(ago);
-                let current =
+                let epoch = self.epoch(age);
+                let is_current =
                     !self.is_closed(epoch) && self.memory.as_ref().unwrap().is_connected();
-                if current && !with_will && !reason.sends_will() {
+                if is_current && !with_will && !reason.sends_will() {
                     self.forbidden.insert(epoch);
                 }
-                let end = Disconnect {
+                let disconnect = Disconnect {
                     epoch,
                     reason,
                     expiry,
                     with_will,
                 };
-                self.feed_for_epoch(epoch, Input::Disconnect(end));
+                self.feed_for_epoch(epoch, Input::Disconnect(disconnect));
             },
-            TestEvent::GatewayLost { ago } => {
-                let epoch = self.epoch(ago);
+            TestEvent::GatewayLost { ago: age } => {
+                let epoch = self.epoch(age);
                 self.feed_for_epoch(epoch, Input::GatewayLost { epoch });
             },
-            TestEvent::Heartbeat(speaker) => {
+            TestEvent::Heartbeat(sender) => {
                 let heartbeat = Heartbeat {
-                    speaker,
+                    speaker: sender,
                     ..Heartbeat::default()
                 };
                 self.feed_heartbeat(Input::Heartbeat(heartbeat));
             },
             TestEvent::Silence => self.feed_heartbeat(Input::HeartbeatLate { seen: None }),
-            TestEvent::Heard { ago } => {
-                let epoch = self.epoch(ago);
+            TestEvent::Heard { ago: age } => {
+                let epoch = self.epoch(age);
                 self.feed_for_epoch(epoch, Input::Heard { epoch });
             },
             TestEvent::Timer(index) => {
@@ -163,11 +164,12 @@ impl ModelOwner {
                 self.now,
                 &self.rules,
             );
+
             assert!(matches!(change.record, RecordChange::Keep));
             // A repeated disconnect is published again.
-            let is_word =
+            let is_notification =
                 |effect| matches!(effect, &Effect::Reply(Reply::Done) | &Effect::Publish(_));
-            assert!(change.effects.iter().all(is_word));
+            assert!(change.effects.iter().all(is_notification));
         } else {
             self.feed(input);
         }
@@ -179,9 +181,10 @@ impl ModelOwner {
             link(self.memory.as_ref()),
             Some(Link::Up | Link::Lost { .. })
         ) {
-            let (before, told) = (self.memory.clone(), self.told.len());
+            let before = self.memory.clone();
+            let event_count = self.told.len();
             self.feed(input);
-            assert_eq!((&self.memory, self.told.len()), (&before, told));
+            assert_eq!((&self.memory, self.told.len()), (&before, event_count));
         } else {
             self.may_be_heard = matches!(input, Input::Heartbeat(_));
             self.feed(input);
@@ -201,6 +204,7 @@ impl ModelOwner {
             RecordChange::Put(record) => self.memory = Some(record.as_ref().clone()),
             RecordChange::Remove => self.memory = None,
         }
+
         for (index, effect) in change.effects.iter().enumerate() {
             if let Effect::Persist(writes) = effect {
                 assert_eq!(index, 0, "persist comes first, once: {:?}", change.effects);
@@ -215,6 +219,7 @@ impl ModelOwner {
                 "the adopted record equals the persisted one"
             );
         }
+
         for effect in &change.effects {
             self.run(effect);
         }
@@ -242,7 +247,7 @@ impl ModelOwner {
                 *self.wills.entry(epoch).or_default() += 1;
                 self.feed(Input::WillPublished { epoch });
             },
-            Effect::Schedule { after, what } => self.timers.push((self.now + after, what)),
+            Effect::Schedule { after, what: timer } => self.timers.push((self.now + after, timer)),
             Effect::Publish(ref message) => {
                 let event = message.topic.split('/').nth(3);
                 self.told.extend(event.map(str::to_owned));
@@ -265,6 +270,7 @@ impl ModelOwner {
                 .all(|epoch| !self.forbidden.contains(epoch)),
             "no will after a clean disconnect"
         );
+
         let Some(record) = &self.memory else { return };
         match link(Some(record)) {
             Some(Link::Up) => assert!(matches!(
@@ -301,6 +307,7 @@ impl ModelOwner {
 fn connect(kind: Kind, clean_start: bool, expiry: u32, delay: Option<u32>) -> Connect {
     let topic = "last/words".to_owned();
     let message = Message::from_cluster(topic, Bytes::new(), Qos::AtMostOnce, Timestamp::default());
+
     Connect {
         kind,
         protocol: 5,

@@ -310,30 +310,30 @@ fn next_state(
     age: Duration,
 ) -> Option<RelayState> {
     let stored = record.attributes.relayed.as_deref();
-    let before = record.last_announcement();
+    let previous = record.last_announcement();
     let is_same_client = stored.is_some_and(|stored| stored.has_client_of(message));
     let is_same_connection = stored.is_some_and(|stored| stored.relay == message.relay);
-    let is_still_retained = is_same_client && before == Announced::Retained;
+    let is_still_retained = is_same_client && previous == Announced::Retained;
     // A device with a heartbeat may use a new connection for each message.
     let follows_connection = message.timeout.is_none() || message.is_persistent;
 
     let mut relay = message.relay.clone();
     let announced = match message.signal {
-        Signal::Will if before != Announced::Offline => Announced::Will,
+        Signal::Will if previous != Announced::Offline => Announced::Will,
         Signal::Offline | Signal::Cleared | Signal::Will => Announced::Offline,
         Signal::Online { is_retained } if is_retained || is_still_retained => Announced::Retained,
         Signal::Online { .. } => Announced::Online,
         Signal::Activity { .. }
             if is_still_retained && (follows_connection || record.reason != LEFT) =>
         {
-            before
+            previous
         },
         Signal::Activity { .. } if record.presence == Presence::Online && !is_same_client => {
             return Some(stored?.with_other_publisher(message, age));
         },
         _ if relay.is_some()
             && (follows_connection || is_same_connection)
-            && !matches!(before, Announced::Nothing | Announced::Offline) =>
+            && !matches!(previous, Announced::Nothing | Announced::Offline) =>
         {
             Announced::Online
         },
@@ -392,6 +392,7 @@ impl RecordUpdate<'_> {
         let is_return = matches!(message.signal, Signal::Activity { .. })
             && (self.record.attributes.relayed.is_some()
                 || self.record.reason == Reason::HeartbeatLate);
+
         match message.signal {
             Signal::Will => self.end_relayed(LOST, Evidence::ConnectionClosed),
             Signal::Offline | Signal::Cleared => self.end_relayed(LEFT, Evidence::Farewell),
@@ -423,6 +424,7 @@ impl RecordUpdate<'_> {
         if self.record.relay_watch().as_ref() != Some(watch) {
             return;
         }
+
         if matches!(status, RelayStatus::Down(_))
             && let Some(state) = &mut self.record.attributes.relayed
             && state.switch_to_fallback()
@@ -473,6 +475,7 @@ impl RecordUpdate<'_> {
         if self.record.presence == Presence::Offline {
             return;
         }
+
         if self.record.has_open_period() {
             let cause = if let Reason::Disconnected(cause) = reason {
                 cause

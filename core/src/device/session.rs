@@ -16,12 +16,14 @@ impl RecordUpdate<'_> {
         if !is_admitted || !self.may_use_client_id(&connect) {
             return super::machine::reply_only(Reply::NotListed);
         }
+
         self.record_unattached_use(&connect);
         let previous = self.record.session.take();
         let resumed = previous
             .as_ref()
             .is_some_and(|old| self.resumes(old, &connect));
         self.mark_replacement(&mut connect, previous.as_ref(), resumed);
+
         self.settle_delayed_wills(resumed);
         // A resumed session's rows must be deleted at its end, even if its new expiry is zero.
         let has_rows = resumed && previous.as_ref().is_some_and(|session| session.durable);
@@ -37,6 +39,7 @@ impl RecordUpdate<'_> {
             self.record.kind = Kind::Device;
         }
         self.record_profile(&connect.listener);
+
         let session = Session {
             epoch,
             kind: connect.kind,
@@ -55,6 +58,7 @@ impl RecordUpdate<'_> {
             gateway: connect.gateway,
             gateway_boot: connect.gateway_boot,
         };
+
         self.publish_event(events::connected(self.client, &session, self.now));
         self.record.session = Some(session);
         self.set_presence(Presence::Online, Reason::Connected, Evidence::Connection);
@@ -83,6 +87,7 @@ impl RecordUpdate<'_> {
                 reason: EvictReason::TakenOver,
             });
         }
+
         if was_up {
             let reason = DisconnectReason::DuplicateClientId;
             self.record.flaps.count(self.now, &self.rules.flapping);
@@ -92,6 +97,7 @@ impl RecordUpdate<'_> {
                 reason,
                 self.now,
             ));
+
             // MQTT 5.0, 3.1.4: publish the will unless it is delayed and the session is resumed.
             let will = session
                 .will
@@ -101,6 +107,7 @@ impl RecordUpdate<'_> {
                 self.schedule_will(epoch, will, self.now, 0);
             }
         }
+
         if !resumed {
             self.drop_session(&session);
         }
@@ -126,6 +133,7 @@ impl RecordUpdate<'_> {
             expiry,
             with_will,
         } = disconnect;
+
         let Some(session) = self
             .session_for_epoch(epoch)
             .filter(|session| !matches!(session.link, Link::Down { .. }))
@@ -136,6 +144,7 @@ impl RecordUpdate<'_> {
         if let Some(expiry) = expiry.filter(|_| session.expiry > 0) {
             session.expiry = expiry;
         }
+
         let evidence = match reason {
             DisconnectReason::ClientInitiated => Evidence::Farewell,
             DisconnectReason::KeepAliveTimeout => Evidence::Silence,
@@ -151,6 +160,7 @@ impl RecordUpdate<'_> {
             | DisconnectReason::CustomAuthTtlExpired
             | DisconnectReason::ApiInitiated { .. } => Evidence::ConnectionClosed,
         };
+
         self.record.last_seen = Some(self.now);
         self.set_presence(Presence::Offline, Reason::Disconnected(reason), evidence);
         self.end_connection(reason, self.now, with_will || reason.sends_will());
@@ -164,6 +174,7 @@ impl RecordUpdate<'_> {
         if record.epoch != epoch || record.reason != Reason::Disconnected(reason) {
             return;
         }
+
         let subject = events::Subject {
             client: self.client,
             kind: record.kind,
@@ -183,21 +194,23 @@ impl RecordUpdate<'_> {
     pub(super) fn end_connection(
         &mut self,
         reason: DisconnectReason,
-        closed: Timestamp,
+        closed_at: Timestamp,
         sends_will: bool,
     ) {
         let Some(mut session) = self.record.session.take() else {
             return;
         };
+
         self.mark_durable();
-        session.link = Link::Down { since: closed };
+        session.link = Link::Down { since: closed_at };
         if reason.is_unintended() {
             self.record.flaps.count(self.now, &self.rules.flapping);
         }
         let expiry = Duration::from_secs(session.expiry.into());
         if let Some(number) = &mut self.record.version_number {
-            number.until = Some(closed + self.rules.remember.max(expiry));
+            number.until = Some(closed_at + self.rules.remember.max(expiry));
         }
+
         self.publish_event(events::disconnected(
             events::Subject::from_session(self.client, &session),
             session.version_number,
@@ -205,12 +218,13 @@ impl RecordUpdate<'_> {
             self.now,
         ));
         if let Some(will) = session.will.take().filter(|_| sends_will) {
-            let wait = will.delay.min(session.expiry);
-            self.schedule_will(session.epoch, will, closed, wait);
+            let delay = will.delay.min(session.expiry);
+            self.schedule_will(session.epoch, will, closed_at, delay);
         }
-        let is_over = session.expires_at().is_some_and(|at| at <= self.now);
+
+        let is_expired = session.expires_at().is_some_and(|at| at <= self.now);
         self.record.session = Some(session);
-        if is_over {
+        if is_expired {
             self.end_session();
         } else {
             self.schedule_session_expiry();
@@ -253,10 +267,10 @@ impl RecordUpdate<'_> {
     }
 
     pub(super) fn on_session_expiry(&mut self, epoch: SessionEpoch, since: Timestamp) {
-        let waits = Link::Down { since };
+        let expected_link = Link::Down { since };
         if self
             .session_for_epoch(epoch)
-            .is_some_and(|session| session.link == waits)
+            .is_some_and(|session| session.link == expected_link)
         {
             self.end_session();
         }
@@ -271,8 +285,11 @@ impl RecordUpdate<'_> {
 
     /// Schedules a timer for `wait` after `began`, but at most `wait` from now. The wall clock may
     /// have been set back, or the cluster may have been down during the wait.
-    pub(super) fn schedule(&mut self, began: Timestamp, wait: Duration, what: Timer) {
-        let after = (began + wait).since(self.now).min(wait);
-        self.after_reply(Effect::Schedule { after, what });
+    pub(super) fn schedule(&mut self, start: Timestamp, delay: Duration, timer: Timer) {
+        let remaining = (start + delay).since(self.now).min(delay);
+        self.after_reply(Effect::Schedule {
+            after: remaining,
+            what: timer,
+        });
     }
 }

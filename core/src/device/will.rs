@@ -84,18 +84,23 @@ impl RecordUpdate<'_> {
         &mut self,
         epoch: SessionEpoch,
         will: Will,
-        closed: Timestamp,
-        wait: u32,
+        closed_at: Timestamp,
+        delay: u32,
     ) {
-        let due = closed + Duration::from_secs(wait.into());
+        let due = closed_at + Duration::from_secs(delay.into());
         self.push_pending_will(PendingWill {
             epoch,
             will,
             due,
             sent: false,
         });
+
         if due > self.now {
-            self.schedule(closed, due.since(closed), Timer::WillDue { epoch, due });
+            self.schedule(
+                closed_at,
+                due.since(closed_at),
+                Timer::WillDue { epoch, due },
+            );
         } else {
             self.send_will(epoch);
         }
@@ -108,10 +113,10 @@ impl RecordUpdate<'_> {
                 self.after_reply(publish_effect(&pending, self.now));
             } else {
                 let PendingWill { epoch, due, .. } = pending;
-                let longest = Duration::from_secs(pending.will.delay.into());
-                let after = due.since(self.now).min(longest);
+                let delay_max = Duration::from_secs(pending.will.delay.into());
+                let remaining = due.since(self.now).min(delay_max);
                 self.after_reply(Effect::Schedule {
-                    after,
+                    after: remaining,
                     what: Timer::WillDue { epoch, due },
                 });
             }
@@ -137,6 +142,7 @@ impl RecordUpdate<'_> {
         else {
             return;
         };
+
         pending.sent = true;
         let effect = publish_effect(pending, now);
         self.mark_durable();
@@ -152,9 +158,9 @@ impl RecordUpdate<'_> {
 
     pub(super) fn will_published(&mut self, epoch: SessionEpoch) {
         let wills = &mut self.record.pending_wills;
-        let before = wills.len();
+        let count_before = wills.len();
         wills.retain(|pending| pending.epoch != epoch || !pending.sent);
-        if wills.len() != before {
+        if wills.len() != count_before {
             self.mark_durable();
         }
     }

@@ -21,17 +21,18 @@ impl Permissions {
     /// The permissions that a change grants or withdraws: those of the resource before and after it.
     pub fn granted_by(catalog: &Catalog, change: &Change) -> Self {
         let (before, after) = specs_before_and_after(catalog, change);
-        let given = |spec| granted_by_spec(catalog, change.kind, spec);
-        let rights = given(&before).union(given(&after));
+        let granted_by = |spec| granted_by_spec(catalog, change.kind, spec);
+        let permissions = granted_by(&before).union(granted_by(&after));
+
         let mut removed = Vec::new();
         if change.kind == Kind::Policy {
             removed.push(change.name.clone());
         } else if matches!(change.kind, Kind::Group | Kind::Role) {
-            let kept = policies_in(catalog, &after);
+            let remaining = policies_in(catalog, &after);
             removed = policies_in(catalog, &before);
-            removed.retain(|policy| !kept.contains(policy));
+            removed.retain(|policy| !remaining.contains(policy));
         }
-        rights.union(Self::for_removing_policies(catalog, &removed))
+        permissions.union(Self::for_removing_policies(catalog, &removed))
     }
 }
 
@@ -51,24 +52,25 @@ fn by_regrouping(catalog: &Catalog, rollout: &JsonObject) -> Permissions {
         return Permissions::none();
     };
     let groups = catalog.list(Kind::Group, None);
-    let left: Vec<_> = groups
+    let all_policies: Vec<_> = groups
         .flat_map(|(_, group)| Group::from_resource(group).policies)
         .collect();
     by_groups(catalog, &names(edit, "groups"), Vec::new())
-        .union(Permissions::for_removing_policies(catalog, &left))
+        .union(Permissions::for_removing_policies(catalog, &all_policies))
 }
 
 /// The spec before and after a change. A malformed spec counts as empty, because the catalog rejects it.
 fn specs_before_and_after(catalog: &Catalog, change: &Change) -> (JsonObject, JsonObject) {
     let stored = catalog.get(change.kind, &change.name);
     let before = stored.map(|stored| stored.fields()).unwrap_or_default();
-    let parsed = |spec: &str| members(spec).unwrap_or_default();
+
+    let parse = |spec: &str| members(spec).unwrap_or_default();
     let after = match &change.verb {
         Verb::Create(spec)
         | Verb::Replace(spec)
         | Verb::Found(spec)
-        | Verb::Revise(PolicyOperation::Add { document: spec, .. }) => parsed(spec),
-        Verb::Merge(patch) => apply_merge_patch(&before, &parsed(patch)),
+        | Verb::Revise(PolicyOperation::Add { document: spec, .. }) => parse(spec),
+        Verb::Merge(patch) => apply_merge_patch(&before, &parse(patch)),
         Verb::Revise(PolicyOperation::Choose(number)) => stored
             .and_then(|policy| Versions::from_resource(policy).all.remove(number))
             .map(|version| version.document)
@@ -111,18 +113,20 @@ fn by_token(catalog: &Catalog, spec: &JsonObject) -> Permissions {
     let owner = spec.get("user").and_then(Json::as_str);
     let owner = owner.and_then(|name| Name::parse(name).ok());
     let owner = owner.and_then(|name| catalog.get(Kind::User, &name));
-    let rights = owner.map(|owner| Permissions::from_roles(catalog, &roles(&owner.fields())));
-    let rights = rights.unwrap_or_default();
+    let permissions = owner.map(|owner| Permissions::from_roles(catalog, &roles(&owner.fields())));
+    let permissions = permissions.unwrap_or_default();
+
     let scope = roles(spec);
-    let rights = if scope.is_empty() {
-        rights
+    let permissions = if scope.is_empty() {
+        permissions
     } else {
-        rights.intersection(Permissions::from_roles(catalog, &scope))
+        permissions.intersection(Permissions::from_roles(catalog, &scope))
     };
+
     let devices = spec.get("devices").and_then(Json::as_str);
     match devices.map(|devices| catalog.selector(devices)) {
-        Some(Ok(devices)) => rights.scoped_to(&devices),
-        Some(Err(_)) | None => rights,
+        Some(Ok(devices)) => permissions.scoped_to(&devices),
+        Some(Err(_)) | None => permissions,
     }
 }
 
@@ -224,10 +228,11 @@ fn by_groups(catalog: &Catalog, groups: &[Name], mut policies: Vec<Name>) -> Per
             .iter()
             .flat_map(|group| catalog.policies_of_group(group)),
     );
-    let attaches = Permissions::from_predicate(|area, verb| {
+
+    let attach_permission = Permissions::from_predicate(|area, verb| {
         !policies.is_empty() && (area, verb) == (Area::Certificates, Write)
     });
-    attaches.union(Permissions::for_policies(
+    attach_permission.union(Permissions::for_policies(
         catalog,
         &policies,
         Holder::Device(None),
@@ -274,16 +279,16 @@ fn used_by_profile() -> Permissions {
 /// A rollout needs the permissions for its action on each device. A webhook gate makes a node call
 /// any address, including its own.
 fn used_by_rollout(spec: &JsonObject) -> Permissions {
-    let member = |of: Option<&Json>, name: &str| of?.as_object()?.get(name).cloned();
+    let field = |parent: Option<&Json>, name: &str| parent?.as_object()?.get(name).cloned();
     let stages = spec.get("stages").map_or(&[][..], Json::one_or_more);
-    let mut gates = stages.iter().map(|stage| member(Some(stage), "gate"));
-    let calls = gates.any(|gate| member(gate.as_ref(), "webhook").is_some());
-    let changed = match member(spec.get("action"), "shadow") {
+    let mut gates = stages.iter().map(|stage| field(Some(stage), "gate"));
+    let calls_webhook = gates.any(|gate| field(gate.as_ref(), "webhook").is_some());
+    let changed_area = match field(spec.get("action"), "shadow") {
         Some(_) => Some(Area::Shadows),
         None => spec.get("action").map(|_| Area::Devices),
     };
     Permissions::from_predicate(|area, verb| {
-        verb == Write && (Some(area) == changed || calls && area == Area::Cluster)
+        verb == Write && (Some(area) == changed_area || calls_webhook && area == Area::Cluster)
     })
 }
 

@@ -92,10 +92,10 @@ impl Permissions {
             ),
             Grant::Inline(document, holder) => {
                 // No administrator has approved the document, and it may be stored in the catalog.
-                let stored =
+                let write_permission =
                     Self::from_predicate(|area, verb| (area, verb) == (Area::Devices, Verb::Write));
-                let needed = stored.union(Self::for_policy_document(document, holder));
-                self.require(&needed, "creating this inline policy")
+                let required = write_permission.union(Self::for_policy_document(document, holder));
+                self.require(&required, "creating this inline policy")
             },
             Grant::DetachInline(document) => self.check_inline_removal(document),
             Grant::Claim(template) => self.require(
@@ -129,11 +129,11 @@ impl Permissions {
     }
 
     fn check_change(&self, catalog: &Catalog, change: &Change) -> Result<(), EscalationError> {
-        let what = format!("changing the {} `{}`", change.kind, change.name);
-        self.require(&Self::granted_by(catalog, change), &what)?;
+        let action = format!("changing the {} `{}`", change.kind, change.name);
+        self.require(&Self::granted_by(catalog, change), &action)?;
         if self.is_scoped() && catalog_changes::moves_devices(catalog, change) {
             return Err(EscalationError(format!(
-                "{what} could move devices into your device scope: ask a user without a device scope"
+                "{action} could move devices into your device scope: ask a user without a device scope"
             )));
         }
         Ok(())
@@ -146,13 +146,17 @@ impl Permissions {
         after: QueryableDevice<'_>,
     ) -> Result<(), EscalationError> {
         if let AccessScope::Devices(scope) = self.scope(Area::Devices, Verb::Write)
-            && !before.iter().chain([&after]).all(|one| scope.matches(one))
+            && !before
+                .iter()
+                .chain([&after])
+                .all(|device| scope.matches(device))
         {
             return Err(EscalationError(format!(
                 "the device `{}` must match your device scope, `{scope}`, before and after the change",
                 after.id
             )));
         }
+
         if let Some((area, verb)) =
             before.and_then(|before| self.gained_permission(Some(before), after))
         {
@@ -163,6 +167,7 @@ impl Permissions {
                 after.id
             )));
         }
+
         let by_variables = Self::for_variables(catalog, |variable| {
             before.and_then(|before| variable.read(&before.record.attributes))
                 != variable.read(&after.record.attributes)
@@ -171,8 +176,9 @@ impl Permissions {
             &by_variables,
             "changing a type or an attribute that a policy reads",
         )?;
-        let none = std::collections::BTreeSet::new();
-        let old = before.map_or(&none, |before| &before.record.attributes.groups);
+
+        let empty = std::collections::BTreeSet::new();
+        let old = before.map_or(&empty, |before| &before.record.attributes.groups);
         let new = &after.record.attributes.groups;
         old.symmetric_difference(new).try_for_each(|group| {
             self.check_membership(catalog, Some(after), group, new.contains(group))
@@ -190,14 +196,19 @@ impl Permissions {
         if policies.is_empty() {
             return Ok(());
         }
-        let what = format!("changing the devices of the group `{group}`, which has policies,");
-        self.require_for_device(device, (Area::Certificates, Verb::Write), &what)?;
-        let needed = if joins {
-            Self::for_policies(catalog, &policies, Holder::Device(device.map(|one| one.id)))
+
+        let action = format!("changing the devices of the group `{group}`, which has policies,");
+        self.require_for_device(device, (Area::Certificates, Verb::Write), &action)?;
+        let required = if joins {
+            Self::for_policies(
+                catalog,
+                &policies,
+                Holder::Device(device.map(|device| device.id)),
+            )
         } else {
             Self::for_removing_policies(catalog, &policies)
         };
-        self.require(&needed, &what)
+        self.require(&required, &action)
     }
 
     fn check_certificate(
@@ -206,27 +217,28 @@ impl Permissions {
         device: QueryableDevice<'_>,
         policies: &[Name],
     ) -> Result<(), EscalationError> {
-        let what = format!("a certificate for `{}`", device.id);
+        let action = format!("a certificate for `{}`", device.id);
         // Provisioning a device needs no access to shadows. Taking over a device in service does.
         if device.record.presence != Presence::Never {
-            let what = format!("{what}, which has connected before,");
-            self.require_for_device(Some(device), (Area::Shadows, Verb::Read), &what)?;
-            self.require_for_device(Some(device), (Area::Shadows, Verb::Write), &what)?;
+            let action = format!("{action}, which has connected before,");
+            self.require_for_device(Some(device), (Area::Shadows, Verb::Read), &action)?;
+            self.require_for_device(Some(device), (Area::Shadows, Verb::Write), &action)?;
         }
+
         let groups = device.record.attributes.groups.iter();
         let inherited = groups.flat_map(|group| catalog.policies_of_group(group));
         inherited
             .chain(policies.iter().cloned())
             .try_for_each(|policy| {
-                let needed = Self::for_policy(catalog, &policy, Holder::Device(Some(device.id)));
-                self.require(&needed, &format!("{what}, with the policy `{policy}`,"))
+                let required = Self::for_policy(catalog, &policy, Holder::Device(Some(device.id)));
+                self.require(&required, &format!("{action}, with the policy `{policy}`,"))
             })
     }
 
-    fn require(&self, needed: &Self, what: &str) -> Result<(), EscalationError> {
-        self.first_missing(needed).map_or(Ok(()), |(area, verb)| {
+    fn require(&self, required: &Self, action: &str) -> Result<(), EscalationError> {
+        self.first_missing(required).map_or(Ok(()), |(area, verb)| {
             Err(missing_permission_error(
-                what,
+                action,
                 (area, verb),
                 "without a device scope",
             ))
@@ -237,13 +249,13 @@ impl Permissions {
         &self,
         device: Option<QueryableDevice<'_>>,
         (area, verb): (Area, Verb),
-        what: &str,
+        action: &str,
     ) -> Result<(), EscalationError> {
         match (self.scope(area, verb), device) {
             (AccessScope::Everything, _) => Ok(()),
             (AccessScope::Devices(scope), Some(device)) if scope.matches(&device) => Ok(()),
             (AccessScope::Devices(_) | AccessScope::Nothing, _) => Err(missing_permission_error(
-                what,
+                action,
                 (area, verb),
                 "for this device",
             )),
@@ -264,12 +276,12 @@ impl Permissions {
 }
 
 fn missing_permission_error(
-    what: &str,
+    action: &str,
     (area, verb): (Area, Verb),
     extent: &str,
 ) -> EscalationError {
     EscalationError(format!(
-        "{what} would grant access that you do not have: ask a user with permission to {} {} {extent}",
+        "{action} would grant access that you do not have: ask a user with permission to {} {} {extent}",
         verb.as_str(),
         area.as_str()
     ))

@@ -15,21 +15,22 @@ impl Permissions {
     /// The permissions that a policy document grants beyond the holder's own device. An invalid document grants none.
     pub(super) fn for_policy_document(document: &str, holder: Holder<'_>) -> Self {
         let overreach = Policy::parse(document).map(|policy| policy.overreach(holder));
-        let mut needed = Vec::new();
-        for one in overreach.unwrap_or_default() {
-            let is_request = one.action == Action::Publish && one.includes_aws;
-            needed.extend(equivalent_permission(one.action));
-            if one.includes_aws && matches!(one.action, Action::Receive | Action::Subscribe) {
-                needed.extend([(Shadows, Read), (Devices, Read)]);
+        let mut required = Vec::new();
+        for excess in overreach.unwrap_or_default() {
+            let is_request = excess.action == Action::Publish && excess.includes_aws;
+            required.extend(equivalent_permission(excess.action));
+            if excess.includes_aws && matches!(excess.action, Action::Receive | Action::Subscribe) {
+                required.extend([(Shadows, Read), (Devices, Read)]);
             }
             if is_request {
-                needed.extend([(Shadows, Write), (Devices, Write)]);
+                required.extend([(Shadows, Write), (Devices, Write)]);
             }
-            if is_request && one.includes_delete {
-                needed.push((Shadows, Delete));
+            if is_request && excess.includes_delete {
+                required.push((Shadows, Delete));
             }
         }
-        Self::from_predicate(|area, verb| needed.contains(&(area, verb)))
+
+        Self::from_predicate(|area, verb| required.contains(&(area, verb)))
     }
 
     /// The permissions needed to grant a named policy.
@@ -41,6 +42,7 @@ impl Permissions {
         if name.as_str() == NO_PERMISSIONS_POLICY && catalog.get(Kind::Policy, name).is_none() {
             return Self::none();
         }
+
         // A policy that this node does not know yet could allow anything.
         catalog
             .get(Kind::Policy, name)
@@ -51,10 +53,10 @@ impl Permissions {
 
     /// The permissions needed to grant all of these policies.
     pub(super) fn for_policies(catalog: &Catalog, names: &[Name], holder: Holder<'_>) -> Self {
-        let each = names
+        let per_policy = names
             .iter()
             .map(|name| Self::for_policy(catalog, name, holder));
-        each.fold(Self::none(), Self::union)
+        per_policy.fold(Self::none(), Self::union)
     }
 
     /// The permissions needed to change device attributes that policies read. Such a change can enable or disable any statement.
@@ -67,13 +69,14 @@ impl Permissions {
                 && Policy::parse(&Kind::Policy.redact(&policy.spec)).is_ok_and(|policy| {
                     policy
                         .variables()
-                        .any(|one| one.is_in_record() && is_changed(one))
+                        .any(|variable| variable.is_in_record() && is_changed(variable))
                 })
         });
-        readers.fold(Self::none(), |needed, (name, policy)| {
+
+        readers.fold(Self::none(), |required, (name, policy)| {
             let granted =
                 Self::for_policy_document(&Kind::Policy.redact(&policy.spec), Holder::Device(None));
-            needed.union(granted).union(Self::for_removing_policies(
+            required.union(granted).union(Self::for_removing_policies(
                 catalog,
                 std::slice::from_ref(name),
             ))

@@ -29,11 +29,14 @@ pub struct Filter {
 impl Filter {
     /// Checks every condition except `devices`.
     pub fn matches(&self, event: &Event) -> bool {
-        let (known, time) = (&event.known, event.time());
-        self.device.as_ref().is_none_or(|one| *one == event.device)
-            && self.id.as_ref().is_none_or(|id| *id == known.id)
-            && (self.person.is_none() || self.person == known.person)
-            && (self.kind.is_none() || self.kind == known.kind)
+        let part = &event.known;
+        let time = event.time();
+        self.device
+            .as_ref()
+            .is_none_or(|device| *device == event.device)
+            && self.id.as_ref().is_none_or(|id| *id == part.id)
+            && (self.person.is_none() || self.person == part.person)
+            && (self.kind.is_none() || self.kind == part.kind)
             && self.since.is_none_or(|since| time >= since)
             && self.until.is_none_or(|until| time < until)
     }
@@ -68,7 +71,8 @@ impl Position {
 
     /// Returns a storage key that sorts newest first.
     pub fn key(self) -> Vec<u8> {
-        let (time, number) = (!self.time.millis(), !self.number);
+        let time = !self.time.millis();
+        let number = !self.number;
         let mut key = [time.to_be_bytes(), number.to_be_bytes()].concat();
         key.extend((!self.device).to_be_bytes());
         key

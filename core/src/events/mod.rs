@@ -67,10 +67,10 @@ impl Event {
     /// Returns JSON that is safe for destinations where it cannot be erased: the ID, plus the data
     /// unless the event is about a person.
     pub fn anonymized_json(&self) -> String {
-        let known = &self.known;
-        let data = known.person.is_none().then(|| known.data.fields());
-        let confidence = known.confidence.map(Confidence::get);
-        serde_json::json!({ "event_id": known.id, "confidence": confidence, "data": data })
+        let part = &self.known;
+        let data = part.person.is_none().then(|| part.data.fields());
+        let confidence = part.confidence.map(Confidence::get);
+        serde_json::json!({ "event_id": part.id, "confidence": confidence, "data": data })
             .to_string()
     }
 
@@ -120,10 +120,14 @@ impl Default for Limits {
 
 impl Limits {
     /// Checks that another event fits, given the current counts of the device and the shard.
-    pub const fn check_capacity(self, of_device: u64, of_shard: u64) -> Result<(), EventError> {
-        if of_device >= self.per_device {
+    pub const fn check_capacity(
+        self,
+        device_count: u64,
+        shard_count: u64,
+    ) -> Result<(), EventError> {
+        if device_count >= self.per_device {
             Err(EventError::DeviceFull(self.per_device))
-        } else if of_shard >= self.per_shard {
+        } else if shard_count >= self.per_shard {
             Err(EventError::ShardFull(self.per_shard))
         } else {
             Ok(())
@@ -140,13 +144,13 @@ pub fn next_number(last: u64, now: Timestamp) -> u64 {
 
 /// Merges a part into an event as change `number`. Returns `None` if the part adds nothing.
 pub fn merge(
-    before: Option<&Event>,
+    existing: Option<&Event>,
     part: EventPart,
     device: &DeviceId,
     (number, now): (u64, Timestamp),
 ) -> Result<Option<Event>, EventError> {
     part.check()?;
-    let Some(before) = before else {
+    let Some(existing) = existing else {
         return Ok(Some(Event {
             device: device.clone(),
             number,
@@ -155,11 +159,12 @@ pub fn merge(
             known: part,
         }));
     };
-    let known = before.known.clone().merge(part)?;
-    Ok((known != before.known).then(|| Event {
+
+    let merged = existing.known.clone().merge(part)?;
+    Ok((merged != existing.known).then(|| Event {
         device: device.clone(),
         revision: number,
-        known,
-        ..*before
+        known: merged,
+        ..*existing
     }))
 }

@@ -97,11 +97,11 @@ impl Confidence {
 pub struct Data(String);
 
 impl Data {
-    pub fn from_fields(members: &Map<String, Value>) -> Result<Self, EventError> {
-        if members.is_empty() {
+    pub fn from_fields(fields: &Map<String, Value>) -> Result<Self, EventError> {
+        if fields.is_empty() {
             return Ok(Self::default());
         }
-        let text = serde_json::to_string(members).ok();
+        let text = serde_json::to_string(fields).ok();
         let text = text.filter(|text| text.len() <= DATA_BYTES_MAX);
         text.map(Self).ok_or(EventError::Data)
     }
@@ -112,16 +112,17 @@ impl Data {
 
     /// Adds the fields of `other` that are missing. A null field counts as missing.
     fn merge(self, other: &Self) -> Result<Self, EventError> {
-        let mut members = self.fields();
+        let mut fields = self.fields();
         let mut has_grown = false;
         for (name, value) in other.fields() {
-            if !value.is_null() && members.get(&name).is_none_or(Value::is_null) {
-                members.insert(name, value);
+            if !value.is_null() && fields.get(&name).is_none_or(Value::is_null) {
+                fields.insert(name, value);
                 has_grown = true;
             }
         }
+
         if has_grown {
-            Self::from_fields(&members)
+            Self::from_fields(&fields)
         } else {
             Ok(self)
         }
@@ -166,15 +167,17 @@ impl EventPart {
             (1..=NAME_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control)
         };
         let mut attachments = self.attachments.iter();
-        let is_called =
-            |dots: &str| self.id.as_str() == dots || self.attachments.contains_key(dots);
-        if is_called(".") || is_called("..") {
+        let has_name = |dots: &str| self.id.as_str() == dots || self.attachments.contains_key(dots);
+
+        if has_name(".") || has_name("..") {
             Err(EventError::Dots)
         } else if !self.kind.as_deref().is_none_or(is_name) {
             Err(EventError::Kind)
         } else if attachments.len() > ATTACHMENTS_MAX {
             Err(EventError::Attachments)
-        } else if attachments.all(|(name, one)| is_name(name) && is_name(&one.content_type)) {
+        } else if attachments
+            .all(|(name, attachment)| is_name(name) && is_name(&attachment.content_type))
+        {
             Ok(())
         } else {
             Err(EventError::AttachmentName)
@@ -183,7 +186,10 @@ impl EventPart {
 
     /// Returns the files that store the attachments.
     pub fn files(&self) -> BTreeSet<MediaFile> {
-        self.attachments.values().map(|one| one.file).collect()
+        self.attachments
+            .values()
+            .map(|attachment| attachment.file)
+            .collect()
     }
 
     /// Returns an upper bound on the encoded size.
@@ -194,7 +200,8 @@ impl EventPart {
     /// The size of the data and of the list of attachments. The other fields are small.
     pub fn variable_bytes(&self) -> usize {
         let attachments = self.attachments.iter();
-        let attachments = attachments.map(|(name, one)| name.len() + one.content_type.len() + 64);
+        let attachments =
+            attachments.map(|(name, attachment)| name.len() + attachment.content_type.len() + 64);
         self.data.0.len() + attachments.sum::<usize>()
     }
 
@@ -203,8 +210,8 @@ impl EventPart {
     pub(super) fn conflicts_with(&self, later: &Self) -> bool {
         let kinds = self.kind.as_ref().zip(later.kind.as_ref());
         match (&self.person, &later.person) {
-            (Some(one), Some(other)) => one != other,
-            (None, Some(_)) => kinds.is_some_and(|(one, other)| one != other),
+            (Some(own), Some(other)) => own != other,
+            (None, Some(_)) => kinds.is_some_and(|(own, other)| own != other),
             (_, None) => false,
         }
     }
@@ -214,9 +221,10 @@ impl EventPart {
         if self.conflicts_with(&later) {
             return Ok(self);
         }
+
         let mut attachments = later.attachments;
         attachments.extend(self.attachments);
-        let both = Self {
+        let merged = Self {
             id: self.id,
             kind: self.kind.or(later.kind),
             at: self.at.or(later.at),
@@ -226,6 +234,6 @@ impl EventPart {
             data: self.data.merge(&later.data)?,
             attachments,
         };
-        both.check().map(|()| both)
+        merged.check().map(|()| merged)
     }
 }

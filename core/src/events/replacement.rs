@@ -24,6 +24,7 @@ impl Replacement {
         if event.known.conflicts_with(part) {
             return Vec::new();
         }
+
         let mut by_file = BTreeMap::<_, BTreeMap<_, _>>::new();
         for (name, new) in &part.attachments {
             let old = event.known.attachments.get(name);
@@ -34,6 +35,7 @@ impl Replacement {
                     .insert(name.clone(), new.clone());
             }
         }
+
         let replacement = |(old, attachments)| Self {
             event: event.number,
             old,

@@ -26,7 +26,8 @@ impl Usage {
     /// The usage after an event is created, changed or deleted.
     #[must_use]
     pub fn replacing(self, before: Option<&Event>, after: Option<&Event>) -> Self {
-        let ((old, old_media), (new, new_media)) = (self.size(before), self.size(after));
+        let (old, old_media) = self.size(before);
+        let (new, new_media) = self.size(after);
         Self {
             since: self.since,
             event_bytes: self.event_bytes.saturating_sub(old) + new,
@@ -54,9 +55,13 @@ impl Usage {
 
     fn size(self, event: Option<&Event>) -> (u64, u64) {
         let counted = event.filter(|event| event.revision >= self.since);
-        counted.map_or((0, 0), |Event { known, .. }| {
-            let media = known.attachments.values().map(|one| one.size).sum();
-            (known.variable_bytes() as u64, media)
+        counted.map_or((0, 0), |Event { known: part, .. }| {
+            let media = part
+                .attachments
+                .values()
+                .map(|attachment| attachment.size)
+                .sum();
+            (part.variable_bytes() as u64, media)
         })
     }
 }

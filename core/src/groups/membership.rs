@@ -40,9 +40,9 @@ impl Catalog {
     /// Returns the sites that have a position.
     pub fn site_positions(&self) -> Vec<(Name, Position)> {
         let sites = self.list(Kind::Site, None);
-        let placed =
+        let positions =
             sites.filter_map(|(name, site)| Some((name.clone(), sites::spec::position(site)?)));
-        placed.collect()
+        positions.collect()
     }
 
     /// Parses and expands a device scope.
@@ -65,24 +65,25 @@ impl Catalog {
     /// allowed.
     pub fn check_attribute_change(
         &self,
-        now: &Attributes,
+        current: &Attributes,
         next: &Attributes,
     ) -> Result<(), InvalidField> {
-        if let Some(word) = &next.device_type
-            && now.device_type != next.device_type
-            && let Ok(name) = Name::parse(word)
-            && let Some(known) = self.get(Kind::Type, &name)
-            && DeviceType::from_resource(known).is_deprecated
+        if let Some(type_name) = &next.device_type
+            && current.device_type != next.device_type
+            && let Ok(name) = Name::parse(type_name)
+            && let Some(resource) = self.get(Kind::Type, &name)
+            && DeviceType::from_resource(resource).is_deprecated
         {
             let detail = format!("the type `{name}` is deprecated and accepts no new devices");
             return Err(InvalidField::new("/type", detail));
         }
-        let mut new = next.groups.difference(&now.groups);
+
+        let mut added_groups = next.groups.difference(&current.groups);
         let has_query = |name: &&Name| {
             let group = self.get(Kind::Group, name);
             group.is_some_and(|group| Group::from_resource(group).query.is_some())
         };
-        match new.find(has_query) {
+        match added_groups.find(has_query) {
             Some(name) => {
                 let detail = format!(
                     "the group `{name}` has a query that selects its devices: you cannot add devices to it"

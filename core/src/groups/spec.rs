@@ -43,12 +43,12 @@ pub(crate) fn check(spec: &Spec<'_>) -> Result<Vec<ResourceRef>, InvalidField> {
         .policies
         .into_iter()
         .filter(|name| ![DEFAULT_DEVICE_POLICY, NO_PERMISSIONS_POLICY].contains(&name.as_str()));
-    let used = |name| ResourceRef {
+    let to_reference = |name| ResourceRef {
         kind: Kind::Policy,
         name,
         pointer: spec.pointer("policies"),
     };
-    Ok(policies.map(used).collect())
+    Ok(policies.map(to_reference).collect())
 }
 
 fn read(spec: &Spec<'_>) -> Result<Group, InvalidField> {
@@ -62,11 +62,13 @@ fn read(spec: &Spec<'_>) -> Result<Group, InvalidField> {
     ])?;
     check_description_and_tags(spec)?;
     check_string_map(spec, "attributes")?;
+
     let group = Group {
         query: query(spec, "query")?,
         parent: spec.name("parent")?,
         policies: spec.names("policies", POLICIES_MAX)?,
     };
+
     if group.query.is_some() && group.parent.is_some() {
         return Err(spec.error("parent", "a group with a query cannot have a parent"));
     }
@@ -83,45 +85,47 @@ pub(crate) fn check_description_and_tags(spec: &Spec<'_>) -> Result<(), InvalidF
 }
 
 /// Validates a string map by the rules for device attributes and tags.
-fn check_string_map(spec: &Spec<'_>, member: &str) -> Result<(), InvalidField> {
-    let Some(said) = spec.fields().get(member) else {
+fn check_string_map(spec: &Spec<'_>, field: &str) -> Result<(), InvalidField> {
+    let Some(value) = spec.fields().get(field) else {
         return Ok(());
     };
     let mut patch = String::new();
-    let said = JsonObject::from_iter([(member.into(), said.clone())]);
-    json::write_value(&mut patch, &Json::Object(said));
-    let read = Attributes::default().patched(&patch.into());
-    read.map(drop)
-        .map_err(|error| spec.error(member, error.to_string()))
+    let value = JsonObject::from_iter([(field.into(), value.clone())]);
+    json::write_value(&mut patch, &Json::Object(value));
+    let result = Attributes::default().patched(&patch.into());
+    result
+        .map(drop)
+        .map_err(|error| spec.error(field, error.to_string()))
 }
 
 /// Reads an optional query field.
-pub(crate) fn query(spec: &Spec<'_>, member: &str) -> Result<Option<Query>, InvalidField> {
-    let text = spec.text(member)?;
-    let read = |text| {
+pub(crate) fn query(spec: &Spec<'_>, field: &str) -> Result<Option<Query>, InvalidField> {
+    let text = spec.text(field)?;
+    let parse = |text| {
         Query::parse_stored(text).and_then(|query| query.check_no_volatile_fields().map(|()| query))
     };
-    text.map(read)
+    text.map(parse)
         .transpose()
-        .map_err(|error| spec.error(member, error.to_string()))
+        .map_err(|error| spec.error(field, error.to_string()))
 }
 
 /// Rejects a parent that would create a cycle or exceed the nesting limit.
 pub(crate) fn check_parent(
     catalog: &Catalog,
     name: &Name,
-    wanted: &JsonObject,
+    new_spec: &JsonObject,
 ) -> Result<(), InvalidField> {
-    let spec = Spec::new(wanted);
+    let spec = Spec::new(new_spec);
     let Some(parent) = spec.name("parent")? else {
         return Ok(());
     };
-    let above = catalog.group_ancestors(&parent);
-    if parent == *name || above.contains(name) {
+
+    let ancestors = catalog.group_ancestors(&parent);
+    if parent == *name || ancestors.contains(name) {
         return Err(spec.error("parent", format!("`{name}` would be its own ancestor")));
     }
     // Add the group itself and its parent.
-    if above.len() + 2 > LEVELS_MAX {
+    if ancestors.len() + 2 > LEVELS_MAX {
         let detail = format!("groups can be nested at most {LEVELS_MAX} levels deep");
         return Err(spec.error("parent", detail));
     }
@@ -129,25 +133,26 @@ pub(crate) fn check_parent(
 }
 
 /// Adds the placeholder to a group that loses its last `Allow`. Its devices would otherwise get the default policy.
-pub(crate) fn preserve_restriction(catalog: &Catalog, name: &Name, wanted: &mut JsonObject) {
+pub(crate) fn preserve_restriction(catalog: &Catalog, name: &Name, new_spec: &mut JsonObject) {
     let restricts = |policies: &[Name]| policies.iter().any(|policy| !catalog.is_deny_only(policy));
     if !catalog.is_restricting_group(name) {
         return;
     }
 
-    let group = read(&Spec::new(wanted)).unwrap_or_default();
+    let group = read(&Spec::new(new_spec)).unwrap_or_default();
     let inherited = group
         .parent
         .map(|parent| catalog.policies_of_group(&parent))
         .unwrap_or_default();
     let has_room = group.query.is_none() && group.policies.len() < POLICIES_MAX;
+
     if has_room && !restricts(&group.policies) && !restricts(&inherited) {
         let policies = group
             .policies
             .iter()
             .map(Name::as_str)
             .chain([NO_PERMISSIONS_POLICY]);
-        wanted.insert(
+        new_spec.insert(
             "policies",
             Json::Array(policies.map(|policy| Json::Text(policy.into())).collect()),
         );
@@ -171,8 +176,8 @@ impl Catalog {
 
     /// Returns the policies of a group and its ancestors.
     pub fn policies_of_group(&self, group: &Name) -> Vec<Name> {
-        let above = self.group_ancestors(group);
-        let groups = above
+        let ancestors = self.group_ancestors(group);
+        let groups = ancestors
             .iter()
             .chain([group])
             .filter_map(|name| self.get(Kind::Group, name));
@@ -184,22 +189,23 @@ impl Catalog {
     /// Returns the ancestors of a group, from its parent to the root.
     pub fn group_ancestors(&self, group: &Name) -> Vec<Name> {
         let parent = |name: &Name| Group::from_resource(self.get(Kind::Group, name)?).parent;
-        let above = std::iter::successors(parent(group), parent);
+        let ancestors = std::iter::successors(parent(group), parent);
         // Moving a subtree can exceed the nesting limit.
-        above.take(LEVELS_MAX).collect()
+        ancestors.take(LEVELS_MAX).collect()
     }
 
     /// Returns the children of a group, or all its descendants if `is_deep`.
     pub fn group_descendants(&self, group: &Name, is_deep: bool) -> Vec<Name> {
         let levels = if is_deep { LEVELS_MAX } else { 1 };
-        let (mut found, mut level) = (BTreeSet::new(), vec![group.clone()]);
+        let mut descendants = BTreeSet::new();
+        let mut level = vec![group.clone()];
         for _ in 0..levels {
             level = level
                 .iter()
                 .flat_map(|parent| self.children_of(parent))
                 .collect();
-            found.extend(level.iter().cloned());
+            descendants.extend(level.iter().cloned());
         }
-        found.into_iter().collect()
+        descendants.into_iter().collect()
     }
 }

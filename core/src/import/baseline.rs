@@ -52,7 +52,7 @@ fn hash(fields: &Fields, name: &str) -> Option<u64> {
 
 impl Baseline {
     pub fn is_from(&self, source: &SourceId) -> bool {
-        self.sources.iter().any(|known| known.is_same(source))
+        self.sources.iter().any(|existing| existing.is_same(source))
     }
 
     pub fn has_source(&self) -> bool {
@@ -64,14 +64,14 @@ impl Baseline {
     }
 
     pub fn remove_source(&mut self, source: &SourceId) {
-        self.sources.retain(|known| !known.is_same(source));
+        self.sources.retain(|existing| !existing.is_same(source));
     }
 
     /// Adds a source. Several sources can share an item only while they agree on it.
     pub fn claim(
         &mut self,
         source: &SourceId,
-        wanted: &Fields,
+        incoming: &Fields,
         exists: bool,
     ) -> Result<(), Failure> {
         if !exists && self.is_from(source) {
@@ -84,8 +84,11 @@ impl Baseline {
         }
 
         let has_room = self.is_from(source) || self.sources.len() < SOURCES_MAX;
-        let can_share = exists && self.matches_all(wanted) && has_room;
-        if let Some(other) = self.sources.iter().find(|known| !known.is_same(source))
+        let can_share = exists && self.matches_all(incoming) && has_room;
+        if let Some(other) = self
+            .sources
+            .iter()
+            .find(|existing| !existing.is_same(source))
             && !can_share
         {
             if self.is_from(source) {
@@ -97,6 +100,7 @@ impl Baseline {
                 "{other} has a different one with this name: rename one of them, or replace it with --overwrite"
             )));
         }
+
         if !self.is_from(source) {
             self.sources.push(source.clone());
         }
@@ -145,16 +149,19 @@ impl Baseline {
     }
 
     /// Applies the changes of the source, and advances the baseline. A conflict remains until both sides agree.
-    pub fn merge(&mut self, local: &Fields, wanted: &Fields) -> Merged {
-        let names = local.keys().chain(wanted.keys()).chain(self.hashes.keys());
+    pub fn merge(&mut self, local: &Fields, incoming: &Fields) -> Merged {
+        let names = local
+            .keys()
+            .chain(incoming.keys())
+            .chain(self.hashes.keys());
         let names: BTreeSet<String> = names.cloned().collect();
 
         let mut merged = Merged::default();
         for name in names {
-            let winner = if local.get(&name) == wanted.get(&name) || self.matches(local, &name) {
-                self.set(wanted, &name);
-                wanted
-            } else if self.matches(wanted, &name) {
+            let winner = if local.get(&name) == incoming.get(&name) || self.matches(local, &name) {
+                self.set(incoming, &name);
+                incoming
+            } else if self.matches(incoming, &name) {
                 merged.kept.push(name.clone());
                 local
             } else {

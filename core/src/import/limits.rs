@@ -25,6 +25,7 @@ pub fn limit_uses(catalog: &Catalog, kind: Kind, name: &Name, next: &Resource) -
         used,
         needed,
     };
+
     let current = catalog.get_stored(kind, name);
     let freed = current.map_or(0, |current| resource_bytes(name, current));
     let growth = resource_bytes(name, next).saturating_sub(freed);

@@ -185,8 +185,8 @@ pub enum Failure {
 }
 
 impl Failure {
-    pub fn rejected(why: impl fmt::Display) -> Self {
-        Self::Rejected(why.to_string())
+    pub fn rejected(reason: impl fmt::Display) -> Self {
+        Self::Rejected(reason.to_string())
     }
 
     pub fn detail(&self) -> &str {

@@ -14,6 +14,7 @@ impl BitSet {
             }
             self.0.extend(std::iter::repeat_n(0, missing));
         }
+
         if let Some(word) = self.0.get_mut(word) {
             *word |= bit;
         }
@@ -45,8 +46,9 @@ impl BitSet {
     }
 
     pub(super) fn intersection_len(&self, other: &Self) -> usize {
-        let both = self.0.iter().zip(&other.0);
-        both.map(|(one, other)| (one & other).count_ones() as usize)
+        let pairs = self.0.iter().zip(&other.0);
+        pairs
+            .map(|(word, other)| (word & other).count_ones() as usize)
             .sum()
     }
 
@@ -75,12 +77,12 @@ impl BitSet {
     /// Iterates in ascending order.
     pub(super) fn iter(&self) -> impl Iterator<Item = u32> {
         let words = self.0.iter().zip((0..).step_by(64));
-        words.flat_map(|(word, first): (_, u32)| {
-            let mut left = *word;
+        words.flat_map(|(word, base): (_, u32)| {
+            let mut remaining = *word;
             std::iter::from_fn(move || {
-                let bit = left.trailing_zeros();
-                left &= left.checked_sub(1)?;
-                Some(first + bit)
+                let bit = remaining.trailing_zeros();
+                remaining &= remaining.checked_sub(1)?;
+                Some(base + bit)
             })
         })
     }

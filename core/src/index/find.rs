@@ -77,10 +77,10 @@ impl Index {
 
     /// Counts the devices at the site with exactly this name.
     pub fn count_at_site(&self, name: &str) -> usize {
-        let beginning: String = lower(name).collect();
-        let mut sites = self.values.with_prefix(&Field::Site, &beginning);
+        let prefix: String = lower(name).collect();
+        let mut sites = self.values.with_prefix(&Field::Site, &prefix);
         let site = sites.find(|(site, _)| *site == Some(Value::Text(name)));
-        site.map_or(0, |(_, holders)| holders.len())
+        site.map_or(0, |(_, postings)| postings.len())
     }
 
     pub(super) fn match_all(&self) -> MatchSets {
@@ -92,42 +92,43 @@ impl Index {
 
     /// Returns the devices for which a subquery evaluates to `holds`. An unknown result matches
     /// neither `true` nor `false`.
-    pub(super) fn evaluate(&self, part: &Node, holds: bool, metrics: Metrics<'_>) -> MatchSets {
+    pub(super) fn evaluate(&self, node: &Node, expected: bool, metrics: Metrics<'_>) -> MatchSets {
         // One pass over the devices, instead of one for each ID.
-        if let Some(ids) = part.id_list() {
+        if let Some(ids) = node.id_list() {
             let mut id = String::new();
-            let sure = self.there.iter().filter(|number| {
+            let definite = self.there.iter().filter(|number| {
                 self.id(*number).clone_into(&mut id);
                 id.make_ascii_lowercase();
-                ids.contains(id.as_str()) == holds
+                ids.contains(id.as_str()) == expected
             });
             return MatchSets {
-                sure: sure.collect(),
+                sure: definite.collect(),
                 open: BitSet::default(),
             };
         }
-        match (part, holds) {
-            (Node::Not(part), _) => self.evaluate(part, !holds, metrics),
-            (Node::All(parts), true) | (Node::Any(parts), false) => {
-                let mut all = self.match_all();
-                for part in parts.iter() {
-                    if all.is_empty() {
+
+        match (node, expected) {
+            (Node::Not(node), _) => self.evaluate(node, !expected, metrics),
+            (Node::All(children), true) | (Node::Any(children), false) => {
+                let mut intersection = self.match_all();
+                for node in children.iter() {
+                    if intersection.is_empty() {
                         break;
                     }
-                    all.intersect_with(self.evaluate(part, holds, metrics));
+                    intersection.intersect_with(self.evaluate(node, expected, metrics));
                 }
-                all
+                intersection
             },
-            (Node::Any(parts), true) | (Node::All(parts), false) => {
-                let mut any = MatchSets::default();
-                for part in parts.iter() {
-                    any.union_with(&self.evaluate(part, holds, metrics));
+            (Node::Any(children), true) | (Node::All(children), false) => {
+                let mut combined = MatchSets::default();
+                for node in children.iter() {
+                    combined.union_with(&self.evaluate(node, expected, metrics));
                 }
-                any
+                combined
             },
             (Node::Term(term), _) => {
                 let (field, test) = term.as_ref();
-                self.term(field, test, holds, metrics)
+                self.term(field, test, expected, metrics)
             },
         }
     }
@@ -135,67 +136,73 @@ impl Index {
     fn term(
         &self,
         field: &Field,
-        test: &Predicate,
-        holds: bool,
+        predicate: &Predicate,
+        expected: bool,
         metrics: Metrics<'_>,
     ) -> MatchSets {
         if matches!(field, Field::Unsupported(_)) {
             return MatchSets::default();
         }
-        let passes = |value: Value<'_>| test.matches(value);
-        let ask = ValueFilter {
-            passes: &passes,
-            beginning: test.prefix(),
+
+        let is_match = |value: Value<'_>| predicate.matches(value);
+        let filter = ValueFilter {
+            passes: &is_match,
+            beginning: predicate.prefix(),
         };
-        let mut found = self.match_field(field, &ask);
+        let mut matches = self.match_field(field, &filter);
         if let Field::Metric(name) = field {
-            found.sure = self.scan(&ask, |at| {
-                metrics(self.device(at)?, name).map(Value::Number)
+            matches.sure = self.scan(&filter, |number| {
+                metrics(self.device(number)?, name).map(Value::Number)
             });
         }
-        if holds {
-            return found;
+        if expected {
+            return matches;
         }
-        let mut others = self.match_all();
-        others.sure.difference_with(&found.sure);
-        others.sure.difference_with(&found.open);
-        others.open = found.open;
-        others
+
+        let mut complement = self.match_all();
+        complement.sure.difference_with(&matches.sure);
+        complement.sure.difference_with(&matches.open);
+        complement.open = matches.open;
+        complement
     }
 
     /// Returns the devices with a matching value of a field.
-    fn match_field(&self, field: &Field, ask: &ValueFilter<'_>) -> MatchSets {
-        let mut found = MatchSets::default();
+    fn match_field(&self, field: &Field, filter: &ValueFilter<'_>) -> MatchSets {
+        let mut matches = MatchSets::default();
         match field {
             Field::Any => {
                 for field in default_search_fields() {
-                    found.union_with(&self.match_field(&field, ask));
+                    matches.union_with(&self.match_field(&field, filter));
                 }
             },
-            Field::Id => found.sure = self.scan(ask, |at| Some(Value::Text(self.id(at)))),
-            Field::Position => found.sure = self.scan(ask, |at| self.position(at)),
+            Field::Id => {
+                matches.sure = self.scan(filter, |number| Some(Value::Text(self.id(number))))
+            },
+            Field::Position => matches.sure = self.scan(filter, |number| self.position(number)),
             Field::State
             | Field::Reason
             | Field::Flapping
             | Field::Listed
             | Field::Maintenance
             | Field::Connected
-            | Field::DisconnectReason => found = self.match_status(field, ask),
-            Field::ConnectionChanged => found.sure = self.scan(ask, |at| self.changed_at(at)),
+            | Field::DisconnectReason => matches = self.match_status(field, filter),
+            Field::ConnectionChanged => {
+                matches.sure = self.scan(filter, |number| self.changed_at(number))
+            },
             // It changes with every packet, so the index does not keep it.
-            Field::LastSeen => found.open = self.there.clone(),
+            Field::LastSeen => matches.open = self.there.clone(),
             Field::Tag(name) | Field::Attribute(name) | Field::Fact(name) if name.is_empty() => {
                 let is_same = |other: &&Field| {
                     std::mem::discriminant(*other) == std::mem::discriminant(field)
                 };
                 for field in self.values.fields().filter(is_same) {
-                    self.values.collect_matches(field, ask, &mut found);
+                    self.values.collect_matches(field, filter, &mut matches);
                 }
             },
             Field::Tag(_) | Field::Attribute(_) => {
-                self.values.collect_matches(field, ask, &mut found);
+                self.values.collect_matches(field, filter, &mut matches);
                 self.values
-                    .collect_matches(&overflow_field(field), ask, &mut found);
+                    .collect_matches(&overflow_field(field), filter, &mut matches);
             },
             Field::Type
             | Field::Site
@@ -203,18 +210,23 @@ impl Index {
             | Field::Group
             | Field::ConfigVersion
             | Field::Revision
-            | Field::Fact(_) => self.values.collect_matches(field, ask, &mut found),
+            | Field::Fact(_) => self.values.collect_matches(field, filter, &mut matches),
             Field::Metric(_) | Field::Unsupported(_) => {},
         }
-        found.open.difference_with(&found.sure);
-        found
+
+        matches.open.difference_with(&matches.sure);
+        matches
     }
 
     /// Scans all devices for a matching per-device value.
-    fn scan<'a>(&self, ask: &ValueFilter<'_>, value: impl Fn(u32) -> Option<Value<'a>>) -> BitSet {
+    fn scan<'a>(
+        &self,
+        filter: &ValueFilter<'_>,
+        value_of: impl Fn(u32) -> Option<Value<'a>>,
+    ) -> BitSet {
         self.there
             .iter()
-            .filter(|number| value(*number).is_some_and(ask.passes))
+            .filter(|number| value_of(*number).is_some_and(filter.passes))
             .collect()
     }
 
@@ -223,49 +235,54 @@ impl Index {
     }
 
     fn changed_at(&self, number: u32) -> Option<Value<'_>> {
-        let at = *self.changed.get(number as usize)?;
-        (!at.is_nan()).then_some(Value::Number(at))
+        let millis = *self.changed.get(number as usize)?;
+        (!millis.is_nan()).then_some(Value::Number(millis))
     }
 
     /// Matches a field of the status flags.
-    fn match_status(&self, field: &Field, ask: &ValueFilter<'_>) -> MatchSets {
-        let passes = |text: &str| (ask.passes)(Value::Text(text));
-        let is_told_apart = *field == Field::Flapping && passes("true") != passes("false");
-        let mut found = MatchSets::default();
-        for (condition, devices) in &self.conditions {
+    fn match_status(&self, field: &Field, filter: &ValueFilter<'_>) -> MatchSets {
+        let is_match = |text: &str| (filter.passes)(Value::Text(text));
+        let depends_on_flapping =
+            *field == Field::Flapping && is_match("true") != is_match("false");
+
+        let mut matches = MatchSets::default();
+        for (status, devices) in &self.conditions {
             // Flapping ends over time without an index update, so the record must decide.
-            if is_told_apart && condition.is_flapping() {
-                found.open.union_with(devices);
-            } else if condition.any(field, &mut |value| (ask.passes)(value)) == Some(true) {
-                found.sure.union_with(devices);
+            if depends_on_flapping && status.is_flapping() {
+                matches.open.union_with(devices);
+            } else if status.any(field, &mut |value| (filter.passes)(value)) == Some(true) {
+                matches.sure.union_with(devices);
             }
         }
-        found
+        matches
     }
 }
 
 impl IndexMatches<'_> {
     /// Keeps the devices with a matching value of a field.
     #[must_use]
-    pub fn filter_field(mut self, field: &Field, passes: &dyn Fn(Value<'_>) -> bool) -> Self {
-        let ask = ValueFilter {
-            passes,
+    pub fn filter_field(mut self, field: &Field, predicate: &dyn Fn(Value<'_>) -> bool) -> Self {
+        let filter = ValueFilter {
+            passes: predicate,
             beginning: String::new(),
         };
         self.answer
-            .intersect_with(self.index.match_field(field, &ask));
+            .intersect_with(self.index.match_field(field, &filter));
         self
     }
 
     /// Returns a page of IDs after `after`, in ID order, including undecided devices.
     pub fn page(&self, after: Option<&str>, limit: usize) -> Vec<DeviceId> {
         let order = &self.index.order;
-        let from = after.map_or(0, |after| {
+        let start = after.map_or(0, |after| {
             order.partition_point(|number| self.index.id(*number) <= after)
         });
-        let MatchSets { sure, open } = &self.answer;
-        let rest = order.get(from..).unwrap_or_default().iter();
-        rest.filter(|number| sure.contains(**number) || open.contains(**number))
+        let MatchSets {
+            sure: definite,
+            open: undecided,
+        } = &self.answer;
+        let rest = order.get(start..).unwrap_or_default().iter();
+        rest.filter(|number| definite.contains(**number) || undecided.contains(**number))
             .take(limit)
             .filter_map(|number| self.index.device(*number).cloned())
             .collect()
@@ -281,58 +298,71 @@ impl IndexMatches<'_> {
     /// Adds the matches to a map, and returns the undecided devices.
     pub fn draw(&self, view: &MapView, map: &mut DeviceMap) -> Vec<DeviceId> {
         self.index.draw(&self.answer.sure, view, map);
-        let open = self.answer.open.iter();
-        open.filter_map(|number| self.index.device(number).cloned())
+        let undecided = self.answer.open.iter();
+        undecided
+            .filter_map(|number| self.index.device(number).cloned())
             .collect()
     }
 
     /// Counts the matches, in total and per value of a field. Undecided devices are returned
     /// instead of counted.
-    pub fn tally(&self, by: Option<&Field>) -> (Tally, Vec<DeviceId>) {
-        let MatchSets { mut sure, mut open } = self.answer.clone();
-        if let Some(field) = by {
-            let mut unkept = self.index.unindexed(field);
-            unkept.intersect_with(&sure);
-            open.union_with(&unkept);
-            sure.difference_with(&unkept);
+    pub fn tally(&self, group_by: Option<&Field>) -> (Tally, Vec<DeviceId>) {
+        let MatchSets {
+            sure: mut definite,
+            open: mut undecided,
+        } = self.answer.clone();
+        if let Some(field) = group_by {
+            let mut unindexed = self.index.unindexed(field);
+            unindexed.intersect_with(&definite);
+            undecided.union_with(&unindexed);
+            definite.difference_with(&unindexed);
         }
+
         let mut tally = Tally {
-            count: sure.len() as u64,
+            count: definite.len() as u64,
             ..Tally::default()
         };
-        if let Some(field) = by {
-            let with = self.index.count_by_value(field, &sure, &mut tally);
-            tally.without = tally.count - with;
+        if let Some(field) = group_by {
+            let with_value = self.index.count_by_value(field, &definite, &mut tally);
+            tally.without = tally.count - with_value;
         }
-        let open = open.iter();
-        let open = open.filter_map(|number| self.index.device(number).cloned());
-        (tally, open.collect())
+
+        let undecided = undecided.iter();
+        let undecided = undecided.filter_map(|number| self.index.device(number).cloned());
+        (tally, undecided.collect())
     }
 }
 
 impl Index {
     /// Returns the devices whose value of a field is not indexed.
     pub(super) fn unindexed(&self, field: &Field) -> BitSet {
-        let nothing = |_: Value<'_>| false;
-        let ask = ValueFilter {
-            passes: &nothing,
+        let match_nothing = |_: Value<'_>| false;
+        let filter = ValueFilter {
+            passes: &match_nothing,
             beginning: String::new(),
         };
+
         if *field == Field::Flapping {
             let is_flapping = |value: Value<'_>| value == Value::Text("true");
-            let passes = &is_flapping;
+            let predicate = &is_flapping;
             return self
-                .match_status(field, &ValueFilter { passes, ..ask })
+                .match_status(
+                    field,
+                    &ValueFilter {
+                        passes: predicate,
+                        ..filter
+                    },
+                )
                 .open;
         }
-        self.match_field(field, &ask).open
+        self.match_field(field, &filter).open
     }
 
     /// Counts devices by the values of a field. Returns how many have a value.
-    fn count_by_value(&self, field: &Field, among: &BitSet, tally: &mut Tally) -> u64 {
-        let is_everybody = among.len() == self.order.len();
+    fn count_by_value(&self, field: &Field, selected: &BitSet, tally: &mut Tally) -> u64 {
+        let is_all = selected.len() == self.order.len();
         // A device with several values counts once in the total.
-        let mut with = matches!(field, Field::Group | Field::Fact(_)).then(BitSet::default);
+        let mut with_value = matches!(field, Field::Group | Field::Fact(_)).then(BitSet::default);
         let mut sum = 0;
         let mut count = |value: Value<'_>, devices: usize| {
             if devices > 0 {
@@ -340,27 +370,29 @@ impl Index {
                 sum += devices;
             }
         };
-        for (value, holders) in self.values.with_prefix(field, "") {
+
+        for (value, postings) in self.values.with_prefix(field, "") {
             let Some(value) = value else { continue };
             count(
                 value,
-                if is_everybody {
-                    holders.len()
+                if is_all {
+                    postings.len()
                 } else {
-                    holders.intersection_len(among)
+                    postings.intersection_len(selected)
                 },
             );
-            if let Some(with) = &mut with {
-                holders.add_to(with);
+            if let Some(with_value) = &mut with_value {
+                postings.add_to(with_value);
             }
         }
-        for (condition, devices) in &self.conditions {
-            condition.any(field, &mut |value| {
-                count(value, devices.intersection_len(among));
+
+        for (status, devices) in &self.conditions {
+            status.any(field, &mut |value| {
+                count(value, devices.intersection_len(selected));
                 false
             });
         }
-        with.map_or(sum, |with| with.intersection_len(among)) as u64
+        with_value.map_or(sum, |with_value| with_value.intersection_len(selected)) as u64
     }
 }
 

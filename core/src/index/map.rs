@@ -59,7 +59,8 @@ impl MapView {
     /// Creates a view whose grid squares are 360° / 2^`level` wide, or wider if
     /// [`Self::SQUARES_MAX`] requires it.
     pub fn new(south_west: Position, north_east: Position, level: u8) -> Self {
-        let ((south, west), (north, east)) = (south_west.parts(), north_east.parts());
+        let (south, west) = south_west.parts();
+        let (north, east) = north_east.parts();
         let height = (i64::from(north) - i64::from(south)).abs();
         let width = i64::from(east) - i64::from(west);
         let width = if width < 0 {
@@ -67,12 +68,14 @@ impl MapView {
         } else {
             width
         };
+
         // Allow for partial squares at the edges and at the antimeridian.
         let squares = |level: u8| {
             ((height << level) / FULL_CIRCLE + 2) * ((width << level) / FULL_CIRCLE + 3)
         };
         let mut levels = (0..=level.min(Self::LEVEL_MAX)).rev();
         let level = levels.find(|level| squares(*level) <= Self::SQUARES_MAX);
+
         Self {
             corners: (south_west, north_east),
             level: level.unwrap_or_default(),
@@ -86,26 +89,26 @@ impl MapView {
         self.level
     }
 
-    fn square(&self, at: Position) -> Option<(u32, u32)> {
+    fn square(&self, position: Position) -> Option<(u32, u32)> {
         let (south_west, north_east) = self.corners;
-        if !Geofence::BoundingBox(south_west, north_east).contains(at) {
+        if !Geofence::BoundingBox(south_west, north_east).contains(position) {
             return None;
         }
         let level = self.level.min(Self::LEVEL_MAX);
-        let step = |parts: i32| {
-            u32::try_from(((i64::from(parts) + FULL_CIRCLE / 2) << level) / FULL_CIRCLE)
+        let step = |units: i32| {
+            u32::try_from(((i64::from(units) + FULL_CIRCLE / 2) << level) / FULL_CIRCLE)
                 .unwrap_or_default()
         };
-        let (lat, lng) = at.parts();
+        let (lat, lng) = position.parts();
         Some((step(lat), step(lng)))
     }
 }
 
 impl Cluster {
-    fn single(at: Position, presence: Presence, device: Option<DeviceId>) -> Self {
-        let (lat, lng) = at.parts();
+    fn single(position: Position, presence: Presence, device: Option<DeviceId>) -> Self {
+        let (lat, lng) = position.parts();
         Self {
-            counts: Presence::ALL.map(|one| u32::from(one == presence)),
+            counts: Presence::ALL.map(|state| u32::from(state == presence)),
             sums: [lat.into(), lng.into()],
             bounds: [lat, lng, lat, lng],
             device,
@@ -125,13 +128,14 @@ impl Cluster {
     }
 
     fn merge(&mut self, other: &Self) {
-        for (count, more) in self.counts.iter_mut().zip(other.counts) {
-            *count += more;
+        for (count, addend) in self.counts.iter_mut().zip(other.counts) {
+            *count += addend;
         }
-        for (sum, more) in self.sums.iter_mut().zip(other.sums) {
-            *sum += more;
+        for (sum, addend) in self.sums.iter_mut().zip(other.sums) {
+            *sum += addend;
         }
-        let ([south, west, north, east], [s, w, n, e]) = (self.bounds, other.bounds);
+        let [south, west, north, east] = self.bounds;
+        let [s, w, n, e] = other.bounds;
         self.bounds = [south.min(s), west.min(w), north.max(n), east.max(e)];
         self.device = None;
     }
@@ -139,32 +143,39 @@ impl Cluster {
 
 impl DeviceMap {
     /// Adds a device by its record.
-    pub fn add(&mut self, view: &MapView, device: &DeviceId, known: &QueryableDevice<'_>) {
-        let said = &known.record.attributes;
-        let at_site = || view.sites.get(said.site.as_deref()?).copied();
+    pub fn add(&mut self, view: &MapView, device: &DeviceId, queryable: &QueryableDevice<'_>) {
+        let attributes = &queryable.record.attributes;
+        let site_position = || view.sites.get(attributes.site.as_deref()?).copied();
         self.place(
             view,
             device,
-            said.position().or_else(at_site),
-            known.record.presence,
+            attributes.position().or_else(site_position),
+            queryable.record.presence,
         );
     }
 
-    fn place(&mut self, view: &MapView, device: &DeviceId, at: Option<Position>, now: Presence) {
-        let Some(at) = at else {
+    fn place(
+        &mut self,
+        view: &MapView,
+        device: &DeviceId,
+        position: Option<Position>,
+        current: Presence,
+    ) {
+        let Some(position) = position else {
             self.unplaced += 1;
             return;
         };
-        let Some(square) = view.square(at) else {
+        let Some(square) = view.square(position) else {
             return;
         };
-        let Some(presence) = view.earlier.get(device).copied().unwrap_or(Some(now)) else {
+        let Some(presence) = view.earlier.get(device).copied().unwrap_or(Some(current)) else {
             return;
         };
+
         self.clusters
             .entry(square)
-            .and_modify(|cluster| cluster.merge(&Cluster::single(at, presence, None)))
-            .or_insert_with(|| Cluster::single(at, presence, Some(device.clone())));
+            .and_modify(|cluster| cluster.merge(&Cluster::single(position, presence, None)))
+            .or_insert_with(|| Cluster::single(position, presence, Some(device.clone())));
     }
 }
 
@@ -174,7 +185,7 @@ impl AddAssign for DeviceMap {
         for (square, cluster) in other.clusters {
             self.clusters
                 .entry(square)
-                .and_modify(|known| known.merge(&cluster))
+                .and_modify(|existing| existing.merge(&cluster))
                 .or_insert(cluster);
         }
     }
@@ -182,27 +193,28 @@ impl AddAssign for DeviceMap {
 
 impl Index {
     /// Adds some devices to a map.
-    pub(super) fn draw(&self, among: &super::BitSet, view: &MapView, map: &mut DeviceMap) {
+    pub(super) fn draw(&self, selected: &super::BitSet, view: &MapView, map: &mut DeviceMap) {
         let mut positions = self.positions.clone();
         positions.resize(self.devices.len(), None);
-        for (site, holders) in self.values.with_prefix(&Field::Site, "") {
+        for (site, postings) in self.values.with_prefix(&Field::Site, "") {
             let Some(Value::Text(site)) = site else {
                 continue;
             };
-            let Some(at) = view.sites.get(site) else {
+            let Some(location) = view.sites.get(site) else {
                 continue;
             };
-            holders.for_each(|number| {
+            postings.for_each(|number| {
                 if let Some(position) = positions.get_mut(number as usize) {
-                    position.get_or_insert(*at);
+                    position.get_or_insert(*location);
                 }
             });
         }
-        for (condition, devices) in &self.conditions {
-            for number in devices.iter().filter(|number| among.contains(*number)) {
+
+        for (status, devices) in &self.conditions {
+            for number in devices.iter().filter(|number| selected.contains(*number)) {
                 if let Some(device) = self.device(number) {
-                    let at = positions.get(number as usize).copied().flatten();
-                    map.place(view, device, at, condition.presence());
+                    let location = positions.get(number as usize).copied().flatten();
+                    map.place(view, device, location, status.presence());
                 }
             }
         }

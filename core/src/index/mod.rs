@@ -84,40 +84,54 @@ struct Entry {
 
 impl Index {
     /// Inserts or updates a device.
-    pub fn put(&mut self, device: &DeviceId, known: &QueryableDevice<'_>) {
+    pub fn put(&mut self, device: &DeviceId, queryable: &QueryableDevice<'_>) {
         let number = match self.search_order(device.as_str()) {
-            Ok(at) => self.order.get(at).copied().unwrap_or_default(),
-            Err(at) => self.allocate(at, device),
+            Ok(index) => self.order.get(index).copied().unwrap_or_default(),
+            Err(index) => self.allocate(index, device),
         };
+
         self.set_condition(
             number,
-            Some(StatusFlags::from_record(known.record, known.flapping)),
+            Some(StatusFlags::from_record(
+                queryable.record,
+                queryable.flapping,
+            )),
         );
-        if let Some(changed) = self.changed.get_mut(number as usize) {
-            *changed = connection_changed(known);
+        if let Some(changed_at) = self.changed.get_mut(number as usize) {
+            *changed_at = connection_changed(queryable);
         }
-        self.set_position(number as usize, known.record.attributes.position());
+        self.set_position(number as usize, queryable.record.attributes.position());
+
         let mut values = Vec::with_capacity(2 * FIELDS.len());
-        each_value(known, &mut |field, value| {
+        each_value(queryable, &mut |field, value| {
             values.push(self.values.intern(field, value));
         });
         values.sort_unstable();
         values.dedup();
+
         let Some(Some(entry)) = self.devices.get_mut(number as usize) else {
             return;
         };
-        entry.since = known.record.since;
-        entry.last_seen = NonZeroU64::new(known.record.last_seen.unwrap_or_default().millis());
+        entry.since = queryable.record.since;
+        entry.last_seen = NonZeroU64::new(queryable.record.last_seen.unwrap_or_default().millis());
         if *entry.values == *values {
             return;
         }
-        let before = std::mem::replace(&mut entry.values, values.into());
-        self.heap -= size_of_val(&*before);
+
+        let old_values = std::mem::replace(&mut entry.values, values.into());
+        self.heap -= size_of_val(&*old_values);
         self.heap += size_of_val(&*entry.values);
-        for value in before.iter().filter(|value| !has(&entry.values, **value)) {
+        for value in old_values
+            .iter()
+            .filter(|value| !has(&entry.values, **value))
+        {
             self.values.remove(*value, number);
         }
-        for value in entry.values.iter().filter(|value| !has(&before, **value)) {
+        for value in entry
+            .values
+            .iter()
+            .filter(|value| !has(&old_values, **value))
+        {
             self.values.insert(*value, number);
         }
         self.values.sweep();
@@ -127,25 +141,26 @@ impl Index {
         while position.is_some() && self.positions.len() <= number {
             push(&mut self.positions, None);
         }
-        if let Some(known) = self.positions.get_mut(number) {
-            *known = position;
+        if let Some(slot) = self.positions.get_mut(number) {
+            *slot = position;
         }
     }
 
     pub fn remove(&mut self, device: &str) {
-        let Ok(at) = self.search_order(device) else {
+        let Ok(index) = self.search_order(device) else {
             return;
         };
-        let number = self.order.remove(at);
+        let number = self.order.remove(index);
         let entry = self.devices.get_mut(number as usize);
-        let Some(gone) = entry.and_then(Option::take) else {
+        let Some(removed) = entry.and_then(Option::take) else {
             return;
         };
+
         self.there.remove(number);
         self.set_condition(number, None);
         self.free.push(number);
-        self.heap -= size_of_val(&*gone.values);
-        for value in &gone.values {
+        self.heap -= size_of_val(&*removed.values);
+        for value in &removed.values {
             self.values.remove(*value, number);
         }
         self.values.sweep();
@@ -153,10 +168,10 @@ impl Index {
 
     /// Estimates the memory use, excluding the device IDs, which are shared.
     pub fn bytes(&self) -> usize {
-        let of_each = size_of::<Option<Entry>>() + size_of::<f64>();
-        let numbers = (self.order.capacity() + self.free.capacity()) * size_of::<u32>();
-        self.devices.capacity() * of_each
-            + numbers
+        let bytes_per_device = size_of::<Option<Entry>>() + size_of::<f64>();
+        let number_bytes = (self.order.capacity() + self.free.capacity()) * size_of::<u32>();
+        self.devices.capacity() * bytes_per_device
+            + number_bytes
             + self.positions.capacity() * size_of::<Option<Position>>()
             + self.there.heap_bytes()
             + self
@@ -179,16 +194,17 @@ impl Index {
     }
 
     /// Assigns a number to a new device.
-    fn allocate(&mut self, at: usize, device: &DeviceId) -> u32 {
+    fn allocate(&mut self, index: usize, device: &DeviceId) -> u32 {
         let entry = Some(Entry {
             id: device.clone(),
             values: Box::default(),
             since: Timestamp::default(),
             last_seen: None,
         });
+
         let number = if let Some(number) = self.free.pop() {
-            if let Some(free) = self.devices.get_mut(number as usize) {
-                *free = entry;
+            if let Some(slot) = self.devices.get_mut(number as usize) {
+                *slot = entry;
             }
             number
         } else {
@@ -197,17 +213,18 @@ impl Index {
             push(&mut self.changed, f64::NAN);
             number
         };
+
         if self.order.len() == self.order.capacity() {
             self.order.reserve_exact(growth_step(self.order.len()));
         }
-        self.order.insert(at, number);
+        self.order.insert(index, number);
         self.there.insert(number);
         number
     }
 
     fn set_condition(&mut self, number: u32, mut next: Option<StatusFlags>) {
-        for (condition, devices) in &mut self.conditions {
-            if next.take_if(|next| next == condition).is_some() {
+        for (status, devices) in &mut self.conditions {
+            if next.take_if(|next| next == status).is_some() {
                 devices.insert(number);
             } else {
                 devices.remove(number);
@@ -228,41 +245,43 @@ impl Index {
 }
 
 /// Visits the indexed values of a device. `None` marks a value that is not indexed.
-fn each_value(known: &QueryableDevice<'_>, tell: &mut dyn FnMut(Field, Option<Value<'_>>)) {
+fn each_value(device: &QueryableDevice<'_>, visit: &mut dyn FnMut(Field, Option<Value<'_>>)) {
     for field in FIELDS {
-        known.any(&field, &mut |value| {
-            tell(field.clone(), Some(value));
+        device.any(&field, &mut |value| {
+            visit(field.clone(), Some(value));
             false
         });
     }
-    let said = &known.record.attributes;
-    for (name, value) in said.facts() {
-        tell(Field::Fact(name.into()), Some(Value::Text(value)));
+
+    let attributes = &device.record.attributes;
+    for (name, value) in attributes.facts() {
+        visit(Field::Fact(name.into()), Some(Value::Text(value)));
     }
-    let tags = said.tags.iter();
+
+    let tags = attributes.tags.iter();
     let tags = tags.map(|(name, value)| (Field::Tag(name.as_str().into()), value));
-    let free = said.free.iter();
+    let free = attributes.free.iter();
     let free = free.map(|(name, value)| (Field::Attribute(name.as_str().into()), value));
-    for (place, (field, value)) in tags.chain(free).enumerate() {
-        if place < ENTRIES_MAX {
-            tell(field, Some(Value::Text(value)));
+    for (index, (field, value)) in tags.chain(free).enumerate() {
+        if index < ENTRIES_MAX {
+            visit(field, Some(Value::Text(value)));
         } else if matches!(field, Field::Tag(_)) {
-            tell(Field::Tag(Box::default()), None);
+            visit(Field::Tag(Box::default()), None);
         } else {
-            tell(Field::Attribute(Box::default()), None);
+            visit(Field::Attribute(Box::default()), None);
         }
     }
 }
 
-fn connection_changed(known: &QueryableDevice<'_>) -> f64 {
-    let mut changed = f64::NAN;
-    known.any(&Field::ConnectionChanged, &mut |value| {
-        if let Value::Number(at) = value {
-            changed = at;
+fn connection_changed(device: &QueryableDevice<'_>) -> f64 {
+    let mut changed_at = f64::NAN;
+    device.any(&Field::ConnectionChanged, &mut |value| {
+        if let Value::Number(millis) = value {
+            changed_at = millis;
         }
         false
     });
-    changed
+    changed_at
 }
 
 fn has(values: &[u32], value: u32) -> bool {

@@ -25,9 +25,9 @@ impl PostingList {
     pub(super) fn insert(&mut self, number: u32) {
         match self {
             Self::Empty => *self = Self::One(number),
-            Self::One(one) if *one == number => {},
-            Self::One(one) => {
-                let list = vec![number.min(*one), number.max(*one)];
+            Self::One(existing) if *existing == number => {},
+            Self::One(existing) => {
+                let list = vec![number.min(*existing), number.max(*existing)];
                 *self = Self::Few(Box::new(List(list)));
             },
             Self::Few(list) => {
@@ -50,11 +50,11 @@ impl PostingList {
 
     pub(super) fn remove(&mut self, number: u32) {
         match self {
-            Self::One(one) if *one == number => *self = Self::Empty,
+            Self::One(existing) if *existing == number => *self = Self::Empty,
             Self::Empty | Self::One(_) => {},
             Self::Few(list) => {
-                if let Ok(at) = list.0.binary_search(&number) {
-                    list.0.remove(at);
+                if let Ok(index) = list.0.binary_search(&number) {
+                    list.0.remove(index);
                 }
             },
             Self::Many(bits) => bits.remove(number),
@@ -82,10 +82,10 @@ impl PostingList {
     pub(super) fn intersection_len(&self, set: &BitSet) -> usize {
         match self {
             Self::Empty => 0,
-            Self::One(one) => usize::from(set.contains(*one)),
+            Self::One(number) => usize::from(set.contains(*number)),
             Self::Few(list) => {
-                let both = list.0.iter().filter(|number| set.contains(**number));
-                both.count()
+                let common = list.0.iter().filter(|number| set.contains(**number));
+                common.count()
             },
             Self::Many(bits) => bits.intersection_len(set),
         }
@@ -94,7 +94,7 @@ impl PostingList {
     pub(super) fn add_to(&self, set: &mut BitSet) {
         match self {
             Self::Empty => {},
-            Self::One(one) => set.insert(*one),
+            Self::One(number) => set.insert(*number),
             Self::Few(list) => list.0.iter().for_each(|number| set.insert(*number)),
             Self::Many(bits) => set.union_with(bits),
         }
@@ -103,7 +103,7 @@ impl PostingList {
     pub(super) fn for_each(&self, mut visit: impl FnMut(u32)) {
         match self {
             Self::Empty => {},
-            Self::One(one) => visit(*one),
+            Self::One(number) => visit(*number),
             Self::Few(list) => list.0.iter().copied().for_each(visit),
             Self::Many(bits) => bits.iter().for_each(visit),
         }
@@ -122,13 +122,13 @@ impl List {
     /// Inserts a number. Returns whether a bit set would now be smaller.
     fn insert(&mut self, number: u32) -> bool {
         let Self(list) = self;
-        let Err(at) = list.binary_search(&number) else {
+        let Err(index) = list.binary_search(&number) else {
             return false;
         };
         if list.len() == list.capacity() {
             list.reserve_exact(1 + list.len() / 4);
         }
-        list.insert(at, number);
+        list.insert(index, number);
         let highest = list.last().copied().unwrap_or_default();
         list.len() >= LIST_MIN && list.len() * BITS_PER_ITEM > highest as usize
     }

@@ -83,19 +83,20 @@ pub enum SortValue {
 
 impl Sort {
     /// Compares two keys. In both directions, missing values come last and ties are in ascending order of IDs.
-    pub fn compare(self, one: &SortKey, other: &SortKey) -> Ordering {
+    pub fn compare(self, left: &SortKey, right: &SortKey) -> Ordering {
         let (first, second) = if self.descending {
-            (other, one)
+            (right, left)
         } else {
-            (one, other)
+            (left, right)
         };
         if self.field == SortField::Id {
             return first.id.cmp(&second.id);
         }
-        let missing = one.value.is_none().cmp(&other.value.is_none());
+
+        let missing = left.value.is_none().cmp(&right.value.is_none());
         missing
             .then_with(|| first.value.cmp(&second.value))
-            .then_with(|| one.id.cmp(&other.id))
+            .then_with(|| left.id.cmp(&right.id))
     }
 
     /// Writes a key as the text of a cursor, together with this order.
@@ -143,6 +144,7 @@ impl FromStr for Sort {
                 SortField::ALL.map(SortField::as_str).join(", ")
             )
         })?;
+
         Ok(Self {
             field,
             descending: name != text,
@@ -158,6 +160,7 @@ impl Index {
             SortField::Type => self.texts(&Field::Type),
             SortField::State => self.texts(&Field::State),
         };
+
         let key = |number: u32| {
             let entry = self.devices.get(number as usize)?.as_ref()?;
             let value = match field {
@@ -173,6 +176,7 @@ impl Index {
             let id = entry.id.clone();
             Some(SortKey { value, id })
         };
+
         devices.iter().filter_map(key).collect()
     }
 
@@ -184,13 +188,14 @@ impl Index {
                 *slot = Some(text.clone());
             }
         };
-        for (value, holders) in self.values.with_prefix(field, "") {
+
+        for (value, postings) in self.values.with_prefix(field, "") {
             if let Some(text) = value.and_then(lowercase) {
-                holders.for_each(|number| set(number, &text));
+                postings.for_each(|number| set(number, &text));
             }
         }
-        for (condition, devices) in &self.conditions {
-            condition.any(field, &mut |value| {
+        for (status, devices) in &self.conditions {
+            status.any(field, &mut |value| {
                 if let Some(text) = lowercase(value) {
                     devices.iter().for_each(|number| set(number, &text));
                 }

@@ -51,100 +51,120 @@ impl Index {
     pub fn evaluate_probe(
         &self,
         probe: &Probe,
-        (by, now): (Option<&Field>, Timestamp),
-        by_value: &dyn Fn(&DeviceId, bool) -> DeviceVerdict,
+        (group_by, now): (Option<&Field>, Timestamp),
+        metric_verdict: &dyn Fn(&DeviceId, bool) -> DeviceVerdict,
         groups: &mut GroupCounts,
     ) -> Vec<DeviceId> {
-        let MatchSets { mut sure, mut open } = self.probe_population(probe, by);
-        let mut sorted = VerdictSets::default();
+        let MatchSets {
+            sure: mut definite,
+            open: mut undecided,
+        } = self.probe_population(probe, group_by);
+
+        let mut verdicts = VerdictSets::default();
         match &probe.concern {
-            DeviceCondition::Offline => self.classify_by_presence(&sure, now, &mut sorted),
+            DeviceCondition::Offline => self.classify_by_presence(&definite, now, &mut verdicts),
             DeviceCondition::Matches(query) => {
                 let mut matched = self.evaluate(query.tree(), true, &|_, _| None);
-                matched.open.intersect_with(&sure);
-                sure.difference_with(&matched.open);
-                open.union_with(&matched.open);
-                matched.sure.intersect_with(&sure);
-                sorted.affected = matched.sure;
+                matched.open.intersect_with(&definite);
+                definite.difference_with(&matched.open);
+                undecided.union_with(&matched.open);
+                matched.sure.intersect_with(&definite);
+                verdicts.affected = matched.sure;
             },
             DeviceCondition::Metric { .. } | DeviceCondition::Absent { .. } => {
-                let mut never = BitSet::default();
-                let conditions = self.conditions.iter();
-                for (_, devices) in conditions.filter(|(one, _)| !one.was_online_here()) {
-                    never.union_with(devices);
+                let mut never_online = BitSet::default();
+                let statuses = self.conditions.iter();
+                for (_, devices) in statuses.filter(|(status, _)| !status.was_online_here()) {
+                    never_online.union_with(devices);
                 }
-                for (number, device) in sure.iter().filter_map(|at| Some((at, self.device(at)?))) {
-                    sorted.add(by_value(device, !never.contains(number)), |set| {
-                        set.insert(number);
-                    });
+                for (number, device) in definite
+                    .iter()
+                    .filter_map(|number| Some((number, self.device(number)?)))
+                {
+                    verdicts.add(
+                        metric_verdict(device, !never_online.contains(number)),
+                        |set| {
+                            set.insert(number);
+                        },
+                    );
                 }
-                sure.difference_with(&sorted.uncounted);
+                definite.difference_with(&verdicts.uncounted);
             },
         }
-        sorted.population = sure;
+        verdicts.population = definite;
+
         let tracked = groups.tracked.iter().flat_map(|tracked| tracked.iter());
         let tracked = tracked.filter_map(|id| self.order.get(self.search_order(id).ok()?).copied());
-        sorted.tracked = tracked
-            .filter(|at| sorted.affected.contains(*at) || sorted.unsure.contains(*at))
+        verdicts.tracked = tracked
+            .filter(|number| {
+                verdicts.affected.contains(*number) || verdicts.unsure.contains(*number)
+            })
             .collect();
-        if let Some(field) = by {
-            for (value, holders) in self.values.with_prefix(field, "") {
+
+        if let Some(field) = group_by {
+            for (value, postings) in self.values.with_prefix(field, "") {
                 if let Some(value) = value {
-                    self.add_group(value, holders, &sorted, groups);
+                    self.add_group(value, postings, &verdicts, groups);
                 }
             }
         } else {
-            let all = PostingList::Many(Box::new(sorted.population.clone()));
-            self.add_group(Value::Text(""), &all, &sorted, groups);
+            let all = PostingList::Many(Box::new(verdicts.population.clone()));
+            self.add_group(Value::Text(""), &all, &verdicts, groups);
         }
-        open.iter()
+
+        undecided
+            .iter()
             .filter_map(|number| self.device(number).cloned())
             .collect()
     }
 
     /// Returns the devices that the probe covers.
-    fn probe_population(&self, probe: &Probe, by: Option<&Field>) -> MatchSets {
-        let mut counted = match &probe.among {
-            Some(among) => self.evaluate(among.tree(), true, &|_, _| None),
+    fn probe_population(&self, probe: &Probe, group_by: Option<&Field>) -> MatchSets {
+        let mut population = match &probe.among {
+            Some(filter) => self.evaluate(filter.tree(), true, &|_, _| None),
             None => self.match_all(),
         };
-        for (condition, devices) in &self.conditions {
-            let is_new =
-                condition.presence() == Presence::Never && probe.concern.metric().is_none();
-            if is_new || condition.is_in_maintenance() {
-                counted.sure.difference_with(devices);
-                counted.open.difference_with(devices);
+
+        for (status, devices) in &self.conditions {
+            let is_new = status.presence() == Presence::Never && probe.concern.metric().is_none();
+            if is_new || status.is_in_maintenance() {
+                population.sure.difference_with(devices);
+                population.open.difference_with(devices);
             }
         }
-        if let Some(field) = by {
-            let mut unkept = self.unindexed(field);
-            unkept.intersect_with(&counted.sure);
-            counted.sure.difference_with(&unkept);
-            counted.open.union_with(&unkept);
+
+        if let Some(field) = group_by {
+            let mut unindexed = self.unindexed(field);
+            unindexed.intersect_with(&population.sure);
+            population.sure.difference_with(&unindexed);
+            population.open.union_with(&unindexed);
         }
-        counted
+        population
     }
 
-    fn classify_by_presence(&self, among: &BitSet, now: Timestamp, sorted: &mut VerdictSets) {
-        for (condition, devices) in &self.conditions {
-            let (presence, reason) = (condition.presence(), condition.reason());
-            let at_worst = DeviceVerdict::from_presence(presence, reason, None);
-            if at_worst == DeviceVerdict::Healthy {
+    fn classify_by_presence(&self, selected: &BitSet, now: Timestamp, verdicts: &mut VerdictSets) {
+        for (status, devices) in &self.conditions {
+            let presence = status.presence();
+            let reason = status.reason();
+            let worst_verdict = DeviceVerdict::from_presence(presence, reason, None);
+            if worst_verdict == DeviceVerdict::Healthy {
                 continue;
             }
+
             let mut devices = devices.clone();
-            devices.intersect_with(among);
-            if !condition.is_flapping() {
-                sorted.add(at_worst, |set| set.union_with(&devices));
+            devices.intersect_with(selected);
+            if !status.is_flapping() {
+                verdicts.add(worst_verdict, |set| set.union_with(&devices));
                 continue;
             }
+
             for number in devices.iter() {
-                let away = self
+                let flapping_for = self
                     .changed
                     .get(number as usize)
-                    .map(|at| now.since(to_timestamp(*at)));
-                let verdict = DeviceVerdict::from_presence(presence, reason, away);
-                sorted.add(verdict, |set| set.insert(number));
+                    .map(|millis| now.since(to_timestamp(*millis)));
+                let verdict = DeviceVerdict::from_presence(presence, reason, flapping_for);
+                verdicts.add(verdict, |set| set.insert(number));
             }
         }
     }
@@ -152,29 +172,32 @@ impl Index {
     fn add_group(
         &self,
         value: Value<'_>,
-        holders: &PostingList,
-        sorted: &VerdictSets,
+        postings: &PostingList,
+        verdicts: &VerdictSets,
         groups: &mut GroupCounts,
     ) {
-        let among = |set: &BitSet| holders.intersection_len(set) as u64;
+        let count_in = |set: &BitSet| postings.intersection_len(set) as u64;
         let mut count = GroupCount {
-            population: among(&sorted.population),
+            population: count_in(&verdicts.population),
             ..GroupCount::default()
         };
         if count.population == 0 {
             return;
         }
-        (count.affected, count.unsure) = (among(&sorted.affected), among(&sorted.unsure));
-        count.by_us = among(&sorted.by_us);
+
+        count.affected = count_in(&verdicts.affected);
+        count.unsure = count_in(&verdicts.unsure);
+        count.by_us = count_in(&verdicts.by_us);
         if count.affected > 0 && !groups.has_examples(value) {
             let mut affected = BitSet::default();
-            holders.add_to(&mut affected);
-            affected.intersect_with(&sorted.affected);
-            let some = affected.iter().take(EXAMPLES_MAX);
-            count.examples = some.map(|number| self.id(number).to_owned()).collect();
+            postings.add_to(&mut affected);
+            affected.intersect_with(&verdicts.affected);
+            let examples = affected.iter().take(EXAMPLES_MAX);
+            count.examples = examples.map(|number| self.id(number).to_owned()).collect();
         }
+
         if groups.tracked.is_some() && count.affected + count.unsure > 0 {
-            self.report_devices(value, holders, sorted, groups);
+            self.report_devices(value, postings, verdicts, groups);
         }
         groups.add(value, count);
     }
@@ -183,16 +206,20 @@ impl Index {
     fn report_devices(
         &self,
         value: Value<'_>,
-        holders: &PostingList,
-        sorted: &VerdictSets,
+        postings: &PostingList,
+        verdicts: &VerdictSets,
         groups: &mut GroupCounts,
     ) {
         let mut devices = BitSet::default();
-        holders.add_to(&mut devices);
-        for number in sorted.tracked.iter().filter(|at| devices.contains(*at)) {
+        postings.add_to(&mut devices);
+        for number in verdicts
+            .tracked
+            .iter()
+            .filter(|number| devices.contains(*number))
+        {
             let verdict = match (
-                sorted.affected.contains(number),
-                sorted.no_data.contains(number),
+                verdicts.affected.contains(number),
+                verdicts.no_data.contains(number),
             ) {
                 (true, _) => DeviceVerdict::Affected,
                 (false, true) => DeviceVerdict::NoData,
@@ -200,8 +227,9 @@ impl Index {
             };
             groups.report_device(value, self.id(number), verdict);
         }
-        devices.intersect_with(&sorted.affected);
-        devices.difference_with(&sorted.tracked);
+
+        devices.intersect_with(&verdicts.affected);
+        devices.difference_with(&verdicts.tracked);
         for number in devices.iter() {
             if !groups.report_device(value, self.id(number), DeviceVerdict::Affected) {
                 break;

@@ -26,23 +26,23 @@ impl Tally {
     const BYTES_MAX: usize = 2 << 20;
 
     /// Counts one more device.
-    pub fn add(&mut self, device: &dyn FieldValues, by: Option<&Field>) {
+    pub fn add(&mut self, device: &dyn FieldValues, group_by: Option<&Field>) {
         self.count += 1;
-        let Some(field) = by else { return };
-        let mut is_there = false;
+        let Some(field) = group_by else { return };
+        let mut has_value = false;
         device.any(field, &mut |value| {
-            is_there = true;
+            has_value = true;
             self.add_value(value, 1);
             false
         });
-        self.without += u64::from(!is_there);
+        self.without += u64::from(!has_value);
     }
 
     pub(super) fn add_value(&mut self, value: Value<'_>, devices: u64) {
         let value = match value {
             Value::Text(text) => text.to_owned(),
             Value::Number(number) => number.to_string(),
-            Value::Position(at) => at.to_string(),
+            Value::Position(position) => position.to_string(),
         };
         *self.values.entry(value).or_default() += devices;
     }
@@ -58,15 +58,15 @@ impl Tally {
     }
 
     /// Keeps only the `most` most frequent values.
-    pub fn truncate(&mut self, most: usize) {
+    pub fn truncate(&mut self, limit: usize) {
         let mut bytes = 0;
         let ranked = self.ranked().into_iter().enumerate();
-        let beyond = ranked.skip_while(|(place, (value, _))| {
+        let excess = ranked.skip_while(|(rank, (value, _))| {
             bytes += value.len();
-            *place < most && bytes <= Self::BYTES_MAX
+            *rank < limit && bytes <= Self::BYTES_MAX
         });
-        let beyond: Vec<_> = beyond.map(|(_, (value, _))| value.to_owned()).collect();
-        for value in beyond {
+        let excess: Vec<_> = excess.map(|(_, (value, _))| value.to_owned()).collect();
+        for value in excess {
             self.others += self.values.remove(&value).unwrap_or_default();
         }
     }

@@ -47,19 +47,21 @@ impl Values {
     pub(super) fn intern(&mut self, field: Field, value: Option<Value<'_>>) -> u32 {
         let value = value
             .filter(|value| !matches!(value, Value::Text(text) if text.len() > TEXT_BYTES_MAX));
+
         let entries = &self.entries;
-        let known = self.fields.entry(field).or_default();
-        let found =
-            known.binary_search_by(|number| compare_values(value_of(entries, *number), value));
-        let at = match found {
-            Ok(at) => return known.get(at).copied().unwrap_or_default(),
-            Err(at) => at,
+        let numbers = self.fields.entry(field).or_default();
+        let search =
+            numbers.binary_search_by(|number| compare_values(value_of(entries, *number), value));
+        let index = match search {
+            Ok(index) => return numbers.get(index).copied().unwrap_or_default(),
+            Err(index) => index,
         };
+
         let number = self.free.pop().unwrap_or_else(|| {
             self.entries.push(Entry::default());
             u32::try_from(self.entries.len() - 1).unwrap_or(u32::MAX)
         });
-        known.insert(at, number);
+        numbers.insert(index, number);
         if let Some(entry) = self.entries.get_mut(number as usize) {
             entry.value = match value {
                 Some(Value::Number(number)) => IndexedValue::Number(number),
@@ -75,21 +77,24 @@ impl Values {
 
     /// Adds a device to a value's posting list.
     pub(super) fn insert(&mut self, value: u32, device: u32) {
-        self.change(value, |holders| holders.insert(device));
+        self.change(value, |postings| postings.insert(device));
     }
 
     /// Removes a device from a value's posting list.
     pub(super) fn remove(&mut self, value: u32, device: u32) {
-        self.change(value, |holders| holders.remove(device));
+        self.change(value, |postings| postings.remove(device));
         let entry = self.entries.get(value as usize);
         self.left += usize::from(entry.is_some_and(|entry| entry.holders.is_empty()));
     }
 
     fn change(&mut self, value: u32, change: impl FnOnce(&mut PostingList)) {
-        if let Some(Entry { holders, .. }) = self.entries.get_mut(value as usize) {
-            self.heap -= holders.heap_bytes();
-            change(holders);
-            self.heap += holders.heap_bytes();
+        if let Some(Entry {
+            holders: postings, ..
+        }) = self.entries.get_mut(value as usize)
+        {
+            self.heap -= postings.heap_bytes();
+            change(postings);
+            self.heap += postings.heap_bytes();
         }
     }
 
@@ -98,12 +103,13 @@ impl Values {
         if self.left < SWEEP_THRESHOLD || self.left * 4 < self.entries.len() {
             return;
         }
+
         self.left = 0;
         let Self {
             entries,
             free,
             fields,
-            heap,
+            heap: heap_bytes,
             ..
         } = self;
         fields.retain(|_, numbers| {
@@ -114,10 +120,11 @@ impl Values {
                 if !entry.holders.is_empty() {
                     return true;
                 }
-                let gone = std::mem::take(entry);
-                *heap -= gone.holders.heap_bytes();
-                if let IndexedValue::Text(text) = gone.value {
-                    *heap -= text.len();
+
+                let removed = std::mem::take(entry);
+                *heap_bytes -= removed.holders.heap_bytes();
+                if let IndexedValue::Text(text) = removed.value {
+                    *heap_bytes -= text.len();
                 }
                 free.push(*number);
                 false
@@ -130,14 +137,14 @@ impl Values {
     pub(super) fn collect_matches(
         &self,
         field: &Field,
-        ask: &ValueFilter<'_>,
-        found: &mut MatchSets,
+        filter: &ValueFilter<'_>,
+        matches: &mut MatchSets,
     ) {
-        for (value, holders) in self.with_prefix(field, &ask.beginning) {
+        for (value, postings) in self.with_prefix(field, &filter.beginning) {
             match value {
-                Some(value) if (ask.passes)(value) => holders.add_to(&mut found.sure),
+                Some(value) if (filter.passes)(value) => postings.add_to(&mut matches.sure),
                 Some(_) => {},
-                None => holders.add_to(&mut found.open),
+                None => postings.add_to(&mut matches.open),
             }
         }
     }
@@ -147,22 +154,24 @@ impl Values {
     pub(super) fn with_prefix<'a>(
         &'a self,
         field: &Field,
-        beginning: &'a str,
+        prefix: &'a str,
     ) -> impl Iterator<Item = (Option<Value<'a>>, &'a PostingList)> + use<'a> {
         let numbers = self.fields.get(field).map_or(&[][..], Vec::as_slice);
-        let length = beginning.chars().count();
-        let side = |number: &u32| match value_of(&self.entries, *number) {
-            Some(Value::Text(text)) => lower(text).take(length).cmp(beginning.chars()),
+        let length = prefix.chars().count();
+        let compare = |number: &u32| match value_of(&self.entries, *number) {
+            Some(Value::Text(text)) => lower(text).take(length).cmp(prefix.chars()),
             Some(Value::Number(_)) => Ordering::Equal,
             Some(Value::Position(_)) | None => Ordering::Greater,
         };
-        let from = numbers.partition_point(|number| side(number) == Ordering::Less);
-        let to = numbers.partition_point(|number| side(number) != Ordering::Greater);
-        let (fitting, beyond) = numbers.split_at_checked(to).unwrap_or((numbers, &[]));
-        let unkept = beyond.last();
-        let unkept = unkept.filter(|number| value_of(&self.entries, **number).is_none());
-        let fitting = fitting.get(from..).unwrap_or_default().iter();
-        fitting.chain(unkept).filter_map(move |number| {
+
+        let from = numbers.partition_point(|number| compare(number) == Ordering::Less);
+        let to = numbers.partition_point(|number| compare(number) != Ordering::Greater);
+        let (matching, rest) = numbers.split_at_checked(to).unwrap_or((numbers, &[]));
+        let unindexed = rest.last();
+        let unindexed = unindexed.filter(|number| value_of(&self.entries, **number).is_none());
+
+        let matching = matching.get(from..).unwrap_or_default().iter();
+        matching.chain(unindexed).filter_map(move |number| {
             let entry = self.entries.get(*number as usize)?;
             Some((entry.value.get(), &entry.holders))
         })
@@ -175,8 +184,8 @@ impl Values {
 
     /// Estimates the heap size.
     pub(super) fn heap_bytes(&self) -> usize {
-        let entry = size_of::<Entry>() + size_of::<u32>();
-        self.heap + self.entries.capacity() * entry + self.fields.len() * FIELD_BYTES
+        let entry_bytes = size_of::<Entry>() + size_of::<u32>();
+        self.heap + self.entries.capacity() * entry_bytes + self.fields.len() * FIELD_BYTES
     }
 }
 
@@ -194,25 +203,26 @@ fn value_of(entries: &[Entry], number: u32) -> Option<Value<'_>> {
     entries.get(number as usize)?.value.get()
 }
 
-fn compare_values(one: Option<Value<'_>>, other: Option<Value<'_>>) -> Ordering {
+fn compare_values(left: Option<Value<'_>>, right: Option<Value<'_>>) -> Ordering {
     let rank = |value: Option<Value<'_>>| match value {
         Some(Value::Number(_)) => 0,
         Some(Value::Text(_)) => 1,
         Some(Value::Position(_)) | None => 2,
     };
-    match (one, other) {
-        (Some(Value::Number(one)), Some(Value::Number(other))) => one.total_cmp(&other),
-        (Some(Value::Text(one)), Some(Value::Text(other))) => {
-            cmp_ignore_case(one, other).then_with(|| one.cmp(other))
+
+    match (left, right) {
+        (Some(Value::Number(left)), Some(Value::Number(right))) => left.total_cmp(&right),
+        (Some(Value::Text(left)), Some(Value::Text(right))) => {
+            cmp_ignore_case(left, right).then_with(|| left.cmp(right))
         },
-        _ => rank(one).cmp(&rank(other)),
+        _ => rank(left).cmp(&rank(right)),
     }
 }
 
-fn cmp_ignore_case(one: &str, other: &str) -> Ordering {
-    if one.is_ascii() && other.is_ascii() {
-        let one = one.bytes().map(|byte| byte.to_ascii_lowercase());
-        return one.cmp(other.bytes().map(|byte| byte.to_ascii_lowercase()));
+fn cmp_ignore_case(left: &str, right: &str) -> Ordering {
+    if left.is_ascii() && right.is_ascii() {
+        let left = left.bytes().map(|byte| byte.to_ascii_lowercase());
+        return left.cmp(right.bytes().map(|byte| byte.to_ascii_lowercase()));
     }
-    lower(one).cmp(lower(other))
+    lower(left).cmp(lower(right))
 }

@@ -146,11 +146,13 @@ impl Manifest {
             head: self.head,
             ..Edit::default()
         };
-        let (mut entries, mut rows) = (self.entries.len(), self.rows());
+        let mut entries = self.entries.len();
+        let mut rows = self.rows();
+
         for (id, content) in changes {
-            let is_there = self.get(id).is_some();
-            if is_there || content.is_some() {
-                entries = entries + usize::from(content.is_some()) - usize::from(is_there);
+            let exists = self.get(id).is_some();
+            if exists || content.is_some() {
+                entries = entries + usize::from(content.is_some()) - usize::from(exists);
                 rows += usize::from(!self.by_id.contains_key(id));
                 edit.head.version += 1;
                 let revision = Revision {
@@ -161,9 +163,11 @@ impl Manifest {
                 edit.revisions.push((id.clone(), revision));
             }
         }
+
         if entries > ENTRIES_MAX {
             return Err(ListFullError);
         }
+
         let oldest = self
             .tombstones
             .iter()
@@ -183,11 +187,12 @@ impl Manifest {
             .iter()
             .chain(edit.revisions.iter().map(|(id, _)| id))
         {
-            if let Some(before) = self.by_id.remove(id) {
-                self.entries.remove(&before.version);
-                self.tombstones.remove(&before.version);
+            if let Some(previous) = self.by_id.remove(id) {
+                self.entries.remove(&previous.version);
+                self.tombstones.remove(&previous.version);
             }
         }
+
         for (id, revision) in edit.revisions {
             let by_version = if revision.content.is_some() {
                 &mut self.entries
@@ -211,6 +216,7 @@ impl Manifest {
             is_full: since.is_none(),
             ..Diff::default()
         };
+
         let since = since.unwrap_or_default();
         for (_, id) in self
             .entries
@@ -220,7 +226,7 @@ impl Manifest {
             if self
                 .by_id
                 .get(id)
-                .is_some_and(|one| one.content_for(model).is_some())
+                .is_some_and(|revision| revision.content_for(model).is_some())
             {
                 diff.additions.push(id.clone());
             } else if since > 0 {

@@ -49,8 +49,8 @@ pub fn check_id(id: &str) -> Result<(), String> {
 
 /// Validates a list name.
 pub fn check_name(name: &str) -> Result<(), String> {
-    let fits = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-');
-    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(fits) {
+    let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-');
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) {
         return Ok(());
     }
     Err(format!(

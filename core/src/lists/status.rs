@@ -53,33 +53,33 @@ pub struct Status {
 impl Status {
     /// Whether another cluster assigned these versions. Release 0.2 did not record that.
     pub fn is_foreign(&self, issuer: Option<&str>) -> bool {
-        let both = self.issuer.as_deref().zip(issuer);
-        both.is_some_and(|(recorded, asked)| recorded != asked)
+        let issuers = self.issuer.as_deref().zip(issuer);
+        issuers.is_some_and(|(recorded, requested)| recorded != requested)
     }
 
     /// The status without the versions of another cluster, as this cluster continues it.
     #[must_use]
     pub fn issued_by(self, issuer: Option<String>) -> Self {
-        let own = if self.is_foreign(issuer.as_deref()) {
+        let status = if self.is_foreign(issuer.as_deref()) {
             Self::default()
         } else {
             self
         };
         Self {
-            issuer: issuer.or(own.issuer),
-            ..own
+            issuer: issuer.or(status.issuer),
+            ..status
         }
     }
 
     /// Whether the device got this version from this source, since its last full sync.
     pub fn continues(&self, source: &Source, since: u64) -> bool {
-        let mut since_full = self.sync_history.split_inclusive(|one| one.full);
+        let mut since_full = self.sync_history.split_inclusive(|delivery| delivery.full);
         let delivered = since_full.next().unwrap_or_default();
         let is_known = if self.since_version == since {
             // After a reset, the same version again means that the answer was lost.
             !self.reset
         } else {
-            delivered.iter().any(|one| one.version == since)
+            delivered.iter().any(|delivery| delivery.version == since)
         };
         since == 0 || (self.source == *source && is_known)
     }
@@ -99,6 +99,7 @@ impl Status {
             sync_history.insert(0, delivery);
             sync_history.truncate(HISTORY_MAX);
         }
+
         Self {
             reset: !self.continues(&source, since) || since > diff.version,
             source,

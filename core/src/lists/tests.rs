@@ -82,8 +82,8 @@ fn only_a_version_that_this_cluster_gave_the_device_is_continued() {
     change(&mut list, 0..9, Some(0)).unwrap();
     let new = Status::default().issued_by(Some("old machine".to_owned()));
     assert!(!new.continues(&source, 5));
-    let told = new.after(source.clone(), 0, &list.diff(Some(0), None), NOW);
-    assert!(told.continues(&source, 9) && !told.continues(&source, 5));
-    let rebuilt = told.issued_by(Some("new machine".to_owned()));
+    let synced = new.after(source.clone(), 0, &list.diff(Some(0), None), NOW);
+    assert!(synced.continues(&source, 9) && !synced.continues(&source, 5));
+    let rebuilt = synced.issued_by(Some("new machine".to_owned()));
     assert!(!rebuilt.continues(&source, 9));
 }

@@ -49,20 +49,24 @@ pub(super) fn balance(
             )
         })
         .collect();
+
     let mut loads: Loads = zones.keys().map(|node| (*node, 0)).collect();
     for node in sets.values().flatten() {
         *loads.entry(*node).or_default() += 1;
     }
-    let fair = (current.len() * count).div_ceil(zones.len().max(1));
+
+    let fair_share = (current.len() * count).div_ceil(zones.len().max(1));
     for (shard, set) in &mut sets {
         while set.len() < count {
-            let Some(node) = pick_node(*shard, set, zones, down, &loads, (zone_max, fair)) else {
+            let Some(node) = pick_node(*shard, set, zones, down, &loads, (zone_max, fair_share))
+            else {
                 break;
             };
             set.insert(node);
             *loads.entry(node).or_default() += 1;
         }
     }
+
     while let Some((shard, from, to)) = find_move(&sets, &loads, zones, down, zone_max) {
         if let Some(set) = sets.get_mut(&shard) {
             set.remove(&from);
@@ -80,13 +84,15 @@ fn zone_max(zones: &Zones<'_>, count: usize) -> usize {
     for zone in zones.values() {
         *sizes.entry(zone).or_default() += 1;
     }
-    let room = |most: usize| sizes.values().map(|size| *size.min(&most)).sum::<usize>();
-    (1..=count).find(|most| room(*most) >= count).unwrap_or(1)
+    let capacity = |limit: usize| sizes.values().map(|size| *size.min(&limit)).sum::<usize>();
+    (1..=count)
+        .find(|limit| capacity(*limit) >= count)
+        .unwrap_or(1)
 }
 
 fn in_zone(set: &BTreeSet<NodeId>, zones: &Zones<'_>, zone: &str) -> usize {
-    let same = |node: &&NodeId| zones.get(node).is_some_and(|other| *other == zone);
-    set.iter().filter(same).count()
+    let is_in_zone = |node: &&NodeId| zones.get(node).is_some_and(|other| *other == zone);
+    set.iter().filter(is_in_zone).count()
 }
 
 /// Keeps the best-ranked replicas that fit the size and zone limits.
@@ -96,10 +102,11 @@ fn retain_replicas(
     zones: &Zones<'_>,
     (count, zone_max): (usize, usize),
 ) -> BTreeSet<NodeId> {
-    let mut best: Vec<NodeId> = set.iter().copied().collect();
-    best.sort_by_key(|node| Reverse(rank(shard, *node)));
+    let mut ranked: Vec<NodeId> = set.iter().copied().collect();
+    ranked.sort_by_key(|node| Reverse(rank(shard, *node)));
+
     let mut kept = BTreeSet::new();
-    for node in best {
+    for node in ranked {
         let Some(zone) = zones.get(&node) else {
             continue;
         };
@@ -118,7 +125,7 @@ fn pick_node(
     zones: &Zones<'_>,
     down: &BTreeSet<NodeId>,
     loads: &Loads,
-    (zone_max, fair): (usize, usize),
+    (zone_max, fair_share): (usize, usize),
 ) -> Option<NodeId> {
     let load = |node: &NodeId| loads.get(node).copied().unwrap_or_default();
     zones
@@ -127,7 +134,7 @@ fn pick_node(
         .filter(|(_, zone)| in_zone(set, zones, zone) < zone_max)
         .map(|(node, _)| *node)
         .min_by_key(|node| {
-            let excess = (load(node) + 1).saturating_sub(fair);
+            let excess = (load(node) + 1).saturating_sub(fair_share);
             (excess, Reverse(rank(shard, *node)))
         })
 }
@@ -140,17 +147,18 @@ fn find_move(
     down: &BTreeSet<NodeId>,
     zone_max: usize,
 ) -> Option<(ShardId, NodeId, NodeId)> {
-    let mut order: Vec<(usize, NodeId)> = loads
+    let mut by_load: Vec<(usize, NodeId)> = loads
         .iter()
         .filter(|(node, _)| zones.contains_key(node) && !down.contains(node))
         .map(|(node, load)| (*load, *node))
         .collect();
-    order.sort_unstable();
-    for (high, from) in order.iter().rev() {
-        for (low, to) in order.iter().take_while(|(low, _)| low + 2 <= *high) {
+    by_load.sort_unstable();
+
+    for (high, from) in by_load.iter().rev() {
+        for (low, to) in by_load.iter().take_while(|(low, _)| low + 2 <= *high) {
             debug_assert!(low < high, "loads are in order");
-            let found = pick_movable_shard(sets, zones, zone_max, (*from, *to));
-            if let Some(shard) = found {
+            let movable = pick_movable_shard(sets, zones, zone_max, (*from, *to));
+            if let Some(shard) = movable {
                 return Some((shard, *from, *to));
             }
         }
@@ -165,14 +173,16 @@ fn pick_movable_shard(
     zone_max: usize,
     (from, to): (NodeId, NodeId),
 ) -> Option<ShardId> {
-    let (leaves, enters) = (zones.get(&from)?, zones.get(&to)?);
-    let fits = |set: &BTreeSet<NodeId>| {
+    let from_zone = zones.get(&from)?;
+    let to_zone = zones.get(&to)?;
+    let is_movable = |set: &BTreeSet<NodeId>| {
         set.contains(&from)
             && !set.contains(&to)
-            && (leaves == enters || in_zone(set, zones, enters) < zone_max)
+            && (from_zone == to_zone || in_zone(set, zones, to_zone) < zone_max)
     };
+
     sets.iter()
-        .filter(|(_, set)| fits(set))
+        .filter(|(_, set)| is_movable(set))
         .map(|(shard, _)| *shard)
         .min_by_key(|shard| rank(*shard, from))
 }

@@ -36,7 +36,7 @@ pub(super) struct PlanningPass<'a> {
 
 impl<'a> PlanningPass<'a> {
     pub(super) fn new(map: &'a ClusterMap, observed: &'a Observed, limits: &'a Limits) -> Self {
-        let mut round = Self {
+        let mut pass = Self {
             map,
             observed,
             limits,
@@ -46,45 +46,49 @@ impl<'a> PlanningPass<'a> {
             leads: BTreeMap::new(),
             steps: Vec::new(),
         };
+
         let shards = map.shards.iter();
         let moving = shards.filter(|(shard, row)| {
-            let seen = observed.groups.get(*shard);
-            **shard != ShardId::META && seen.is_some_and(|seen| round.is_moving(row, seen))
+            let group = observed.groups.get(*shard);
+            **shard != ShardId::META && group.is_some_and(|group| pass.is_moving(row, group))
         });
-        round.moving = moving.count();
-        for seen in observed.groups.values() {
-            *round.leads.entry(seen.leader).or_default() += 1;
+        pass.moving = moving.count();
+
+        for group in observed.groups.values() {
+            *pass.leads.entry(group.leader).or_default() += 1;
         }
-        round
+        pass
     }
 
     /// Returns whether a move is in progress and can advance. A move that waits for a down node
     /// must not block the others.
-    fn is_moving(&self, row: &Assignment, seen: &ObservedGroup) -> bool {
-        let wanted = row.voters();
-        let mut missing = wanted.difference(&seen.voters);
-        let comes = missing.any(|node| self.observed.is_up(*node));
-        let goes = !seen.voters.is_subset(&wanted) && wanted.is_subset(&seen.voters);
-        seen.joint || goes || comes
+    fn is_moving(&self, row: &Assignment, group: &ObservedGroup) -> bool {
+        let desired = row.voters();
+        let mut missing = desired.difference(&group.voters);
+        let is_adding = missing.any(|node| self.observed.is_up(*node));
+        let is_removing = !group.voters.is_subset(&desired) && desired.is_subset(&group.voters);
+        group.joint || is_removing || is_adding
     }
 
     pub(super) fn plan_group(&mut self, shard: ShardId, row: &Assignment, target: Option<&Target>) {
-        let seen = self.observed.groups.get(&shard);
-        if let (Some(target), Some(seen)) = (target, seen)
-            && self.assign(shard, row, target, seen)
+        let group = self.observed.groups.get(&shard);
+        if let (Some(target), Some(group)) = (target, group)
+            && self.assign(shard, row, target, group)
         {
             return;
         }
-        self.create_replicas(shard, row, seen);
-        let Some(seen) = seen else { return };
-        self.delete_stale_replicas(shard, row, seen);
-        if self.replace_unhealthy_leader(shard, row, seen)
-            || self.replace_draining_leader(shard, row, seen)
-            || self.reconcile_members(shard, row, seen)
+
+        self.create_replicas(shard, row, group);
+        let Some(group) = group else { return };
+        self.delete_stale_replicas(shard, row, group);
+
+        if self.replace_unhealthy_leader(shard, row, group)
+            || self.replace_draining_leader(shard, row, group)
+            || self.reconcile_members(shard, row, group)
         {
             return;
         }
-        self.restore_preferred_leader(shard, row, seen);
+        self.restore_preferred_leader(shard, row, group);
     }
 
     /// Erases all replicas but the source, and then rebuilds the group from it. Waits for a node
@@ -119,20 +123,22 @@ impl<'a> PlanningPass<'a> {
         shard: ShardId,
         row: &Assignment,
         target: &Target,
-        seen: &ObservedGroup,
+        group: &ObservedGroup,
     ) -> bool {
         if row.replicas == target.replicas && row.learners == target.learners {
             return false;
         }
+
         let replicas: BTreeSet<NodeId> = target.replicas.iter().copied().collect();
-        let starts =
-            shard != ShardId::META && replicas != row.voters() && !self.is_moving(row, seen);
-        if starts {
+        let starts_move =
+            shard != ShardId::META && replicas != row.voters() && !self.is_moving(row, group);
+        if starts_move {
             if self.moving >= self.limits.moving_max {
                 return false;
             }
             self.moving += 1;
         }
+
         self.steps.push(Step::Assign {
             shard,
             replicas: target.replicas.clone(),
@@ -144,23 +150,23 @@ impl<'a> PlanningPass<'a> {
 
     /// Creates missing replicas, except on nodes that are still group members. Such a node lost its
     /// disk, and its empty replica could vote twice, so it must leave the group first.
-    fn create_replicas(&mut self, shard: ShardId, row: &Assignment, seen: Option<&ObservedGroup>) {
-        let Some(seen) = seen else { return };
+    fn create_replicas(&mut self, shard: ShardId, row: &Assignment, group: Option<&ObservedGroup>) {
+        let Some(group) = group else { return };
         for node in row.replicas.iter().chain(&row.learners) {
-            if self.observed.hosts(*node, shard) == Some(false) && !seen.includes(*node) {
+            if self.observed.hosts(*node, shard) == Some(false) && !group.includes(*node) {
                 self.steps.push(Step::Host { node: *node, shard });
             }
         }
     }
 
     /// Deletes replicas that are neither assigned nor group members.
-    fn delete_stale_replicas(&mut self, shard: ShardId, row: &Assignment, seen: &ObservedGroup) {
-        if seen.joint {
+    fn delete_stale_replicas(&mut self, shard: ShardId, row: &Assignment, group: &ObservedGroup) {
+        if group.joint {
             return;
         }
         for node in self.observed.nodes.keys() {
-            let left = !row.includes(*node) && !seen.includes(*node);
-            if left && self.observed.hosts(*node, shard) == Some(true) {
+            let has_left = !row.includes(*node) && !group.includes(*node);
+            if has_left && self.observed.hosts(*node, shard) == Some(true) {
                 self.steps.push(Step::Retire { node: *node, shard });
             }
         }
@@ -172,19 +178,20 @@ impl<'a> PlanningPass<'a> {
         &mut self,
         shard: ShardId,
         row: &Assignment,
-        seen: &ObservedGroup,
+        group: &ObservedGroup,
     ) -> bool {
-        let is_unhealthy = self.observed.is_unhealthy(seen.leader);
-        let cuts = self.observed.cuts(seen.leader);
-        if !is_unhealthy && cuts == 0 || seen.joint || !self.observed.has_healthy_quorum(seen) {
+        let is_unhealthy = self.observed.is_unhealthy(group.leader);
+        let cuts = self.observed.cuts(group.leader);
+        if !is_unhealthy && cuts == 0 || group.joint || !self.observed.has_healthy_quorum(group) {
             return false;
         }
+
         let load = |node: &NodeId| self.leads.get(node).copied().unwrap_or_default();
-        let fit = self
-            .leader_candidates(row, seen)
+        let candidates = self
+            .leader_candidates(row, group)
             .filter(|node| !self.observed.is_unhealthy(*node))
             .filter(|node| is_unhealthy || self.observed.cuts(*node) < cuts);
-        let Some(to) = fit.min_by_key(|node| {
+        let Some(to) = candidates.min_by_key(|node| {
             (
                 self.observed.cuts(*node),
                 self.is_drained(*node),
@@ -193,11 +200,12 @@ impl<'a> PlanningPass<'a> {
         }) else {
             return false;
         };
+
         if self.rescues < self.limits.rescues_max {
             self.rescues += 1;
             *self.leads.entry(to).or_default() += 1;
             self.steps.push(Step::Transfer {
-                leader: seen.leader,
+                leader: group.leader,
                 shard,
                 to,
             });
@@ -211,35 +219,37 @@ impl<'a> PlanningPass<'a> {
         &mut self,
         shard: ShardId,
         row: &Assignment,
-        seen: &ObservedGroup,
+        group: &ObservedGroup,
     ) -> bool {
-        let leader = self.map.nodes.get(&seen.leader);
-        if leader.is_none_or(|leader| leader.state == NodeState::Active) || seen.joint {
+        let leader = self.map.nodes.get(&group.leader);
+        if leader.is_none_or(|leader| leader.state == NodeState::Active) || group.joint {
             return false;
         }
-        let Some(to) = self.successor(row, seen) else {
+
+        let Some(to) = self.successor(row, group) else {
             return false;
         };
-        if self.is_drained(seen.leader) && self.observed.cuts(to) > self.observed.cuts(seen.leader)
+        if self.is_drained(group.leader)
+            && self.observed.cuts(to) > self.observed.cuts(group.leader)
         {
             return false;
         }
-        self.transfer(shard, seen, to);
+        self.transfer(shard, group, to);
         true
     }
 
     /// Picks the next leader: healthy and well-connected nodes first, then the preferred owner, then
     /// the node that leads the fewest groups.
-    fn successor(&self, row: &Assignment, seen: &ObservedGroup) -> Option<NodeId> {
-        let leads = |node: &NodeId| self.leads.get(node).copied().unwrap_or_default();
-        self.leader_candidates(row, seen).min_by_key(|node| {
-            let is_other = row.preferred() != Some(*node);
+    fn successor(&self, row: &Assignment, group: &ObservedGroup) -> Option<NodeId> {
+        let leader_count = |node: &NodeId| self.leads.get(node).copied().unwrap_or_default();
+        self.leader_candidates(row, group).min_by_key(|node| {
+            let is_not_preferred = row.preferred() != Some(*node);
             (
                 self.observed.is_unhealthy(*node),
                 self.observed.cuts(*node),
                 self.is_drained(*node),
-                is_other,
-                leads(node),
+                is_not_preferred,
+                leader_count(node),
             )
         })
     }
@@ -254,29 +264,29 @@ impl<'a> PlanningPass<'a> {
     fn leader_candidates<'s>(
         &'s self,
         row: &'s Assignment,
-        seen: &'s ObservedGroup,
+        group: &'s ObservedGroup,
     ) -> impl Iterator<Item = NodeId> + use<'s, 'a> {
-        let others = row.replicas.iter().chain(&seen.voters).copied();
+        let others = row.replicas.iter().chain(&group.voters).copied();
         others.filter(move |node| {
             let is_active = self.map.nodes.get(node).is_some_and(Node::is_active);
             let bridges_cut = self.is_drained(*node)
                 && row.replicas.contains(node)
                 && !self.observed.is_unhealthy(*node)
-                && self.observed.cuts(*node) < self.observed.cuts(seen.leader);
-            *node != seen.leader
+                && self.observed.cuts(*node) < self.observed.cuts(group.leader);
+            *node != group.leader
                 && (is_active || bridges_cut)
-                && seen.voters.contains(node)
-                && seen.caught_up.contains(node)
+                && group.voters.contains(node)
+                && group.caught_up.contains(node)
                 && self.observed.is_up(*node)
         })
     }
 
-    fn transfer(&mut self, shard: ShardId, seen: &ObservedGroup, to: NodeId) {
+    fn transfer(&mut self, shard: ShardId, group: &ObservedGroup, to: NodeId) {
         if self.transfers < self.limits.transfers_max {
             self.transfers += 1;
             *self.leads.entry(to).or_default() += 1;
             self.steps.push(Step::Transfer {
-                leader: seen.leader,
+                leader: group.leader,
                 shard,
                 to,
             });
@@ -288,34 +298,38 @@ impl<'a> PlanningPass<'a> {
         &mut self,
         shard: ShardId,
         row: &Assignment,
-        seen: &ObservedGroup,
+        group: &ObservedGroup,
     ) -> bool {
         let hosts = |node: &NodeId| self.observed.hosts(*node, shard);
         // Drop a member that has lost its replica. A down node has not reported, so it stays.
-        let keeps = |node: &NodeId| hosts(node) != Some(false);
-        let wanted = row.voters();
+        let keeps_replica = |node: &NodeId| hosts(node) != Some(false);
+
+        let desired = row.voters();
         let ready = |node: &NodeId| {
-            let votes = !seen.joint && seen.voters.contains(node) && keeps(node);
-            let may = seen.includes(*node) && hosts(node) == Some(true);
-            votes || (may && seen.caught_up.contains(node))
+            let is_voter = !group.joint && group.voters.contains(node) && keeps_replica(node);
+            let has_replica = group.includes(*node) && hosts(node) == Some(true);
+            is_voter || (has_replica && group.caught_up.contains(node))
         };
-        let ready: BTreeSet<NodeId> = wanted.iter().copied().filter(ready).collect();
-        let present: BTreeSet<NodeId> = seen.voters.iter().copied().filter(keeps).collect();
+        let ready: BTreeSet<NodeId> = desired.iter().copied().filter(ready).collect();
+        let present: BTreeSet<NodeId> =
+            group.voters.iter().copied().filter(keeps_replica).collect();
+
         // Add before removing: no voter leaves while a desired one is missing.
-        let complete = ready == wanted;
-        let voters: BTreeSet<NodeId> = if complete {
-            wanted
+        let is_complete = ready == desired;
+        let voters: BTreeSet<NodeId> = if is_complete {
+            desired
         } else {
             ready.union(&present).copied().collect()
         };
-        let learners = self.learners(shard, row, seen, &voters);
-        if voters == seen.voters && learners == seen.learners && !seen.joint {
-            return !complete;
+        let learners = self.learners(shard, row, group, &voters);
+
+        if voters == group.voters && learners == group.learners && !group.joint {
+            return !is_complete;
         }
         if !self.has_quorum(&voters) {
             return true;
         }
-        self.change_membership(shard, row, seen, (voters, learners));
+        self.change_membership(shard, row, group, (voters, learners));
         true
     }
 
@@ -324,16 +338,16 @@ impl<'a> PlanningPass<'a> {
         &self,
         shard: ShardId,
         row: &Assignment,
-        seen: &ObservedGroup,
+        group: &ObservedGroup,
         voters: &BTreeSet<NodeId>,
     ) -> BTreeSet<NodeId> {
-        let named = row.learners.iter().chain(&row.replicas).copied();
-        let may = |node: &NodeId| match self.observed.hosts(*node, shard) {
+        let assigned = row.learners.iter().chain(&row.replicas).copied();
+        let has_replica = |node: &NodeId| match self.observed.hosts(*node, shard) {
             Some(hosts) => hosts,
-            None => seen.includes(*node),
+            None => group.includes(*node),
         };
-        named
-            .filter(|node| !voters.contains(node) && may(node))
+        assigned
+            .filter(|node| !voters.contains(node) && has_replica(node))
             .collect()
     }
 
@@ -348,24 +362,25 @@ impl<'a> PlanningPass<'a> {
         &mut self,
         shard: ShardId,
         row: &Assignment,
-        seen: &ObservedGroup,
+        group: &ObservedGroup,
         (mut voters, learners): (BTreeSet<NodeId>, BTreeSet<NodeId>),
     ) {
-        let leader = seen.leader;
+        let leader = group.leader;
         if !voters.contains(&leader) {
-            let stays = |node: &NodeId| voters.contains(node);
-            let to = self.successor(row, seen).filter(stays);
-            if let (Some(to), false) = (to, seen.joint) {
-                return self.transfer(shard, seen, to);
+            let is_voter = |node: &NodeId| voters.contains(node);
+            let to = self.successor(row, group).filter(is_voter);
+            if let (Some(to), false) = (to, group.joint) {
+                return self.transfer(shard, group, to);
             }
             voters.insert(leader);
-            if voters == seen.voters && learners == seen.learners && !seen.joint {
+            if voters == group.voters && learners == group.learners && !group.joint {
                 return;
             }
         }
+
         // New nodes join as learners first.
-        let known = voters.iter().all(|node| seen.includes(*node));
-        debug_assert!(known, "a node must be a learner before it votes");
+        let are_members = voters.iter().all(|node| group.includes(*node));
+        debug_assert!(are_members, "a node must be a learner before it votes");
         self.steps.push(Step::Change {
             leader,
             shard,
@@ -375,21 +390,34 @@ impl<'a> PlanningPass<'a> {
     }
 
     /// Returns leadership to the preferred owner once the group is stable.
-    fn restore_preferred_leader(&mut self, shard: ShardId, row: &Assignment, seen: &ObservedGroup) {
-        let Some(to) = row.preferred().filter(|to| *to != seen.leader) else {
+    fn restore_preferred_leader(
+        &mut self,
+        shard: ShardId,
+        row: &Assignment,
+        observed: &ObservedGroup,
+    ) {
+        let Some(to) = row.preferred().filter(|to| *to != observed.leader) else {
             return;
         };
-        let quiet = |node: NodeId| {
-            let seen = self.observed.nodes.get(&node);
-            seen.is_some_and(|seen| seen.up && seen.since >= self.limits.stable_for)
+
+        let is_stable = |node: NodeId| {
+            let observed = self.observed.nodes.get(&node);
+            observed.is_some_and(|observed| observed.up && observed.since >= self.limits.stable_for)
         };
-        let active = self.map.nodes.get(&to).is_some_and(Node::is_active);
-        let knows = seen.voters.contains(&to) && seen.caught_up.contains(&to);
-        let fit =
-            knows && !self.observed.is_unhealthy(to) && self.observed.has_healthy_quorum(seen);
-        let is_linked = self.observed.cuts(to) <= self.observed.cuts(seen.leader);
-        if active && fit && is_linked && quiet(to) && seen.stable >= self.limits.stable_for {
-            self.transfer(shard, seen, to);
+        let is_active = self.map.nodes.get(&to).is_some_and(Node::is_active);
+        let is_caught_up = observed.voters.contains(&to) && observed.caught_up.contains(&to);
+        let is_eligible = is_caught_up
+            && !self.observed.is_unhealthy(to)
+            && self.observed.has_healthy_quorum(observed);
+        let is_linked = self.observed.cuts(to) <= self.observed.cuts(observed.leader);
+
+        if is_active
+            && is_eligible
+            && is_linked
+            && is_stable(to)
+            && observed.stable >= self.limits.stable_for
+        {
+            self.transfer(shard, observed, to);
         }
     }
 }

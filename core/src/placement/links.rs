@@ -28,8 +28,8 @@ const ISOLATED_CHECKS: u32 = 10;
 pub struct Link(NodeId, NodeId);
 
 impl Link {
-    pub fn new(one: NodeId, other: NodeId) -> Self {
-        Self(one.min(other), one.max(other))
+    pub fn new(first: NodeId, second: NodeId) -> Self {
+        Self(first.min(second), first.max(second))
     }
 
     pub const fn ends(self) -> [NodeId; 2] {
@@ -185,8 +185,8 @@ impl LinkStatus {
         let serving = &active_nodes(map, |_| true) - &vacated;
 
         let mut counts = BTreeMap::new();
-        for [one, other] in self.cuts.iter().map(|link| link.ends()) {
-            for (node, peer) in [(one, other), (other, one)] {
+        for [first, second] in self.cuts.iter().map(|link| link.ends()) {
+            for (node, peer) in [(first, second), (second, first)] {
                 if serving.contains(&peer) {
                     *counts.entry(node).or_default() += 1;
                 }
@@ -217,26 +217,27 @@ fn gateways_to_vacate(
     let gateways = active_nodes(map, |roles| roles.gateway);
     let hosts = active_nodes(map, |roles| roles.shards);
     let needed = &gateways | owners;
-    let mut open = cuts.clone();
-    open.retain(|link| link.ends().iter().all(|end| needed.contains(end)));
+    let mut open_cuts = cuts.clone();
+    open_cuts.retain(|link| link.ends().iter().all(|end| needed.contains(end)));
 
     let mut chosen = BTreeSet::new();
-    while let Some(worst) = open
+    while let Some(worst) = open_cuts
         .iter()
         .flat_map(|link| link.ends())
         .filter(|node| gateways.contains(node))
         .max_by_key(|node| {
             (
-                count_cuts(&open, *node),
+                count_cuts(&open_cuts, *node),
                 !owners.contains(node),
                 !hosts.contains(node),
                 *node,
             )
         })
     {
-        open.retain(|link| link.peer_of(worst).is_none());
+        open_cuts.retain(|link| link.peer_of(worst).is_none());
         chosen.insert(worst);
     }
+
     if chosen.len() * 2 > gateways.len() {
         chosen.clear();
     }

@@ -88,7 +88,7 @@ impl Observed {
 
     /// Returns whether a node is reachable.
     pub fn is_up(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|seen| seen.up)
+        self.nodes.get(&node).is_some_and(|observed| observed.up)
     }
 
     /// Returns whether a quorum of the voters is healthy. Otherwise a transfer does not help: any
@@ -96,19 +96,22 @@ impl Observed {
     /// start.
     pub fn has_healthy_quorum(&self, group: &ObservedGroup) -> bool {
         let voters = group.voters.iter();
-        let fit = voters.filter(|node| self.is_up(**node) && !self.is_unhealthy(**node));
-        fit.count() * 2 > group.voters.len()
+        let healthy = voters.filter(|node| self.is_up(**node) && !self.is_unhealthy(**node));
+        healthy.count() * 2 > group.voters.len()
     }
 
     /// Returns whether a node should own no shards.
     pub fn is_unhealthy(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|seen| seen.unfit)
+        self.nodes.get(&node).is_some_and(|observed| observed.unfit)
     }
 
     /// Returns whether a node has a replica of a group, or `None` if it has not reported.
     pub fn hosts(&self, node: NodeId, shard: ShardId) -> Option<bool> {
-        let seen = self.nodes.get(&node).filter(|seen| seen.up)?;
-        seen.hosted.as_ref().map(|hosted| hosted.contains(&shard))
+        let observed = self.nodes.get(&node).filter(|observed| observed.up)?;
+        observed
+            .hosted
+            .as_ref()
+            .map(|hosted| hosted.contains(&shard))
     }
 
     /// Returns the unreachable members.
@@ -119,11 +122,11 @@ impl Observed {
 
     /// Returns the nodes that have been unreachable for at least `replace_after`.
     pub fn lost(&self, map: &ClusterMap) -> BTreeSet<NodeId> {
-        let Some(after) = map.settings.replace_after else {
+        let Some(replace_after) = map.settings.replace_after else {
             return BTreeSet::new();
         };
         let nodes = self.nodes.iter();
-        let lost = nodes.filter(|(_, seen)| !seen.up && seen.since >= after);
+        let lost = nodes.filter(|(_, observed)| !observed.up && observed.since >= replace_after);
         lost.map(|(id, _)| *id).collect()
     }
 }
@@ -170,18 +173,19 @@ pub fn next_steps(
     observed: &Observed,
     limits: &Limits,
 ) -> Vec<Step> {
-    let mut round = PlanningPass::new(map, observed, limits);
+    let mut pass = PlanningPass::new(map, observed, limits);
     for (shard, row) in &map.shards {
         match map.repairs.pending(*shard) {
-            Some(rebuild) => round.plan_rebuild(*shard, *rebuild),
-            None => round.plan_group(*shard, row, targets.get(shard)),
+            Some(rebuild) => pass.plan_rebuild(*shard, *rebuild),
+            None => pass.plan_group(*shard, row, targets.get(shard)),
         }
     }
-    let mut steps = round.steps;
-    let kept = map.drains_in_place();
+    let mut steps = pass.steps;
+
+    let drains_in_place = map.drains_in_place();
     for (node, entry) in &map.nodes {
         let is_done = match entry.state {
-            NodeState::Draining if kept => owns_nothing(map, observed, *node),
+            NodeState::Draining if drains_in_place => owns_nothing(map, observed, *node),
             // The node completes its own removal.
             NodeState::Leaving if map.hands_over_data() => false,
             NodeState::Draining | NodeState::Leaving => holds_no_replicas(map, observed, *node),
@@ -193,34 +197,35 @@ pub fn next_steps(
             steps.push(Step::Drained { node: *node });
         }
     }
+
     steps
 }
 
 /// Counts the shards with a replica move that can make progress.
 pub fn moving(map: &ClusterMap, observed: &Observed) -> usize {
     let limits = Limits::default();
-    let round = PlanningPass::new(map, observed, &limits);
-    round.moving
+    let pass = PlanningPass::new(map, observed, &limits);
+    pass.moving
 }
 
 /// Returns whether every group has an observed leader and none satisfies `counts_on`.
 fn no_group_matches(
     map: &ClusterMap,
     observed: &Observed,
-    counts_on: impl Fn(&ShardId, &ObservedGroup) -> bool,
+    predicate: impl Fn(&ShardId, &ObservedGroup) -> bool,
 ) -> bool {
     map.shards.keys().all(|shard| {
-        let seen = observed.groups.get(shard);
-        seen.is_some_and(|seen| !counts_on(shard, seen))
+        let group = observed.groups.get(shard);
+        group.is_some_and(|group| !predicate(shard, group))
     })
 }
 
 /// Returns whether a node leads no group. For an unreachable node, which may be powered off, every
 /// group must have another leader.
 fn owns_nothing(map: &ClusterMap, observed: &Observed, node: NodeId) -> bool {
-    let seen = observed.nodes.get(&node);
-    if seen.is_some_and(|seen| seen.up) {
-        return seen.is_some_and(|seen| seen.hosted.is_some())
+    let status = observed.nodes.get(&node);
+    if status.is_some_and(|status| status.up) {
+        return status.is_some_and(|status| status.hosted.is_some())
             && observed.groups.values().all(|group| group.leader != node);
     }
     no_group_matches(map, observed, |_, group| group.leader == node)
@@ -229,19 +234,21 @@ fn owns_nothing(map: &ClusterMap, observed: &Observed, node: NodeId) -> bool {
 /// Returns whether a node holds no replica except its copy of the map. For an unreachable node, it
 /// suffices that no group depends on it: it was powered off after the drain.
 pub fn holds_no_replicas(map: &ClusterMap, observed: &Observed, node: NodeId) -> bool {
-    let votes = |shard: &ShardId, group: &ObservedGroup| {
-        let learns = *shard != ShardId::META && group.learners.contains(&node);
-        group.joint || group.voters.contains(&node) || learns
+    let uses_node = |shard: &ShardId, group: &ObservedGroup| {
+        let is_learner = *shard != ShardId::META && group.learners.contains(&node);
+        group.joint || group.voters.contains(&node) || is_learner
     };
+
     if map.shards.values().any(|row| row.replicas.contains(&node)) {
         return false;
     }
-    let seen = observed.nodes.get(&node);
-    if !seen.is_some_and(|seen| seen.up) {
-        return no_group_matches(map, observed, votes);
+    let status = observed.nodes.get(&node);
+    if !status.is_some_and(|status| status.up) {
+        return no_group_matches(map, observed, uses_node);
     }
+
     let meta = observed.groups.get(&ShardId::META);
-    let hosted = seen.and_then(|seen| seen.hosted.as_ref());
-    meta.is_some_and(|meta| !votes(&ShardId::META, meta))
+    let hosted = status.and_then(|status| status.hosted.as_ref());
+    meta.is_some_and(|meta| !uses_node(&ShardId::META, meta))
         && hosted.is_some_and(|hosted| hosted.iter().all(|shard| *shard == ShardId::META))
 }

@@ -40,13 +40,14 @@ pub fn target(
     down: &BTreeSet<NodeId>,
     lost: &BTreeSet<NodeId>,
 ) -> BTreeMap<ShardId, Target> {
-    let kept = map.drains_in_place();
+    let drains_in_place = map.drains_in_place();
     let drained = map
         .nodes
         .iter()
-        .filter(|(_, node)| kept && node.is_drained());
+        .filter(|(_, node)| drains_in_place && node.is_drained());
     let drained: BTreeSet<NodeId> = drained.map(|(id, _)| *id).collect();
     let down = &down.union(&drained).copied().collect();
+
     let shards: BTreeMap<ShardId, &Assignment> = map
         .shards
         .iter()
@@ -61,6 +62,7 @@ pub fn target(
             (shard, Target { replicas, learners })
         })
         .collect();
+
     if let Some(row) = map.shards.get(&ShardId::META) {
         targets.insert(ShardId::META, meta(map, row, down, lost));
     }
@@ -84,14 +86,16 @@ fn meta(
     lost: &BTreeSet<NodeId>,
 ) -> Target {
     let holders = zones(map, |node| node.profile.roles.voter);
-    let there = holders.keys().filter(|node| !lost.contains(node)).count();
+    let available = holders.keys().filter(|node| !lost.contains(node)).count();
     // Use fewer voters if enough nodes remain, to avoid waiting for a lost one.
-    let count = meta_voter_count(there.max(REPLICAS).min(holders.len()));
+    let count = meta_voter_count(available.max(REPLICAS).min(holders.len()));
+
     let shards = BTreeMap::from([(ShardId::META, row)]);
     let placed = place(&shards, &holders, (down, lost), count);
     let replicas = placed.into_values().next().unwrap_or_default();
+
     // Every participating node needs a copy of the map, even without another role.
-    let takes_part = |node: &Node| {
+    let participates = |node: &Node| {
         matches!(
             node.state,
             NodeState::Active | NodeState::Draining | NodeState::Drained | NodeState::Leaving
@@ -100,7 +104,7 @@ fn meta(
     let learners = map
         .nodes
         .iter()
-        .filter(|(id, node)| takes_part(node) && !replicas.contains(id))
+        .filter(|(id, node)| participates(node) && !replicas.contains(id))
         .map(|(id, _)| *id)
         .collect();
     Target { replicas, learners }
@@ -108,8 +112,8 @@ fn meta(
 
 /// Returns the nodes that may hold replicas, with their zones.
 fn zones(map: &ClusterMap, has_role: impl Fn(&Node) -> bool) -> Zones<'_> {
-    let kept = map.drains_in_place();
-    let may_hold = |node: &Node| node.is_active() || (kept && node.is_drained());
+    let drains_in_place = map.drains_in_place();
+    let may_hold = |node: &Node| node.is_active() || (drains_in_place && node.is_drained());
     map.nodes
         .iter()
         .filter(|(_, node)| may_hold(node) && has_role(node))
@@ -127,16 +131,17 @@ fn place(
         .iter()
         .map(|(shard, row)| (*shard, row.voters()))
         .collect();
-    let mut there = holders.clone();
-    there.retain(|node, _| !lost.contains(node));
-    let mut sets = balance(&current, &there, down, count);
+    let mut available = holders.clone();
+    available.retain(|node, _| !lost.contains(node));
+    let mut sets = balance(&current, &available, down, count);
+
     for (shard, set) in &mut sets {
         // Keep a lost node's replica if it has no replacement. Dropping it would only cost the node
         // its vote when it returns.
-        let had = current.get(shard).into_iter().flatten();
-        let lost = had.filter(|node| lost.contains(node) && holders.contains_key(node));
-        let lacks = count.min(holders.len()).saturating_sub(set.len());
-        set.extend(lost.take(lacks));
+        let previous = current.get(shard).into_iter().flatten();
+        let lost = previous.filter(|node| lost.contains(node) && holders.contains_key(node));
+        let missing = count.min(holders.len()).saturating_sub(set.len());
+        set.extend(lost.take(missing));
         // No node can take the shard, so keep its assignment.
         if set.is_empty()
             && let Some(row) = rows.get(shard)
@@ -144,5 +149,6 @@ fn place(
             *set = row.voters();
         }
     }
+
     owners::order(rows, &sets)
 }

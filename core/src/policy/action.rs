@@ -187,6 +187,7 @@ impl MatchedActions {
             .collect();
         kinds.sort_unstable();
         kinds.dedup();
+
         match kinds.as_slice() {
             [""] => {
                 "the action requires the Resource `*`, which the statement does not have".to_owned()
@@ -206,29 +207,34 @@ pub(super) fn resolve_actions(text: &str) -> Result<MatchedActions, String> {
     if name.contains("${") {
         return Err("an action cannot contain variables".to_owned());
     }
-    let is_wild = name.contains(['*', '?']);
-    if !is_wild && !name.contains(':') {
+    let has_wildcard = name.contains(['*', '?']);
+    if !has_wildcard && !name.contains(':') {
         return Err("an action must be SERVICE:NAME, such as iot:Publish".to_owned());
     }
+
     // AWS also has a separate service prefix for job actions.
     let name = match name.strip_prefix(JOBS_SERVICE) {
         Some(rest) => format!("iot:{rest}"),
         None => name,
     };
-    let names = |action: &Action| matches(&name, &action.name().to_ascii_lowercase());
-    let here: Vec<_> = Action::ALL.into_iter().filter(names).collect();
-    if here.is_empty() && !is_wild {
+    let is_named = |action: &Action| matches(&name, &action.name().to_ascii_lowercase());
+    let actions: Vec<_> = Action::ALL.into_iter().filter(is_named).collect();
+
+    if actions.is_empty() && !has_wildcard {
         let nearest = Action::ALL
             .into_iter()
             .map(Action::name)
-            .min_by_key(|known| spelling::distance(&name, &known.to_ascii_lowercase()));
-        let is_slip =
-            |known: &&str| spelling::distance(&name, &known.to_ascii_lowercase()) <= EDITS_MAX;
-        if let Some(known) = nearest.filter(is_slip) {
-            return Err(format!("there is no such action; did you mean {known}?"));
+            .min_by_key(|candidate| spelling::distance(&name, &candidate.to_ascii_lowercase()));
+        let is_typo = |candidate: &&str| {
+            spelling::distance(&name, &candidate.to_ascii_lowercase()) <= EDITS_MAX
+        };
+        if let Some(candidate) = nearest.filter(is_typo) {
+            return Err(format!(
+                "there is no such action; did you mean {candidate}?"
+            ));
         }
     }
-    Ok(MatchedActions { here })
+    Ok(MatchedActions { here: actions })
 }
 
 #[cfg(test)]

@@ -103,7 +103,7 @@ impl Slot {
         match self {
             Self::Variable(name) => match name.as_ref() {
                 DEVICE_CLIENT_ID if !context.client_id_names_device() => Value::Absent,
-                COMMON_NAME if context.values(name).is_some_and(|all| all == [UNNAMED]) => {
+                COMMON_NAME if context.values(name).is_some_and(|names| names == [UNNAMED]) => {
                     Value::Wild(UNNAMED.into())
                 },
                 CLIENT_ID | DEVICE_CLIENT_ID => Value::from_client(&context.client),
@@ -242,6 +242,7 @@ impl Policy {
                 values: Box::default(),
             })
         });
+
         Self {
             statements,
             rules,
@@ -344,6 +345,7 @@ impl RuleSet {
                 },
             }
         }
+
         set.variables.retain(|name| {
             !matches!(
                 Variable::parse(name),
@@ -357,14 +359,15 @@ impl RuleSet {
 
     /// Returns the index of a slot, and adds the slot if necessary. One document cannot exhaust the indexes.
     fn slot_index(&mut self, slot: Slot) -> u16 {
-        let known = self.slots.iter().position(|other| match (other, &slot) {
-            (Slot::Variable(one), Slot::Variable(other)) => one == other,
-            (Slot::Condition(one, is_connect), Slot::Condition(other, is_too)) => {
-                Arc::ptr_eq(one, other) && is_connect == is_too
+        let position = self.slots.iter().position(|other| match (other, &slot) {
+            (Slot::Variable(existing), Slot::Variable(other)) => existing == other,
+            (Slot::Condition(existing, is_connect), Slot::Condition(other, other_is_connect)) => {
+                Arc::ptr_eq(existing, other) && is_connect == other_is_connect
             },
             _ => false,
         });
-        let index = known.unwrap_or_else(|| {
+
+        let index = position.unwrap_or_else(|| {
             self.slots.push(slot);
             self.slots.len() - 1
         });
@@ -372,14 +375,14 @@ impl RuleSet {
     }
 
     fn bind(self: &Arc<Self>, context: &Context) -> Arc<Compiled> {
-        let is_needed = context.is_registered
+        let needs_context = context.is_registered
             || !context.resolved.is_empty()
             || self
                 .variables
                 .iter()
                 .any(|name| context.values(name).is_none());
         let values = self.slots.iter().map(|slot| slot.value(context));
-        let values = values.chain(is_needed.then(|| Value::Context(Box::new(context.clone()))));
+        let values = values.chain(needs_context.then(|| Value::Context(Box::new(context.clone()))));
         Arc::new(Compiled {
             rules: Arc::clone(self),
             values: values.collect(),
@@ -437,6 +440,7 @@ impl Values for AllowValues<'_> {
             Value::Client(client) => client.as_str(),
             Value::Text(text) => text,
         };
+
         // A slash is harmless in a client resource, but in a topic it could reach another client's
         // levels.
         (self.kind == Kind::Client || !text.contains('/')).then_some(text)

@@ -96,8 +96,8 @@ impl Condition {
 
     /// Returns `None` if the result depends on a variable that has not been looked up.
     pub(super) fn holds(&self, context: &Context, is_connect: bool) -> Option<bool> {
-        self.0.iter().try_fold(true, |all, clause| {
-            Some(all && clause.holds(context, is_connect)?)
+        self.0.iter().try_fold(true, |all_hold, clause| {
+            Some(all_hold && clause.holds(context, is_connect)?)
         })
     }
 }
@@ -115,10 +115,12 @@ impl Clause {
             Some(("ForAnyValue", name)) => (Some(false), name),
             Some(_) | None => (None, operator),
         };
+
         let base = name.strip_suffix("IfExists").unwrap_or(name);
-        let known = OPERATORS.into_iter().find(|(known, ..)| *known == base);
+        let entry = OPERATORS.into_iter().find(|(entry, ..)| *entry == base);
         let (_, comparison, is_negated) =
-            known.ok_or_else(|| format!("the operator {operator} is not supported"))?;
+            entry.ok_or_else(|| format!("the operator {operator} is not supported"))?;
+
         let expected = values
             .one_or_more()
             .iter()
@@ -142,6 +144,7 @@ impl Clause {
         if matches!(self.comparison, Comparison::Null) {
             values = vec![if values.is_empty() { "true" } else { "false" }];
         }
+
         let mut expected = Vec::new();
         'alternatives: for alternative in &self.expected {
             let mut filled = Vec::new();
@@ -157,18 +160,19 @@ impl Clause {
             }
             expected.push(filled);
         }
+
         let mut results = values.iter().map(|value| {
             expected
                 .iter()
-                .any(|one| self.comparison.matches(value, one))
+                .any(|alternative| self.comparison.matches(value, alternative))
                 != self.is_negated
         });
-        let holds = if self.needs_all {
-            results.all(|passes| passes)
+        let is_met = if self.needs_all {
+            results.all(|is_match| is_match)
         } else {
-            results.any(|passes| passes)
+            results.any(|is_match| is_match)
         };
-        Some(holds || self.if_exists && values.is_empty())
+        Some(is_met || self.if_exists && values.is_empty())
     }
 }
 
@@ -185,7 +189,8 @@ fn parse_expected(
             return Err("a value must be a string, a number or a boolean".to_owned());
         },
     };
-    let (is_valid, form) = match comparison {
+
+    let (is_valid, expected_form) = match comparison {
         Comparison::Equals | Comparison::IgnoreCase | Comparison::Like | Comparison::Arn => {
             (true, "")
         },
@@ -196,14 +201,16 @@ fn parse_expected(
         },
     };
     if !is_valid {
-        return Err(format!("`{text}` must be {form}"));
+        return Err(format!("`{text}` must be {expected_form}"));
     }
-    if key == Variable::LastWillTopic && form.is_empty() {
+
+    if key == Variable::LastWillTopic && expected_form.is_empty() {
         let local = resource::read(&text, subject)?.into_local();
         text = local
             .ok_or_else(|| format!("`{text}` must be the ARN of a topic"))?
             .into();
     }
+
     let tokens = tokens(&text).map_err(|_malformed| format!("`{text}` has an invalid variable"))?;
     for name in tokens.iter().filter_map(Token::variable) {
         Variable::check_substitution(name, subject)?;
@@ -223,8 +230,9 @@ impl Comparison {
                 Pattern::new(expected, |_| u16::MAX).matches(value, &NoValues)
             },
             Self::Numeric(accepts) => {
-                let both = value.parse::<f64>().ok().zip(text.parse::<f64>().ok());
-                both.and_then(|(value, expected)| value.partial_cmp(&expected))
+                let numbers = value.parse::<f64>().ok().zip(text.parse::<f64>().ok());
+                numbers
+                    .and_then(|(value, expected)| value.partial_cmp(&expected))
                     .is_some_and(accepts)
             },
             Self::Address => {

@@ -21,12 +21,13 @@ impl Policy {
         let statements = || {
             self.statements()
                 .iter()
-                .filter(|one| one.actions.contains(&Action::Connect))
+                .filter(|statement| statement.actions.contains(&Action::Connect))
         };
         let examples = statements()
-            .flat_map(|one| one.resources.iter().chain(&one.excluded))
+            .flat_map(|statement| statement.resources.iter().chain(&statement.excluded))
             .flat_map(|resource| client_patterns(resource))
             .filter_map(|pattern| example(&pattern, thing));
+
         let absent: Vec<_> = self
             .variable_names()
             .iter()
@@ -45,7 +46,8 @@ impl Policy {
                     ..Context::new(client)
                 };
                 let has_effect = |allow: bool| {
-                    statements().any(|one| one.allow == allow && applies(one, &context))
+                    statements()
+                        .any(|statement| statement.allow == allow && applies(statement, &context))
                 };
                 has_effect(true) && !has_effect(false)
             })
@@ -73,20 +75,21 @@ fn example(pattern: &[Token], thing: Option<&DeviceId>) -> Option<ClientId> {
 }
 
 fn applies(statement: &Statement, context: &Context) -> bool {
-    let holds = statement.condition.as_ref().is_none_or(|condition| {
+    let is_condition_met = statement.condition.as_ref().is_none_or(|condition| {
         // The examples do not come from conditions, so another ID could give another result.
         if condition.variables().any(|name| **name == *CLIENT_ID) {
             return statement.allow;
         }
         condition.holds(context, true).unwrap_or(statement.allow)
     });
+
     let any_matches = |resources: &[Box<str>], grants: bool| {
         resources
             .iter()
             .flat_map(|resource| client_patterns(resource))
             .any(|pattern| matches(&pattern, context, grants))
     };
-    holds
+    is_condition_met
         && any_matches(&statement.resources, statement.allow)
         && !any_matches(&statement.excluded, !statement.allow)
 }
@@ -105,5 +108,6 @@ fn matches(pattern: &[Token], context: &Context, grants: bool) -> bool {
             (None, false) | (Some([]), true) => return false,
         }
     }
+
     Pattern::new(&filled, |_| u16::MAX).matches(context.client.as_str(), &NoValues)
 }

@@ -124,20 +124,23 @@ pub(super) fn parse(text: &str, subject: Subject) -> Result<Vec<Statement>, Poli
         return Err(PolicyError::TooLong);
     }
     let json = json::read(text.as_bytes(), &JsonLimits::default()).map_err(PolicyError::Json)?;
-    let place = PolicyLocation::Document;
-    let members = object(&json, place, "the document")?;
-    check_known_elements(members, place, &["Version", "Id", "Statement"])?;
-    let version = required(members, place, "Version")?;
+
+    let location = PolicyLocation::Document;
+    let fields = object(&json, location, "the document")?;
+    check_known_elements(fields, location, &["Version", "Id", "Statement"])?;
+    let version = required(fields, location, "Version")?;
     if version.as_str() != Some(VERSION) {
         let cause = format!("write \"{VERSION}\", the version that supports variables");
-        return Err(value(place, "Version", version, cause));
+        return Err(value(location, "Version", version, cause));
     }
-    let statements = required(members, place, "Statement")?.one_or_more();
+
+    let statements = required(fields, location, "Statement")?.one_or_more();
     let statements = statements
         .iter()
         .enumerate()
         .map(|(index, json)| statement(json, PolicyLocation::Statement(index + 1), subject))
         .collect::<Result<Vec<_>, _>>()?;
+
     let patterns: usize = statements
         .iter()
         .map(|statement| {
@@ -160,55 +163,61 @@ struct Parts<'a> {
 
 pub(super) fn statement(
     json: &Json,
-    place: PolicyLocation,
+    location: PolicyLocation,
     subject: Subject,
 ) -> Result<Statement, PolicyError> {
-    let members = object(json, place, "the statement")?;
-    let is_there = |name: &&str| members.get(name).is_some();
-    if let Some(element) = UNSUPPORTED.into_iter().find(is_there) {
-        return Err(PolicyError::Unsupported { place, element });
+    let fields = object(json, location, "the statement")?;
+    let is_present = |name: &&str| fields.get(name).is_some();
+    if let Some(element) = UNSUPPORTED.into_iter().find(is_present) {
+        return Err(PolicyError::Unsupported {
+            place: location,
+            element,
+        });
     }
-    check_known_elements(members, place, &ELEMENTS)?;
-    let condition = members.get("Condition").map(|json| {
-        Condition::parse(json, subject).map_err(|cause| value(place, "Condition", json, cause))
+    check_known_elements(fields, location, &ELEMENTS)?;
+
+    let condition = fields.get("Condition").map(|json| {
+        Condition::parse(json, subject).map_err(|cause| value(location, "Condition", json, cause))
     });
     let condition = condition.transpose()?.map(Arc::new);
+
     let mut parts = Parts {
-        place,
-        allow: allows(required(members, place, "Effect")?, place)?,
+        place: location,
+        allow: allows(required(fields, location, "Effect")?, location)?,
         actions: Vec::new(),
         resources: Vec::new(),
     };
-    for text in texts(members, place, "Action")? {
-        let named = action::resolve_actions(text)
+    for text in texts(fields, location, "Action")? {
+        let matched = action::resolve_actions(text)
             .map_err(|cause| parts.value_error("Action", text, cause))?;
-        if named.here.is_empty() && !parts.allow {
+        if matched.here.is_empty() && !parts.allow {
             return Err(parts.value_error(
                 "Action",
                 text,
                 "this server has no such action to deny",
             ));
         }
-        parts.actions.push((text, named));
+        parts.actions.push((text, matched));
     }
 
-    parts.read_resources(members, subject)?;
+    parts.read_resources(fields, subject)?;
     parts.check()?;
+
     // This follows the check, so that stored policies with `iotjobsdata:*` on a topic stay valid.
-    for (text, named) in &mut parts.actions {
-        named.here.retain(|action| action.is_in_service_of(text));
+    for (text, matched) in &mut parts.actions {
+        matched.here.retain(|action| action.is_in_service_of(text));
     }
-    let excluded = parts.read_excluded(members, subject)?;
+    let excluded = parts.read_excluded(fields, subject)?;
     Ok(parts.into_statement(condition, excluded))
 }
 
-fn allows(effect: &Json, place: PolicyLocation) -> Result<bool, PolicyError> {
+fn allows(effect: &Json, location: PolicyLocation) -> Result<bool, PolicyError> {
     match effect.as_str() {
         Some("Allow") => Ok(true),
         Some("Deny") => Ok(false),
         _ => {
             let cause = "write \"Allow\" or \"Deny\"".to_owned();
-            Err(value(place, "Effect", effect, cause))
+            Err(value(location, "Effect", effect, cause))
         },
     }
 }
@@ -216,29 +225,33 @@ fn allows(effect: &Json, place: PolicyLocation) -> Result<bool, PolicyError> {
 impl<'a> Parts<'a> {
     fn read_resources(
         &mut self,
-        members: &'a JsonObject,
+        fields: &'a JsonObject,
         subject: Subject,
     ) -> Result<(), PolicyError> {
-        let place = self.place;
-        let resources = match (members.get("NotResource"), members.get("Resource")) {
-            (None, _) => texts(members, place, "Resource")?,
+        let location = self.place;
+        let resources = match (fields.get("NotResource"), fields.get("Resource")) {
+            (None, _) => texts(fields, location, "Resource")?,
             (Some(_), None) => vec!["*"],
             (Some(_), Some(_)) => {
                 let element = "Resource together with NotResource";
-                return Err(PolicyError::Unsupported { place, element });
+                return Err(PolicyError::Unsupported {
+                    place: location,
+                    element,
+                });
             },
         };
+
         for text in resources {
-            let read = resource::read(text, subject);
-            let read = read.map_err(|cause| self.value_error("Resource", text, cause))?;
-            if read == Resource::Foreign && !self.allow {
+            let parsed = resource::read(text, subject);
+            let parsed = parsed.map_err(|cause| self.value_error("Resource", text, cause))?;
+            if parsed == Resource::Foreign && !self.allow {
                 return Err(self.value_error(
                     "Resource",
                     text,
                     "this server has no such resource to deny",
                 ));
             }
-            self.resources.push((text, read));
+            self.resources.push((text, parsed));
         }
         Ok(())
     }
@@ -246,25 +259,43 @@ impl<'a> Parts<'a> {
     /// Every action and resource of a `Deny` must have an effect. An `Allow` may contain mismatched
     /// ones, as AWS policies do, if it allows something or the rest applies to other services.
     fn check(&self) -> Result<(), PolicyError> {
-        let idle_actions: Vec<_> = self
+        let unused_actions: Vec<_> = self
             .actions
             .iter()
-            .filter(|(_, named)| !self.resources.iter().any(|(_, to)| can_apply(named, to)))
+            .filter(|(_, matched)| {
+                !self
+                    .resources
+                    .iter()
+                    .any(|(_, target)| can_apply(matched, target))
+            })
             .collect();
-        let idle_resources: Vec<_> = self
+        let unused_resources: Vec<_> = self
             .resources
             .iter()
-            .filter(|(_, to)| !self.actions.iter().any(|(_, named)| can_apply(named, to)))
+            .filter(|(_, target)| {
+                !self
+                    .actions
+                    .iter()
+                    .any(|(_, matched)| can_apply(matched, target))
+            })
             .collect();
-        let is_wrong = |idle: usize, all: usize| if self.allow { idle == all } else { idle > 0 };
+        let is_error = |unused: usize, total: usize| {
+            if self.allow {
+                unused == total
+            } else {
+                unused > 0
+            }
+        };
+
         // Prefer to report a resource that is visibly malformed.
-        for (text, _) in &idle_resources {
+        for (text, _) in &unused_resources {
             if let Some(cause) = resource::unmatched_hint(text)
-                && is_wrong(idle_resources.len(), self.resources.len())
+                && is_error(unused_resources.len(), self.resources.len())
             {
                 return Err(self.value_error("Resource", text, cause));
             }
         }
+
         // Many fleets copied the policy of AWS's jobs tutorial, which allows job actions on a topic.
         if self.allow
             && self
@@ -274,13 +305,14 @@ impl<'a> Parts<'a> {
         {
             return Ok(());
         }
-        if is_wrong(idle_actions.len(), self.actions.len())
-            && let Some((text, named)) = idle_actions.first()
+
+        if is_error(unused_actions.len(), self.actions.len())
+            && let Some((text, matched)) = unused_actions.first()
         {
-            return Err(self.value_error("Action", text, named.resource_hint()));
+            return Err(self.value_error("Action", text, matched.resource_hint()));
         }
-        if is_wrong(idle_resources.len(), self.resources.len())
-            && let Some((text, _)) = idle_resources.first()
+        if is_error(unused_resources.len(), self.resources.len())
+            && let Some((text, _)) = unused_resources.first()
         {
             return Err(self.value_error(
                 "Resource",
@@ -294,22 +326,22 @@ impl<'a> Parts<'a> {
     /// Reads `NotResource`. An entry that matches nothing is as dangerous as such a `Deny`.
     fn read_excluded(
         &self,
-        members: &JsonObject,
+        fields: &JsonObject,
         subject: Subject,
     ) -> Result<Vec<Box<str>>, PolicyError> {
         let mut excluded = Vec::new();
-        if members.get("NotResource").is_none() {
+        if fields.get("NotResource").is_none() {
             return Ok(excluded);
         }
 
-        for text in texts(members, self.place, "NotResource")? {
+        for text in texts(fields, self.place, "NotResource")? {
             let error = |cause: &str| self.value_error("NotResource", text, cause);
-            let read = resource::read(text, subject).map_err(|cause| error(&cause))?;
+            let parsed = resource::read(text, subject).map_err(|cause| error(&cause))?;
             let applies = self
                 .actions
                 .iter()
-                .any(|(_, named)| can_apply(named, &read));
-            let Some(pattern) = read.into_local().filter(|_| applies) else {
+                .any(|(_, matched)| can_apply(matched, &parsed));
+            let Some(pattern) = parsed.into_local().filter(|_| applies) else {
                 let hint = resource::unmatched_hint(text);
                 return Err(error(
                     hint.unwrap_or("no Action of this statement applies to this resource"),
@@ -323,11 +355,11 @@ impl<'a> Parts<'a> {
                 .iter()
                 .any(|pattern| resource::matches_all(pattern, action.kind()))
         };
-        let idle = self
+        let unused = self
             .actions
             .iter()
-            .find(|(_, named)| !self.allow && named.here.iter().all(is_excluded));
-        if let Some((text, _)) = idle {
+            .find(|(_, matched)| !self.allow && matched.here.iter().all(is_excluded));
+        if let Some((text, _)) = unused {
             return Err(self.value_error(
                 "Action",
                 text,
@@ -345,10 +377,11 @@ impl<'a> Parts<'a> {
         let mut actions: Vec<_> = self
             .actions
             .into_iter()
-            .flat_map(|(_, named)| named.here)
+            .flat_map(|(_, matched)| matched.here)
             .collect();
         actions.sort_unstable();
         actions.dedup();
+
         let resources = self.resources.into_iter();
         Statement {
             allow: self.allow,
@@ -356,7 +389,7 @@ impl<'a> Parts<'a> {
             excluded,
             actions,
             resources: resources
-                .filter_map(|(_, read)| read.into_local())
+                .filter_map(|(_, resource)| resource.into_local())
                 .collect(),
         }
     }
@@ -377,11 +410,11 @@ impl<'a> Parts<'a> {
 }
 
 /// Returns whether an action could apply to a resource, in Umbel or possibly in another service.
-fn can_apply(named: &MatchedActions, resource: &Resource) -> bool {
+fn can_apply(matched: &MatchedActions, resource: &Resource) -> bool {
     match resource {
         Resource::Local(pattern) => {
             let can_match = |action: &Action| resource::can_match(pattern, action.kind());
-            named.here.iter().any(can_match) || named.here.is_empty()
+            matched.here.iter().any(can_match) || matched.here.is_empty()
         },
         Resource::Foreign => true,
     }
@@ -389,64 +422,73 @@ fn can_apply(named: &MatchedActions, resource: &Resource) -> bool {
 
 fn object<'a>(
     json: &'a Json,
-    place: PolicyLocation,
-    what: &'static str,
+    location: PolicyLocation,
+    element: &'static str,
 ) -> Result<&'a JsonObject, PolicyError> {
     json.as_object()
-        .ok_or_else(|| value(place, what, json, "must be an object".to_owned()))
+        .ok_or_else(|| value(location, element, json, "must be an object".to_owned()))
 }
 
 fn required<'a>(
-    members: &'a JsonObject,
-    place: PolicyLocation,
+    fields: &'a JsonObject,
+    location: PolicyLocation,
     element: &'static str,
 ) -> Result<&'a Json, PolicyError> {
-    let found = members.get(element);
-    found.ok_or(PolicyError::Missing { place, element })
+    let json = fields.get(element);
+    json.ok_or(PolicyError::Missing {
+        place: location,
+        element,
+    })
 }
 
 /// Reads a string or a nonempty list of strings.
 fn texts<'a>(
-    members: &'a JsonObject,
-    place: PolicyLocation,
+    fields: &'a JsonObject,
+    location: PolicyLocation,
     element: &'static str,
 ) -> Result<Vec<&'a str>, PolicyError> {
-    let json = required(members, place, element)?;
+    let json = required(fields, location, element)?;
     let list = json.one_or_more();
     if list.is_empty() {
         let cause = "an empty list matches nothing".to_owned();
-        return Err(value(place, element, json, cause));
+        return Err(value(location, element, json, cause));
     }
+
     let text = |json: &'a Json| {
-        let wrong = || value(place, element, json, "must be a string".to_owned());
-        json.as_str().ok_or_else(wrong)
+        let type_error = || value(location, element, json, "must be a string".to_owned());
+        json.as_str().ok_or_else(type_error)
     };
     list.iter().map(text).collect()
 }
 
 fn check_known_elements(
-    members: &JsonObject,
-    place: PolicyLocation,
+    fields: &JsonObject,
+    location: PolicyLocation,
     elements: &[&str],
 ) -> Result<(), PolicyError> {
-    let foreign = members
+    let unknown = fields
         .iter()
         .find(|(name, _)| !elements.contains(&name.as_ref()));
-    match foreign {
+    match unknown {
         None => Ok(()),
         Some((name, _)) => Err(PolicyError::UnknownElement {
-            place,
+            place: location,
             element: name.as_ref().to_owned(),
             known: elements.join(", "),
         }),
     }
 }
 
-fn value(place: PolicyLocation, element: &'static str, json: &Json, cause: String) -> PolicyError {
+fn value(
+    location: PolicyLocation,
+    element: &'static str,
+    json: &Json,
+    cause: String,
+) -> PolicyError {
     let mut value = String::new();
     json::write_value(&mut value, json);
     PolicyError::Value {
-        place,
+        place: location,
         element,
         value: json::truncate_for_display(&value),
         cause,

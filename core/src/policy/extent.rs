@@ -39,8 +39,8 @@ pub(crate) struct CrossDeviceGrant {
 impl Policy {
     /// Lists what the `Allow` statements grant beyond the holder's own device. Ignores `Deny`, so it never reports too little.
     pub(crate) fn overreach(&self, holder: Holder<'_>) -> Vec<CrossDeviceGrant> {
-        let mut found = Vec::new();
-        for statement in self.statements().iter().filter(|one| one.allow) {
+        let mut grants = Vec::new();
+        for statement in self.statements().iter().filter(|statement| statement.allow) {
             for resource in &statement.resources {
                 let tokens = tokens(resource).unwrap_or_default();
                 let can_start_with = |prefix: &str| !residuals_after(&tokens, prefix).is_empty();
@@ -48,7 +48,7 @@ impl Policy {
                     let kind = action.kind();
                     if can_match(resource, kind) && !is_own(resource, kind, holder) {
                         let name = resource.strip_prefix(kind.prefix()).unwrap_or_default();
-                        found.push(CrossDeviceGrant {
+                        grants.push(CrossDeviceGrant {
                             action,
                             includes_aws: name.starts_with("${")
                                 || name.starts_with("$share")
@@ -60,7 +60,7 @@ impl Policy {
                 }
             }
         }
-        found
+        grants
     }
 
     /// Lists the topic patterns in which the policy lets a device receive under its own name. `{device}` stands for that name.
@@ -69,7 +69,7 @@ impl Policy {
         let receiving = self
             .statements()
             .iter()
-            .filter(|one| one.allow && one.actions.contains(&Action::Receive));
+            .filter(|statement| statement.allow && statement.actions.contains(&Action::Receive));
         receiving
             .flat_map(|statement| &statement.resources)
             .filter_map(|resource| resource.strip_prefix(Kind::Topic.prefix()))
@@ -105,6 +105,7 @@ fn is_own(resource: &str, kind: Kind, holder: Holder<'_>) -> bool {
     let (Holder::Device(id), Some(name)) = (holder, resource.strip_prefix(kind.prefix())) else {
         return false;
     };
+
     let mut prefix = String::new();
     for level in name.split('/') {
         let variable = level
@@ -112,6 +113,7 @@ fn is_own(resource: &str, kind: Kind, holder: Holder<'_>) -> bool {
             .and_then(|rest| rest.strip_suffix('}'));
         let is_variable =
             variable.is_some_and(|name| [CLIENT_ID, THING_NAME, COMMON_NAME].contains(&name));
+
         let is_at_id = match kind {
             Kind::Topic | Kind::TopicFilter => DEVICE_ROOTS.contains(&prefix.as_str()),
             Kind::Client | Kind::Thing | Kind::None => true,
@@ -119,6 +121,7 @@ fn is_own(resource: &str, kind: Kind, holder: Holder<'_>) -> bool {
         if is_at_id {
             return is_variable || Some(level) == id;
         }
+
         if is_variable {
             // A device named `umbel` would get every device's topics from `${…}/*`.
             return if prefix.is_empty() {

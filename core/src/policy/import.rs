@@ -142,9 +142,9 @@ pub(crate) fn without_ineffective_allows(text: &str) -> Option<String> {
     let statements = document.get_mut("Statement")?;
     let mut kept = Vec::new();
     for (index, mut statement) in entries(statements).into_iter().enumerate() {
-        let place = PolicyLocation::Statement(index + 1);
+        let location = PolicyLocation::Statement(index + 1);
         if restricts(&statement)
-            || remove_ineffective(&mut statement, place, &mut Vec::new()).ok()?
+            || remove_ineffective(&mut statement, location, &mut Vec::new()).ok()?
         {
             kept.push(statement);
         }
@@ -186,7 +186,7 @@ fn entries(value: &Value) -> Vec<Value> {
 /// Returns whether the statement remains.
 fn remove_domain_condition(
     statement: &mut Value,
-    place: PolicyLocation,
+    location: PolicyLocation,
     warnings: &mut Vec<String>,
 ) -> bool {
     let is_deny = statement
@@ -198,6 +198,7 @@ fn remove_domain_condition(
     else {
         return true;
     };
+
     let mut is_changed = false;
     for keys in operators.values_mut().filter_map(Value::as_object_mut) {
         is_changed |= keys.remove(DOMAIN_NAME).is_some();
@@ -208,14 +209,14 @@ fn remove_domain_condition(
 
     operators.retain(|_, keys| !keys.as_object().is_some_and(Map::is_empty));
     let removed = if is_deny { "Deny" } else { "condition" };
-    warnings.push(format!("{place}: the {removed} on {DOMAIN_NAME} is removed, so the client can use any host name of Umbel"));
+    warnings.push(format!("{location}: the {removed} on {DOMAIN_NAME} is removed, so the client can use any host name of Umbel"));
     !is_deny
 }
 
 /// Evaluates the condition for a client with TLS, which AWS requires. Returns whether the statement remains.
 fn remove_transport_condition(
     statement: &mut Value,
-    place: PolicyLocation,
+    location: PolicyLocation,
     warnings: &mut Vec<String>,
 ) -> bool {
     let Some(operators) = statement
@@ -224,6 +225,7 @@ fn remove_transport_condition(
     else {
         return true;
     };
+
     for operator in ["Bool", "BoolIfExists"] {
         let Some(keys) = operators.get_mut(operator).and_then(Value::as_object_mut) else {
             continue;
@@ -234,7 +236,7 @@ fn remove_transport_condition(
             continue;
         };
 
-        warnings.push(format!("{place}: {SECURE_TRANSPORT} is assumed to be true, so the policy does not restrict a listener without TLS"));
+        warnings.push(format!("{location}: {SECURE_TRANSPORT} is assumed to be true, so the policy does not restrict a listener without TLS"));
         if !values.contains(&true) {
             return false;
         }
@@ -257,12 +259,13 @@ fn read_bool(value: &Value) -> Option<bool> {
 fn remove_foreign_arns(
     statement: &mut Value,
     source: ArnScope<'_>,
-    place: PolicyLocation,
+    location: PolicyLocation,
     warnings: &mut Vec<String>,
 ) -> bool {
     let Some(fields) = statement.as_object_mut() else {
         return true;
     };
+
     for element in ["Resource", "NotResource"] {
         let listed = fields.get(element).map(entries).unwrap_or_default();
         let (foreign, remaining): (Vec<Value>, Vec<Value>) = listed
@@ -270,7 +273,7 @@ fn remove_foreign_arns(
             .partition(|entry| entry.as_str().is_some_and(|arn| is_foreign(arn, source)));
         for arn in &foreign {
             warnings.push(format!(
-                "{place}: {arn} is removed, because another region or account has no effect"
+                "{location}: {arn} is removed, because another region or account has no effect"
             ));
         }
         if !foreign.is_empty() && !replace_entries(fields, element, remaining) {
@@ -288,11 +291,12 @@ fn is_foreign(arn: &str, source: ArnScope<'_>) -> bool {
     let ["arn", _, "iot", region, account, ..] = *fields.as_slice() else {
         return false;
     };
-    let differs = |pattern: &str, own: &str| {
+
+    let differs = |pattern: &str, actual: &str| {
         !pattern.is_empty()
             && !pattern.contains(PLACEHOLDER)
             && !pattern.contains(['/', '$'])
-            && !resource::matches(pattern, own)
+            && !resource::matches(pattern, actual)
     };
     !region.contains(['/', '$'])
         && (differs(region, source.region) || fields.len() > 5 && differs(account, own_account))
@@ -314,7 +318,7 @@ fn replace_entries(fields: &mut Map<String, Value>, element: &str, remaining: Ve
 /// Returns whether the statement remains. Each round removes an entry or returns.
 fn remove_ineffective(
     statement: &mut Value,
-    place: PolicyLocation,
+    location: PolicyLocation,
     warnings: &mut Vec<String>,
 ) -> Result<bool, PolicyError> {
     if has_computed_type(statement) {
@@ -325,13 +329,14 @@ fn remove_ineffective(
     let reject = |error: PolicyError| if is_computed { Ok(true) } else { Err(error) };
 
     while let Err(error) =
-        document::statement(&read(&statement.to_string())?, place, Subject::Device)
+        document::statement(&read(&statement.to_string())?, location, Subject::Device)
     {
         let (PolicyError::Value { element, value, .. }, Some(fields)) =
             (&error, statement.as_object_mut())
         else {
             return reject(error);
         };
+
         let mut remaining = fields.get(*element).map(entries).unwrap_or_default();
         let position = remaining
             .iter()

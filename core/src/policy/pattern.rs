@@ -109,11 +109,12 @@ pub(super) fn tokens(text: &str) -> Result<Vec<Token>, TokenError> {
     let mut rest = text;
     while let Some(character) = rest.chars().next() {
         if let Some(inner) = rest.strip_prefix("${") {
-            let (name, behind) = inner.split_once('}').ok_or(TokenError::Unclosed)?;
+            let (name, after) = inner.split_once('}').ok_or(TokenError::Unclosed)?;
             tokens.push(variable(name)?);
-            rest = behind;
+            rest = after;
             continue;
         }
+
         rest = rest.get(character.len_utf8()..).unwrap_or_default();
         match character {
             // Collapse consecutive stars.
@@ -142,37 +143,40 @@ fn variable(name: &str) -> Result<Token, TokenError> {
 /// Returns the residual patterns after `prefix`. One of them matches a name exactly if the whole
 /// pattern matches `prefix` followed by that name. A variable never matches inside the prefix.
 pub(super) fn residuals_after<'t>(tokens: &'t [Token], prefix: &str) -> Vec<&'t [Token]> {
-    let mut places = BTreeSet::from([0]);
+    let mut positions = BTreeSet::from([0]);
     for character in prefix.chars() {
         let mut next = BTreeSet::new();
-        for mut place in places {
-            if tokens.get(place) == Some(&Token::Any) {
-                next.insert(place);
+        for mut position in positions {
+            if tokens.get(position) == Some(&Token::Any) {
+                next.insert(position);
                 // The star may also end here. The next token is never a star.
-                place += 1;
+                position += 1;
             }
-            let passes = match tokens.get(place) {
-                Some(Token::Character(wanted)) => *wanted == character,
+
+            let is_match = match tokens.get(position) {
+                Some(Token::Character(expected)) => *expected == character,
                 Some(Token::One) => true,
                 Some(Token::Any | Token::Variable(_)) | None => false,
             };
-            if passes {
-                next.insert(place + 1);
+            if is_match {
+                next.insert(position + 1);
             }
         }
-        places = next;
+        positions = next;
     }
-    places
+
+    positions
         .into_iter()
-        .filter_map(|place| tokens.get(place..))
+        .filter_map(|position| tokens.get(position..))
         .collect()
 }
 
 impl Pattern {
     /// `rank` returns the index of a variable in the policy.
-    pub(super) fn new(tokens: &[Token], mut rank: impl FnMut(&Arc<str>) -> u16) -> Self {
+    pub(super) fn new(tokens: &[Token], mut slot_of: impl FnMut(&Arc<str>) -> u16) -> Self {
         let mut parts = Vec::new();
         let mut literal = String::new();
+
         for token in tokens {
             let part = match token {
                 Token::Character(character) => {
@@ -183,13 +187,14 @@ impl Pattern {
                 Token::One => Part::One,
                 Token::Variable(name) if **name == *LEVEL => Part::Level,
                 Token::Variable(name) if **name == *NOT_RESERVED => Part::NotReserved,
-                Token::Variable(name) => Part::Variable(rank(name)),
+                Token::Variable(name) => Part::Variable(slot_of(name)),
             };
             if !literal.is_empty() {
                 parts.push(Part::Literal(std::mem::take(&mut literal).into_boxed_str()));
             }
             parts.push(part);
         }
+
         if !literal.is_empty() {
             parts.push(Part::Literal(literal.into_boxed_str()));
         }
@@ -218,30 +223,33 @@ impl Pattern {
         let mut parts = &*self.parts;
         let mut rest = text;
         let mut star: Option<(&[Part], &str)> = None;
+
         loop {
             let step = match parts.split_first() {
                 None if rest.is_empty() => return true,
                 None => None,
                 Some((part, [])) if part.is_any(values) => return true,
-                Some((part, behind)) if part.is_any(values) => {
-                    star = Some((behind, rest));
-                    parts = behind;
+                Some((part, tail)) if part.is_any(values) => {
+                    star = Some((tail, rest));
+                    parts = tail;
                     continue;
                 },
-                Some((part, behind)) => part.strip(rest, values).map(|rest| (behind, rest)),
+                Some((part, tail)) => part.strip(rest, values).map(|rest| (tail, rest)),
             };
             if let Some(next) = step {
                 (parts, rest) = next;
                 continue;
             }
-            let Some((behind, from)) = star else {
+
+            let Some((tail, star_text)) = star else {
                 return false;
             };
-            let Some(wider) = next_star_position(behind, from, values) else {
+            let Some(next_text) = next_star_position(tail, star_text, values) else {
                 return false;
             };
-            star = Some((behind, wider));
-            (parts, rest) = (behind, wider);
+            star = Some((tail, next_text));
+            parts = tail;
+            rest = next_text;
         }
     }
 }
@@ -249,11 +257,11 @@ impl Pattern {
 impl FromIterator<Pattern> for Patterns {
     /// Shares no prefixes, so the result suits any [`Values`].
     fn from_iter<I: IntoIterator<Item = Pattern>>(patterns: I) -> Self {
-        let mut all = Self::default();
+        let mut set = Self::default();
         for pattern in patterns {
-            all.push_unshared(pattern);
+            set.push_unshared(pattern);
         }
-        all
+        set
     }
 }
 
@@ -272,14 +280,15 @@ impl Patterns {
 
     pub(super) fn push(&mut self, pattern: Pattern) {
         let parts = pattern.parts.into_vec();
-        let shares = matches!(parts.as_slice(), [Part::Literal(_), Part::Variable(_), ..]);
+        let has_shared_head = matches!(parts.as_slice(), [Part::Literal(_), Part::Variable(_), ..]);
         let mut head = parts;
         let parts = head
-            .split_off(if shares { 2 } else { 0 })
+            .split_off(if has_shared_head { 2 } else { 0 })
             .into_boxed_slice();
         let tail = Pattern { parts };
-        match self.bundles.iter_mut().find(|bundle| *bundle.head == *head) {
-            Some(bundle) => bundle.tails.push(tail),
+
+        match self.bundles.iter_mut().find(|group| *group.head == *head) {
+            Some(group) => group.tails.push(tail),
             None => self.bundles.push(PrefixGroup {
                 head: head.into(),
                 tails: vec![tail],
@@ -298,10 +307,11 @@ impl Patterns {
                 .map(|text| Part::Literal(text.into()));
             literal.or_else(|| values.is_any_without_value().then_some(Part::Any))
         };
+
         let mut patterns = Vec::new();
-        for bundle in &self.bundles {
-            for tail in &bundle.tails {
-                let parts: Option<_> = bundle
+        for group in &self.bundles {
+            for tail in &group.tails {
+                let parts: Option<_> = group
                     .head
                     .iter()
                     .chain(&tail.parts)
@@ -316,13 +326,13 @@ impl Patterns {
     /// Matches the whole text of a shared subscription. Only patterns that start with `$share` take part, because
     /// the client chooses its group: `*/lamp/*` must not allow `$share/lamp/#`.
     pub(super) fn match_shared(&self, text: &str, values: &impl Values) -> bool {
-        self.bundles.iter().any(|bundle| {
-            let rest = bundle
+        self.bundles.iter().any(|group| {
+            let rest = group
                 .head
                 .iter()
                 .try_fold(text, |rest, part| part.strip(rest, values));
-            bundle.tails.iter().any(|tail| {
-                let mut parts = bundle.head.iter().chain(&tail.parts);
+            group.tails.iter().any(|tail| {
+                let mut parts = group.head.iter().chain(&tail.parts);
                 // A condition precedes its pattern as a variable.
                 let first = parts.find(|part| !matches!(part, Part::Variable(_)));
                 matches!(first, Some(Part::Literal(start)) if start.starts_with("$share"))
@@ -332,12 +342,12 @@ impl Patterns {
     }
 
     pub(super) fn match_any(&self, text: &str, values: &impl Values) -> bool {
-        self.bundles.iter().any(|bundle| {
-            let rest = bundle
+        self.bundles.iter().any(|group| {
+            let rest = group
                 .head
                 .iter()
                 .try_fold(text, |rest, part| part.strip(rest, values));
-            rest.is_some_and(|rest| bundle.tails.iter().any(|tail| tail.matches(rest, values)))
+            rest.is_some_and(|rest| group.tails.iter().any(|tail| tail.matches(rest, values)))
         })
     }
 }
@@ -379,17 +389,18 @@ impl Part {
 }
 
 /// Returns the next position at which the parts after a star could match.
-fn next_star_position<'t>(behind: &[Part], from: &'t str, values: &impl Values) -> Option<&'t str> {
-    let next = skip_one(from)?;
-    let certain = behind
+fn next_star_position<'t>(tail: &[Part], text: &'t str, values: &impl Values) -> Option<&'t str> {
+    let next = skip_one(text)?;
+    let fixed_len = tail
         .iter()
         .try_fold(0, |sum: usize, part| Some(sum + part.len(values)?));
-    if let Some(len) = certain {
+    if let Some(len) = fixed_len {
         // The rest has a fixed length, so only one position is possible.
         return next.get(next.len().checked_sub(len)?..);
     }
-    match behind.first() {
-        Some(Part::Literal(literal)) => next.find(&**literal).and_then(|at| next.get(at..)),
+
+    match tail.first() {
+        Some(Part::Literal(literal)) => next.find(&**literal).and_then(|offset| next.get(offset..)),
         _ => Some(next),
     }
 }

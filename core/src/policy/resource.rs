@@ -70,6 +70,7 @@ pub(super) fn read(text: &str, subject: Subject) -> Result<Resource, String> {
         None if text.contains(['/', '*']) => text,
         None => return Err(FORMAT_HINT.to_owned()),
     };
+
     let tokens = match tokens(local) {
         Ok(tokens) => tokens,
         Err(TokenError::Unclosed) => return Err("a `${` is not closed".to_owned()),
@@ -82,11 +83,12 @@ pub(super) fn read(text: &str, subject: Subject) -> Result<Resource, String> {
     for name in tokens.iter().filter_map(Token::variable) {
         Variable::check_substitution(name, subject)?;
     }
-    let begins = |kind: &str| !residuals_after(&tokens, kind).is_empty();
-    if Kind::ALL.iter().any(|kind| begins(kind.prefix())) {
+
+    let starts_with = |kind: &str| !residuals_after(&tokens, kind).is_empty();
+    if Kind::ALL.iter().any(|kind| starts_with(kind.prefix())) {
         return Ok(Resource::Local(Box::from(local)));
     }
-    if AWS_ONLY_KINDS.into_iter().any(begins) {
+    if AWS_ONLY_KINDS.into_iter().any(starts_with) {
         return Ok(Resource::Foreign);
     }
     let kinds: Vec<_> = Kind::ALL.iter().map(|kind| kind.prefix()).collect();
@@ -108,10 +110,11 @@ fn arn_resource(arn: &str) -> Result<Option<&str>, String> {
     {
         return Err(FORMAT_HINT.to_owned());
     }
-    let is_wild = |field: &str| field.contains(['*', '?']);
+
+    let has_wildcard = |field: &str| field.contains(['*', '?']);
     let [partition, service, ..] = head;
     if let Some(partition) = partition
-        && !is_wild(partition)
+        && !has_wildcard(partition)
         && partition != "aws"
         && !partition.starts_with("aws-")
     {
@@ -119,7 +122,7 @@ fn arn_resource(arn: &str) -> Result<Option<&str>, String> {
     }
     match service {
         None | Some("iot") => {},
-        Some(service) if is_wild(service) => {
+        Some(service) if has_wildcard(service) => {
             if !matches(service, "iot") {
                 return Ok(None);
             }
@@ -129,6 +132,7 @@ fn arn_resource(arn: &str) -> Result<Option<&str>, String> {
         },
         Some(_) => return Ok(None),
     }
+
     match fields.next() {
         Some(local) => Ok(Some(local)),
         None if arn.ends_with('*') => Ok(Some("*")),
@@ -170,8 +174,8 @@ pub(super) fn matches_all(pattern: &str, kind: Kind) -> bool {
 
 /// Returns whether a name starts like a shared subscription.
 fn is_shared(name: &[Token]) -> bool {
-    let begin = "$share/".chars().map(Token::Character);
-    name.len() > "$share/".len() && begin.zip(name).all(|(wanted, token)| wanted == *token)
+    let prefix = "$share/".chars().map(Token::Character);
+    name.len() > "$share/".len() && prefix.zip(name).all(|(expected, token)| expected == *token)
 }
 
 /// Explains common mistakes in a resource that no action applies to.

@@ -34,23 +34,37 @@ pub(crate) fn check_for(subject: Subject, spec: &JsonObject) -> Result<(), Inval
 
 /// Returns the JSON pointer for a policy error.
 fn pointer(spec: &JsonObject, error: &PolicyError) -> String {
-    let (place, element) = match error {
+    let (location, element) = match error {
         PolicyError::TooLong | PolicyError::TooManyPatterns | PolicyError::Json(_) => {
             return "/spec".to_owned();
         },
-        PolicyError::Missing { place, .. } => (place, None),
-        PolicyError::UnknownElement { place, element, .. } => (place, Some(element.as_str())),
-        PolicyError::Unsupported { place, element } | PolicyError::Value { place, element, .. } => {
-            (place, Some(*element))
-        },
+        PolicyError::Missing {
+            place: location, ..
+        } => (location, None),
+        PolicyError::UnknownElement {
+            place: location,
+            element,
+            ..
+        } => (location, Some(element.as_str())),
+        PolicyError::Unsupported {
+            place: location,
+            element,
+        }
+        | PolicyError::Value {
+            place: location,
+            element,
+            ..
+        } => (location, Some(*element)),
     };
-    let parent = match (place, spec.get("Statement")) {
+
+    let parent = match (location, spec.get("Statement")) {
         (PolicyLocation::Document, _) => "/spec".to_owned(),
         (PolicyLocation::Statement(number), Some(Json::Array(_))) => {
             format!("/spec/Statement/{}", number - 1)
         },
         (PolicyLocation::Statement(_), _) => "/spec/Statement".to_owned(),
     };
+
     // The error may refer to the whole document or statement.
     match element.filter(|element| !element.contains(' ')) {
         Some(element) => {

@@ -93,10 +93,13 @@ impl<'a> Variable<'a> {
             },
             Some(_) | None => (name, 0, 1),
         };
+
         let is_known = match field.split_once('.') {
             Some(("Subject" | "Issuer", rest)) => match rest.strip_prefix("AlternativeName.") {
                 Some(kind) => ALTERNATIVE_NAMES.contains(&kind),
-                None => NAME_ATTRIBUTES.iter().any(|(_, known)| *known == rest),
+                None => NAME_ATTRIBUTES
+                    .iter()
+                    .any(|(_, attribute)| *attribute == rest),
             },
             Some(_) | None => field == "SerialNumber",
         };
@@ -110,12 +113,13 @@ impl<'a> Variable<'a> {
                 || variable.is_connect_only()
                 || matches!(variable, Self::ClientId | Self::SourceIp | Self::Subject)
         };
+
         Self::parse(name).filter(is_available).ok_or_else(|| {
-            let more = match subject {
+            let device_variables = match subject {
                 Subject::Device => ", ${iot:Connection.Thing.ThingName}, ${iot:Connection.Thing.ThingTypeName}, ${iot:Connection.Thing.Attributes[NAME]}, ${iot:Certificate.Subject.CommonName} and other certificate fields",
                 Subject::App => "",
             };
-            format!("the variable ${{{name}}} never has a value here; available variables: ${{iot:ClientId}}, ${{aws:SourceIp}}, ${{umbel:Subject}}{more}")
+            format!("the variable ${{{name}}} never has a value here; available variables: ${{iot:ClientId}}, ${{aws:SourceIp}}, ${{umbel:Subject}}{device_variables}")
         })
     }
 
@@ -213,7 +217,7 @@ impl Context {
                 None => self
                     .resolved
                     .iter()
-                    .find(|(known, _)| **known == *name)?
+                    .find(|(key, _)| **key == *name)?
                     .1
                     .iter()
                     .map(String::as_str)

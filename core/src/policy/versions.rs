@@ -71,26 +71,42 @@ impl Versions {
 
     pub fn from_resource(policy: &Resource) -> Self {
         let mut document = policy.fields();
-        let kept = document.remove(VERSIONS_FIELD);
-        let kept = kept.as_ref().and_then(Json::as_object);
-        let number = |name: &str| number(kept?, name);
+        let metadata = document.remove(VERSIONS_FIELD);
+        let metadata = metadata.as_ref().and_then(Json::as_object);
+        let number = |name: &str| number(metadata?, name);
         let time = |name| number(name).map_or(policy.changed_at, Timestamp::from_millis);
-        let flag = |name: &str| kept.is_some_and(|kept| kept.get(name) == Some(&Json::Bool(true)));
+        let flag = |name: &str| {
+            metadata.is_some_and(|metadata| metadata.get(name) == Some(&Json::Bool(true)))
+        };
+
         let default = number("default").unwrap_or(1);
-        let others = kept.and_then(|kept| kept.get("others")?.as_object());
+        let others = metadata.and_then(|metadata| metadata.get("others")?.as_object());
         let others = others.into_iter().flat_map(JsonObject::iter);
-        let mut all: BTreeMap<_, _> = others
+        let mut by_number: BTreeMap<_, _> = others
             .filter_map(|(name, version)| {
                 let version = version.as_object()?;
                 let document = version.get("document")?.as_object()?.clone();
-                let made_at = Timestamp::from_millis(self::number(version, "made_at")?);
-                Some((name.parse().ok()?, Version { document, made_at }))
+                let created_at = Timestamp::from_millis(self::number(version, "made_at")?);
+                Some((
+                    name.parse().ok()?,
+                    Version {
+                        document,
+                        made_at: created_at,
+                    },
+                ))
             })
             .collect();
-        let made_at = time("made_at");
-        all.insert(default, Version { document, made_at });
+        let created_at = time("made_at");
+        by_number.insert(
+            default,
+            Version {
+                document,
+                made_at: created_at,
+            },
+        );
+
         Self {
-            all,
+            all: by_number,
             default,
             created_at: time("created_at"),
             is_attached: flag("attached"),
@@ -101,28 +117,34 @@ impl Versions {
 
     /// The spec that is stored.
     fn into_spec(mut self) -> JsonObject {
-        let Some(holds) = self.all.remove(&self.default) else {
+        let Some(active) = self.all.remove(&self.default) else {
             return JsonObject::default();
         };
+
         let others = self.all.into_iter().map(|(number, version)| {
-            let members = [
+            let fields = [
                 ("document".into(), Json::Object(version.document)),
                 ("made_at".into(), version.made_at.millis().into()),
             ];
-            let version = Json::Object(JsonObject::from_iter(members));
+            let version = Json::Object(JsonObject::from_iter(fields));
             (number.to_string().into(), version)
         });
-        let kept = [
+
+        let metadata = [
             ("attached".into(), Json::Bool(self.is_attached)),
             ("closing".into(), Json::Bool(self.is_closing)),
             ("created_at".into(), self.created_at.millis().into()),
             ("default".into(), self.default.into()),
             ("last".into(), self.last.into()),
-            ("made_at".into(), holds.made_at.millis().into()),
+            ("made_at".into(), active.made_at.millis().into()),
             ("others".into(), Json::Object(others.collect())),
         ];
-        let mut spec = holds.document;
-        spec.insert(VERSIONS_FIELD, Json::Object(JsonObject::from_iter(kept)));
+
+        let mut spec = active.document;
+        spec.insert(
+            VERSIONS_FIELD,
+            Json::Object(JsonObject::from_iter(metadata)),
+        );
         spec
     }
 
@@ -146,8 +168,8 @@ impl Versions {
     }
 }
 
-fn number(members: &JsonObject, name: &str) -> Option<u64> {
-    match members.get(name)? {
+fn number(fields: &JsonObject, name: &str) -> Option<u64> {
+    match fields.get(name)? {
         Json::Number(number) => number.as_u64(),
         Json::Null | Json::Bool(_) | Json::Text(_) | Json::Array(_) | Json::Object(_) => None,
     }
@@ -175,19 +197,20 @@ pub(crate) fn document_json(spec: &str) -> Cow<'_, str> {
 /// Returns the spec to store when a policy is updated as a resource.
 pub(crate) fn replace_default(
     current: Option<&Resource>,
-    wanted: JsonObject,
+    document: JsonObject,
     now: Timestamp,
 ) -> JsonObject {
     let Some(current) = current else {
-        return wanted;
+        return document;
     };
     let mut versions = Versions::from_resource(current);
-    let holds = versions.all.get(&versions.default);
-    if holds.is_some_and(|holds| holds.document == wanted) {
+    let active = versions.all.get(&versions.default);
+    if active.is_some_and(|active| active.document == document) {
         return current.fields();
     }
+
     versions.all.remove(&versions.default);
-    versions.default = versions.add(wanted, now);
+    versions.default = versions.add(document, now);
     versions.into_spec()
 }
 
@@ -195,11 +218,11 @@ pub(crate) fn replace_default(
 pub(crate) fn apply_operation(
     name: &Name,
     current: &Resource,
-    how: &PolicyOperation,
+    operation: &PolicyOperation,
     now: Timestamp,
 ) -> Result<JsonObject, ChangeError> {
     let mut versions = Versions::from_resource(current);
-    match how {
+    match operation {
         PolicyOperation::Add {
             document,
             is_default,
@@ -209,9 +232,14 @@ pub(crate) fn apply_operation(
             })?;
             spec::check(name, &document).map_err(ChangeError::Invalid)?;
             if versions.all.len() >= VERSIONS_MAX {
-                let (what, max) = ("versions of a policy".into(), VERSIONS_MAX);
-                return Err(ChangeError::Full { what, max });
+                let limit_name = "versions of a policy".into();
+                let max = VERSIONS_MAX;
+                return Err(ChangeError::Full {
+                    what: limit_name,
+                    max,
+                });
             }
+
             let number = versions.add(document, now);
             if *is_default {
                 versions.default = number;
@@ -224,8 +252,11 @@ pub(crate) fn apply_operation(
         PolicyOperation::Remove(number) => {
             versions.check(*number)?;
             if *number == versions.default {
-                let by = vec![(Kind::Policy, name.clone())];
-                return Err(ChangeError::InUse { by, all: 1 });
+                let dependents = vec![(Kind::Policy, name.clone())];
+                return Err(ChangeError::InUse {
+                    by: dependents,
+                    all: 1,
+                });
             }
             versions.all.remove(number);
         },
@@ -235,6 +266,7 @@ pub(crate) fn apply_operation(
         },
         PolicyOperation::Close => versions.is_closing = true,
     }
+
     // Keep the stored form if nothing changed.
     if versions == Versions::from_resource(current) {
         return Ok(current.fields());

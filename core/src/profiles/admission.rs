@@ -58,22 +58,23 @@ impl Profiles {
 impl Profile {
     /// Returns the device that a client with a shared certificate claims to be.
     pub fn claimed_device(&self, client: &str) -> Result<DeviceId, String> {
-        let named = self.client_ids().find_map(|form| form.capture(client));
-        let wrong = || format!("the client ID must be like {}", self.forms("{device}"));
-        self.naming.device(named.ok_or_else(wrong)?)
+        let captured = self.client_ids().find_map(|form| form.capture(client));
+        let mismatch = || format!("the client ID must be like {}", self.forms("{device}"));
+        self.naming.device(captured.ok_or_else(mismatch)?)
     }
 
     /// Classifies a client that presents the certificate of `device`. `is_assigned` means that the
     /// server chose its client ID.
     pub fn role(&self, device: &DeviceId, client: &ClientId, is_assigned: bool) -> Role {
-        let mut named = self
+        let mut captured = self
             .client_ids()
             .filter_map(|form| form.capture(client.as_str()));
         if client.as_str() == device.as_str()
-            || named.any(|name| self.naming.device(name).as_ref() == Ok(device))
+            || captured.any(|name| self.naming.device(name).as_ref() == Ok(device))
         {
             return Role::Device;
         }
+
         if self.has_other_clients() {
             let hashed = || {
                 format!(
@@ -88,6 +89,7 @@ impl Profile {
         } else if is_assigned {
             return Role::Device;
         }
+
         Role::Refused(self.forms(self.naming.name(device)))
     }
 
@@ -158,6 +160,7 @@ pub(crate) fn policy_of(
             grants.push((Action::Publish, topic.clone()));
             grants.push((Action::RetainPublish, topic));
         }
+
         for pattern in subscribe {
             let mut levels = levels(pattern, number);
             grants.extend(
@@ -165,10 +168,12 @@ pub(crate) fn policy_of(
                     .into_iter()
                     .map(|topic| (Action::Receive, topic)),
             );
+
             // Allow any filter under the device's own level, because each delivery is authorized by
             // its topic.
-            if let Some(own) = pattern.levels().position(|(_, named)| named.is_some()) {
-                levels.truncate(own + 1);
+            if let Some(device_level) = pattern.levels().position(|(_, capture)| capture.is_some())
+            {
+                levels.truncate(device_level + 1);
                 levels.push("#".to_owned());
             }
             grants.extend(
@@ -178,34 +183,37 @@ pub(crate) fn policy_of(
             );
         }
     }
+
     Policy::granting(grants)
 }
 
 /// Translates the levels of a pattern to policy syntax, except for `#`.
 fn levels(pattern: &TopicPattern, spelling: usize) -> Vec<String> {
-    let escaped = |text: &str| {
+    let escape = |text: &str| {
         let characters = text.chars().map(|c| match c {
             '*' | '?' | '$' => format!("${{{c}}}"),
             _ => c.to_string(),
         });
         characters.collect::<String>()
     };
-    let levels = pattern.levels().map(|(level, named)| match named {
-        Some(named) => {
-            let (before, after) = (escaped(&named.before), escaped(&named.after));
+
+    let levels = pattern.levels().map(|(level, capture)| match capture {
+        Some(capture) => {
+            let before = escape(&capture.before);
+            let after = escape(&capture.after);
             format!("{before}${{{}}}{after}", variable(spelling))
         },
         None if level == "+" => format!("${{{LEVEL}}}"),
-        None => escaped(level),
+        None => escape(level),
     });
     levels.collect()
 }
 
 /// `a/#` is `a`, and everything below it.
 fn resources(levels: &[String]) -> Vec<String> {
-    let whole = levels.join("/");
-    match whole.strip_suffix("/#") {
-        Some(above) => vec![above.to_owned(), format!("{above}/*")],
-        None => vec![whole],
+    let topic = levels.join("/");
+    match topic.strip_suffix("/#") {
+        Some(parent) => vec![parent.to_owned(), format!("{parent}/*")],
+        None => vec![topic],
     }
 }

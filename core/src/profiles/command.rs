@@ -60,17 +60,26 @@ pub struct Published {
 impl CommandRule {
     /// Returns each parameter's name, expected values and default.
     pub fn parameters(&self) -> impl Iterator<Item = (&str, String, Option<&Json>)> {
-        let all = self.parameters.iter();
-        all.map(|one| (one.name.as_str(), one.expected(), one.default.as_ref()))
+        let parameters = self.parameters.iter();
+        parameters.map(|parameter| {
+            (
+                parameter.name.as_str(),
+                parameter.expected(),
+                parameter.default.as_ref(),
+            )
+        })
     }
 
     /// Validates parameters and converts them to the device's representation.
-    pub fn check(&self, given: &JsonObject) -> Result<JsonObject, String> {
-        let given = given.iter().filter(|(_, value)| **value != Json::Null);
-        let checked = given.map(|(name, value)| {
-            let known = self.parameters.iter().find(|one| *one.name == **name);
-            let known = known.ok_or_else(|| self.unknown(name))?;
-            Ok((Arc::clone(name), known.check(value)?))
+    pub fn check(&self, arguments: &JsonObject) -> Result<JsonObject, String> {
+        let arguments = arguments.iter().filter(|(_, value)| **value != Json::Null);
+        let checked = arguments.map(|(name, value)| {
+            let declared = self
+                .parameters
+                .iter()
+                .find(|parameter| *parameter.name == **name);
+            let declared = declared.ok_or_else(|| self.unknown(name))?;
+            Ok((Arc::clone(name), declared.check(value)?))
         });
         checked.collect()
     }
@@ -79,15 +88,16 @@ impl CommandRule {
         let names: Vec<_> = self
             .parameters
             .iter()
-            .map(|one| one.name.as_str())
+            .map(|parameter| parameter.name.as_str())
             .collect();
-        let meant = match nearest(name, names.iter().copied()) {
-            Some(word) => format!("did you mean `{word}`?"),
+        let hint = match nearest(name, names.iter().copied()) {
+            Some(suggestion) => format!("did you mean `{suggestion}`?"),
             None if names.is_empty() => "it has no parameters".to_owned(),
             None => format!("expected one of {}", names.join(", ")),
         };
+
         format!(
-            "the command has no parameter `{}`; {meant}",
+            "the command has no parameter `{}`; {hint}",
             truncate_for_display(name)
         )
     }
@@ -100,14 +110,14 @@ impl CommandRule {
     /// Returns the parameters stored in the classic shadow's `desired` section. Skips invalid
     /// values, because other clients can write there.
     pub fn stored(&self, desired: &JsonObject) -> JsonObject {
-        let place = match &self.desired {
+        let section = match &self.desired {
             None => None,
             Some(Desired::Top) => Some(desired),
-            Some(Desired::Below(member)) => desired.get(member).and_then(Json::as_object),
+            Some(Desired::Below(field)) => desired.get(field).and_then(Json::as_object),
         };
-        let stored = self.parameters.iter().filter_map(|one| {
-            let value = one.check(place?.get(&one.name)?).ok()?;
-            Some((Arc::from(one.name.as_str()), value))
+        let stored = self.parameters.iter().filter_map(|parameter| {
+            let value = parameter.check(section?.get(&parameter.name)?).ok()?;
+            Some((Arc::from(parameter.name.as_str()), value))
         });
         stored.collect()
     }
@@ -115,20 +125,24 @@ impl CommandRule {
     /// Returns the stored parameters merged over the defaults.
     pub fn effective(&self, desired: &JsonObject) -> JsonObject {
         let defaults = self.parameters.iter();
-        let defaults =
-            defaults.filter_map(|one| Some((Arc::from(one.name.as_str()), one.default.clone()?)));
+        let defaults = defaults.filter_map(|parameter| {
+            Some((
+                Arc::from(parameter.name.as_str()),
+                parameter.default.clone()?,
+            ))
+        });
         apply_merge_patch(&defaults.collect(), &self.stored(desired))
     }
 
     /// Returns the merge patch that stores these parameters in `desired`, if the command stores
     /// any.
     pub(crate) fn patch(&self, checked: &JsonObject) -> Option<JsonObject> {
-        let place = self.desired.as_ref().filter(|_| !checked.is_empty())?;
-        Some(match place {
+        let target = self.desired.as_ref().filter(|_| !checked.is_empty())?;
+        Some(match target {
             Desired::Top => checked.clone(),
-            Desired::Below(member) => {
-                let below = (Arc::from(member.as_str()), Json::Object(checked.clone()));
-                std::iter::once(below).collect()
+            Desired::Below(field) => {
+                let entry = (Arc::from(field.as_str()), Json::Object(checked.clone()));
+                std::iter::once(entry).collect()
             },
         })
     }
@@ -139,11 +153,17 @@ impl CommandRule {
         checked: &JsonObject,
         desired: &JsonObject,
     ) -> Result<JsonObject, String> {
-        let all = apply_merge_patch(&self.effective(desired), checked);
+        let values = apply_merge_patch(&self.effective(desired), checked);
         let mut parameters = self.parameters.iter();
-        match parameters.find(|one| all.get(&one.name).is_none() && one.is_required(&all)) {
-            Some(one) => Err(format!("`{}` is required: {}", one.name, one.expected())),
-            None => Ok(all),
+        match parameters.find(|parameter| {
+            values.get(&parameter.name).is_none() && parameter.is_required(&values)
+        }) {
+            Some(parameter) => Err(format!(
+                "`{}` is required: {}",
+                parameter.name,
+                parameter.expected()
+            )),
+            None => Ok(values),
         }
     }
 }
@@ -153,7 +173,8 @@ impl Profile {
     pub fn find_command(&self, name: &str) -> Result<&CommandRule, String> {
         self.command(name).ok_or_else(|| {
             let names: Vec<_> = self.commands().map(|(name, _)| name.as_str()).collect();
-            let (profile, names) = (&self.name, names.join(", "));
+            let profile = &self.name;
+            let names = names.join(", ");
             format!(
                 "the profile `{profile}` has no command `{}`; expected one of {names}",
                 truncate_for_display(name)
@@ -165,7 +186,7 @@ impl Profile {
     pub fn render(
         &self,
         rule: &CommandRule,
-        (device, said): (&DeviceId, &Attributes),
+        (device, attributes): (&DeviceId, &Attributes),
         parameters: &JsonObject,
         request_id: &str,
         now: Timestamp,
@@ -173,6 +194,7 @@ impl Profile {
         let name = self.naming.unescaped(device).ok_or_else(|| {
             format!("no device name maps to the ID `{device}`: check its `:XX` escapes")
         })?;
+
         let mut names = parameters.clone();
         let text = |text: &str| Json::Text(text.into());
         names.insert("parameters", Json::Object(parameters.clone()));
@@ -185,15 +207,17 @@ impl Profile {
             names: &names,
             payload: &Json::Null,
         };
-        let mut in_topic = names.clone();
+
+        let mut topic_names = names.clone();
         if !self.naming.escapes {
-            in_topic.insert("device", text(self.topic_name(device, said)));
+            topic_names.insert("device", text(self.topic_name(device, attributes)));
         }
         let topic = rule.topic.topic(Scope {
-            names: &in_topic,
+            names: &topic_names,
             ..scope
         })?;
         check_name(&topic, &Limits::default()).map_err(|error| error.to_string())?;
+
         let payload = rule.body.text(scope);
         if payload.len() > Command::BYTES_MAX {
             return Err(format!(
@@ -218,10 +242,10 @@ impl Body {
                 let mut body = body
                     .value(scope)
                     .unwrap_or_else(|| Json::Object(JsonObject::default()));
-                if let Json::Object(own) = &mut body {
-                    *own = apply_merge_patch(
+                if let Json::Object(fields) = &mut body {
+                    *fields = apply_merge_patch(
                         &Template::render_object(envelope.as_deref(), scope),
-                        own,
+                        fields,
                     );
                 }
                 body.to_text()

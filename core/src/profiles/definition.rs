@@ -56,6 +56,7 @@ impl Profile {
         record: &DeviceRecord,
     ) -> Result<(), String> {
         let name = self.naming.unescaped(device).unwrap_or_default();
+
         let spans_levels = |rule: &MessageRule| {
             rule.device.is_some() || rule.topics.iter().any(|topic| topic.multi_level.is_some())
         };
@@ -70,8 +71,8 @@ impl Profile {
     }
 
     /// Converts a name from a topic, payload or client ID to a device ID.
-    pub fn device_id(&self, spelled: &str) -> Result<DeviceId, String> {
-        self.naming.device(spelled)
+    pub fn device_id(&self, spelling: &str) -> Result<DeviceId, String> {
+        self.naming.device(spelling)
     }
 
     pub fn command(&self, name: &str) -> Option<&CommandRule> {
@@ -98,8 +99,11 @@ impl Profile {
     }
 
     /// Returns whether a device has another profile or type.
-    pub fn is_foreign(&self, said: &Attributes) -> bool {
-        match (said.free.get(PROFILE_ATTRIBUTE), &said.device_type) {
+    pub fn is_foreign(&self, attributes: &Attributes) -> bool {
+        match (
+            attributes.free.get(PROFILE_ATTRIBUTE),
+            &attributes.device_type,
+        ) {
             (Some(profile), _) => profile != self.name.as_str(),
             (None, Some(device_type)) => *device_type != self.device_type,
             (None, None) => false,
@@ -109,20 +113,21 @@ impl Profile {
     /// Returns whether the shared certificate may act as this device. The device must belong to
     /// this profile, or be untyped and never seen.
     pub fn may_claim(&self, record: &DeviceRecord) -> bool {
-        let said = &record.attributes;
-        let is_described = said.device_type.is_some() || said.free.contains_key(PROFILE_ATTRIBUTE);
-        !self.is_foreign(said) && (is_described || record.presence == Presence::Never)
+        let attributes = &record.attributes;
+        let is_described =
+            attributes.device_type.is_some() || attributes.free.contains_key(PROFILE_ATTRIBUTE);
+        !self.is_foreign(attributes) && (is_described || record.presence == Presence::Never)
     }
 
     /// Returns the merge patch that assigns a device to this profile, or `None` if it is already
     /// assigned to one.
-    pub fn assignment_patch(&self, said: &Attributes) -> Option<Bytes> {
-        if said.free.contains_key(PROFILE_ATTRIBUTE)
-            && (said.device_type.is_some() || self.is_foreign(said))
+    pub fn assignment_patch(&self, attributes: &Attributes) -> Option<Bytes> {
+        if attributes.free.contains_key(PROFILE_ATTRIBUTE)
+            && (attributes.device_type.is_some() || self.is_foreign(attributes))
         {
             return None;
         }
-        let device_type = said.device_type.as_ref().unwrap_or(&self.device_type);
+        let device_type = attributes.device_type.as_ref().unwrap_or(&self.device_type);
         let patch = json!({ "type": device_type, "attributes": { PROFILE_ATTRIBUTE: self.name } });
         Some(patch.to_string().into())
     }
@@ -148,16 +153,17 @@ impl Profiles {
     }
 
     /// Returns the heartbeat timeout from a device's profile, if it sets one.
-    pub fn heartbeat_timeout(&self, said: &Attributes) -> Option<Duration> {
-        Some(self.for_device(said)?.heartbeat? * MISSED_HEARTBEATS)
+    pub fn heartbeat_timeout(&self, attributes: &Attributes) -> Option<Duration> {
+        Some(self.for_device(attributes)?.heartbeat? * MISSED_HEARTBEATS)
     }
 
     /// Returns the profile named by a device's attribute, or else the profile for its type.
-    pub fn for_device(&self, said: &Attributes) -> Option<&Arc<Profile>> {
-        if let Some(name) = said.free.get(PROFILE_ATTRIBUTE) {
+    pub fn for_device(&self, attributes: &Attributes) -> Option<&Arc<Profile>> {
+        if let Some(name) = attributes.free.get(PROFILE_ATTRIBUTE) {
             return self.get(name);
         }
-        let device_type = said.device_type.as_ref()?;
-        self.iter().find(|one| one.device_type == *device_type)
+        let device_type = attributes.device_type.as_ref()?;
+        self.iter()
+            .find(|profile| profile.device_type == *device_type)
     }
 }

@@ -67,6 +67,7 @@ impl DownlinkTopics {
             let (level, name) = capture(pattern, topic)?;
             Some((level, DeviceId::parse(name).ok()?))
         });
+
         by_policies.chain(
             self.of_profiles
                 .iter()
@@ -84,13 +85,15 @@ impl DownlinkTopics {
 fn capture<'a>(pattern: &'a TopicPattern, topic: &'a str) -> Option<(usize, &'a str)> {
     let (_, name) = pattern.captures(topic)?.pop()?;
     Some((
-        pattern.levels().position(|(_, named)| named.is_some())?,
+        pattern
+            .levels()
+            .position(|(_, affixes)| affixes.is_some())?,
         name,
     ))
 }
 
 fn profile_patterns(catalog: &Catalog) -> Vec<(TopicPattern, Arc<Profile>)> {
-    let mut all = Vec::new();
+    let mut entries = Vec::new();
     for profile in catalog.profiles().iter() {
         let subscribed = profile.subscribe.iter().map(|pattern| pattern.text.clone());
         let commands = profile.commands.values().map(|command| {
@@ -101,13 +104,15 @@ fn profile_patterns(catalog: &Catalog) -> Vec<(TopicPattern, Arc<Profile>)> {
             });
             levels.collect::<Vec<_>>().join("/")
         });
-        let own = patterns(subscribed.chain(commands).collect());
-        all.extend(
-            own.into_iter()
+
+        let own_patterns = patterns(subscribed.chain(commands).collect());
+        entries.extend(
+            own_patterns
+                .into_iter()
                 .map(|pattern| (pattern, Arc::clone(profile))),
         );
     }
-    all
+    entries
 }
 
 /// Converts topics with `{device}`. Any level with `*`, `?` or a policy variable becomes a wildcard.
@@ -124,6 +129,7 @@ fn patterns(topics: BTreeSet<String>) -> Vec<TopicPattern> {
         let tail = topic.ends_with('*').then_some("#");
         TopicPattern::parse(&levels.chain(tail).collect::<Vec<_>>().join("/")).ok()
     };
+
     topics
         .into_iter()
         .filter(is_custom)

@@ -150,33 +150,35 @@ impl Profiles {
 impl Profile {
     /// Decodes a message with the first matching rule, if any.
     pub fn interpret(&self, message: &Message, author: Author<'_>) -> Option<Interpretation> {
-        let mut read = None;
+        let mut parsed = None;
         for rule in &self.messages {
             let mut topics = rule.topics.iter();
-            let Some(parts) = topics.find_map(|pattern| pattern.captures(&message.topic)) else {
+            let Some(captures) = topics.find_map(|pattern| pattern.captures(&message.topic)) else {
                 continue;
             };
-            let (payload, flaw) = read.get_or_insert_with(|| payload_of(&message.payload));
+
+            let (payload, parse_error) = parsed.get_or_insert_with(|| payload_of(&message.payload));
             let mut mapping = Mapping {
                 profile: self,
                 rule,
                 message,
                 payload,
-                names: self.names(&parts),
+                names: self.names(&captures),
                 meant: Interpretation::default(),
             };
+
             if rule
                 .when
                 .as_ref()
-                .is_none_or(|when| when.holds(mapping.scope()))
+                .is_none_or(|condition| condition.holds(mapping.scope()))
             {
                 if rule.is_ignored {
                     return None;
                 }
-                let flaw = flaw
+                let parse_error = parse_error
                     .as_deref()
                     .filter(|_| rule.payload == PayloadKind::Json);
-                mapping.run(author, flaw);
+                mapping.run(author, parse_error);
                 return Some(mapping.meant);
             }
         }
@@ -184,13 +186,13 @@ impl Profile {
     }
 
     /// Returns the topic captures with aliases resolved.
-    fn names(&self, parts: &[(&str, &str)]) -> JsonObject {
-        let named = parts.iter().map(|(name, part)| {
+    fn names(&self, captures: &[(&str, &str)]) -> JsonObject {
+        let entries = captures.iter().map(|(name, value)| {
             let aliases = self.aliases.get(name).and_then(Json::as_object);
-            let usual = aliases.and_then(|aliases| aliases.get(part)).cloned();
-            (Arc::from(*name), usual.unwrap_or_else(|| text(part)))
+            let canonical = aliases.and_then(|aliases| aliases.get(value)).cloned();
+            (Arc::from(*name), canonical.unwrap_or_else(|| text(value)))
         });
-        named.collect()
+        entries.collect()
     }
 }
 
@@ -200,39 +202,41 @@ fn text(text: &str) -> Json {
 
 /// Parses a payload for templates. Also returns an error if it is not a JSON object or array.
 fn payload_of(bytes: &[u8]) -> (Json, Option<String>) {
-    let said = match streams::payload_text(bytes) {
-        Ok(said) => said,
+    let content = match streams::payload_text(bytes) {
+        Ok(content) => content,
         Err(error) => return (Json::Null, Some(error.to_string())),
     };
+
     let limits = JsonLimits {
         wide_numbers: true,
         repeated_keys: true,
         ..JsonLimits::default()
     };
-    let said = streams::trim_payload(&said);
-    let read = json::read(said.as_bytes(), &limits).or_else(|error| {
-        let repaired = streams::repair_json(said).ok_or(error)?;
+    let content = streams::trim_payload(&content);
+    let parsed = json::read(content.as_bytes(), &limits).or_else(|error| {
+        let repaired = streams::repair_json(content).ok_or(error)?;
         json::read(repaired.as_bytes(), &limits)
     });
-    match read {
+
+    match parsed {
         Ok(document @ (Json::Object(_) | Json::Array(_))) => (document, None),
         Ok(value) => (value, Some("the payload is not a JSON object".to_owned())),
         Err(error) => (
-            text(said),
+            text(content),
             Some(format!("the payload is not JSON: {error}")),
         ),
     }
 }
 
-fn is_among(words: &[String], said: &str) -> bool {
+fn is_among(words: &[String], value: &str) -> bool {
     words
         .iter()
-        .any(|word| word.eq_ignore_ascii_case(said.trim()))
+        .any(|word| word.eq_ignore_ascii_case(value.trim()))
 }
 
 /// Many devices report success as an error of 0 or `false`.
-fn is_failure(said: &str) -> bool {
-    said != "false" && !said.parse::<f64>().is_ok_and(|code| code == 0.0)
+fn is_failure(value: &str) -> bool {
+    value != "false" && !value.parse::<f64>().is_ok_and(|code| code == 0.0)
 }
 
 impl Condition {
@@ -240,16 +244,16 @@ impl Condition {
         if self.words.is_empty() {
             return self.value.value(scope).is_some();
         }
-        let said = self.value.text(scope);
-        said.is_some_and(|said| is_among(&self.words, &said))
+        let value = self.value.text(scope);
+        value.is_some_and(|value| is_among(&self.words, &value))
     }
 }
 
 impl PresenceRule {
     fn evaluate(&self, scope: Scope<'_>) -> Option<bool> {
         match self.value.as_ref().and_then(|value| value.text(scope)) {
-            Some(said) if is_among(&self.online, &said) => Some(true),
-            Some(said) if is_among(&self.offline, &said) => Some(false),
+            Some(text) if is_among(&self.online, &text) => Some(true),
+            Some(text) if is_among(&self.offline, &text) => Some(false),
             Some(_) | None => self.otherwise,
         }
     }
@@ -277,15 +281,20 @@ impl Mapping<'_> {
         template?.text(self.scope())
     }
 
-    fn run(&mut self, author: Author<'_>, flaw: Option<&str>) {
+    fn run(&mut self, author: Author<'_>, parse_error: Option<&str>) {
         let device = match self.device(author) {
             Ok(device) => device,
-            Err(why) => return self.meant.record_error(|| flaw.map_or(why, str::to_owned)),
+            Err(reason) => {
+                return self
+                    .meant
+                    .record_error(|| parse_error.map_or(reason, str::to_owned));
+            },
         };
         self.meant.decoded.device = Some(device.clone());
-        if let Some(flaw) = flaw {
-            return self.meant.record_error(|| flaw.to_owned());
+        if let Some(parse_error) = parse_error {
+            return self.meant.record_error(|| parse_error.to_owned());
         }
+
         // A will's payload dates from the connect, so use the arrival time.
         let at = match author {
             Author::Unverified => self.message.received_at,
@@ -297,23 +306,25 @@ impl Mapping<'_> {
         self.names.insert("device", text(&name));
         self.names.insert("time", text(&at.rfc3339()));
         self.names.insert("seconds", at.seconds().into());
+
         let rule = self.rule;
         self.meant.presence = rule
             .presence
             .as_ref()
-            .and_then(|one| one.evaluate(self.scope()));
+            .and_then(|presence| presence.evaluate(self.scope()));
         self.meant.shadow = Template::render_object(rule.shadow.as_ref(), self.scope());
         self.meant.registration = Template::render_object(rule.registration.as_ref(), self.scope());
         self.meant.answer = self.command_response();
         if self.meant.presence != Some(false) && !matches!(author, Author::Unverified) {
             self.meant.restore.clone_from(&rule.restore);
         }
+
         if let Some(event) = &rule.event {
             match self.event(event, at) {
                 Ok(event) => self.meant.event = Some(event),
-                Err(why) => self
+                Err(reason) => self
                     .meant
-                    .record_error(|| format!("the event is ignored: {why}")),
+                    .record_error(|| format!("the event is ignored: {reason}")),
             }
         }
         if let Some(decoder) = &rule.metrics {
@@ -325,24 +336,25 @@ impl Mapping<'_> {
     /// name any device.
     fn device(&self, author: Author<'_>) -> Result<DeviceId, String> {
         let publisher = self.message.publisher.as_ref();
-        if let Some(spelled) = self.names.get("device").and_then(Json::as_str) {
-            let device = self.profile.naming.device(spelled)?;
-            streams::authorize_topic_device(&device, spelled, &self.message.topic, author)
+        if let Some(spelling) = self.names.get("device").and_then(Json::as_str) {
+            let device = self.profile.naming.device(spelling)?;
+            streams::authorize_topic_device(&device, spelling, &self.message.topic, author)
                 .map_err(|error| error.to_string())?;
             return Ok(device);
         }
+
         let device = match &self.rule.device {
             None => streams::resolve_sender(None, publisher, author),
-            Some(named) => {
-                let spelled = named.text(self.scope());
-                let device = spelled
+            Some(template) => {
+                let spelling = template.text(self.scope());
+                let device = spelling
                     .map(|name| self.profile.naming.device(&name))
                     .transpose()?;
                 streams::resolve_payload_device(
                     device.as_ref().map(DeviceId::as_str),
                     publisher,
                     author,
-                    |fields| named.reads_only(fields, self.scope()),
+                    |fields| template.reads_only(fields, self.scope()),
                 )
             },
         };
@@ -351,18 +363,19 @@ impl Mapping<'_> {
 
     fn time(&mut self) -> Timestamp {
         let arrival = self.message.received_at;
-        let Some(said) = self.text(self.rule.time.as_ref()) else {
+        let Some(text) = self.text(self.rule.time.as_ref()) else {
             return arrival;
         };
-        let at = parse_time(said.trim(), &self.rule.zone, arrival).unwrap_or_else(|| {
+        let at = parse_time(text.trim(), &self.rule.zone, arrival).unwrap_or_else(|| {
             self.meant.record_error(|| {
                 format!(
                     "`{}` is not a time in seconds, milliseconds or ISO 8601: the time of arrival is used",
-                    truncate_for_display(&said)
+                    truncate_for_display(&text)
                 )
             });
             arrival
         });
+
         if at < EARLIEST || at.since(arrival) > AHEAD_MAX {
             arrival
         } else {
@@ -371,39 +384,49 @@ impl Mapping<'_> {
     }
 
     fn command_response(&self) -> Option<CommandResponse> {
-        let cut = |text: &str| text.chars().take(RESPONSE_CHARS_MAX).collect::<String>();
+        let truncate = |text: &str| text.chars().take(RESPONSE_CHARS_MAX).collect::<String>();
         let failure = self.text(self.rule.failure.as_ref());
         let keys = self
             .rule
             .answers
             .iter()
             .filter_map(|key| key.text(self.scope()));
-        let keys: Vec<_> = keys.map(|key| cut(&key)).collect();
+        let keys: Vec<_> = keys.map(|key| truncate(&key)).collect();
+
         (!keys.is_empty()).then(|| CommandResponse {
             keys,
-            failure: failure.filter(|said| is_failure(said)).as_deref().map(cut),
-            payload: cut(&String::from_utf8_lossy(&self.message.payload)),
+            failure: failure
+                .filter(|text| is_failure(text))
+                .as_deref()
+                .map(truncate),
+            payload: truncate(&String::from_utf8_lossy(&self.message.payload)),
         })
     }
 
     fn event(&self, rule: &EventRule, at: Timestamp) -> Result<EventPart, String> {
-        let first = |all: &[TextTemplate]| all.iter().find_map(|one| one.text(self.scope()));
+        let first_value = |templates: &[TextTemplate]| {
+            templates
+                .iter()
+                .find_map(|template| template.text(self.scope()))
+        };
         if self.rule.payload == PayloadKind::Json && self.payload.as_object().is_none() {
             return Err("the payload is not a JSON object".to_owned());
         }
+
         let id = if rule.id.is_empty() {
             self.generated_id(rule)
         } else {
-            first(&rule.id).ok_or("the message has no event ID")?
+            first_value(&rule.id).ok_or("the message has no event ID")?
         };
         let confidence = self.text(rule.confidence.as_ref());
-        let confidence = confidence.and_then(|said| said.trim().parse::<f64>().ok());
+        let confidence = confidence.and_then(|text| text.trim().parse::<f64>().ok());
         let data = Value::from(Json::Object(Template::render_object(
             rule.data.as_ref(),
             self.scope(),
         )));
+
         let part = EventPart {
-            kind: first(&rule.kind),
+            kind: first_value(&rule.kind),
             at: (!rule.is_stop).then_some(at),
             ended_at: rule.is_stop.then_some(at),
             confidence: confidence.and_then(Confidence::new),
@@ -435,14 +458,18 @@ impl Mapping<'_> {
     }
 
     fn decode_metrics(&mut self, decoder: &Decoder, device: &DeviceId, at: Timestamp) {
-        let (payload, now) = (&self.message.payload, self.message.received_at);
+        let payload = &self.message.payload;
+        let now = self.message.received_at;
         // With a badly skewed clock, a value would remain the latest forever, or never become the
         // latest.
         let at = streams::plausible(at, now).unwrap_or(now);
         let prefix = self.text(self.rule.metric_prefix.as_ref());
         let metric = self.names.get("metric").and_then(Json::as_str);
-        let (mut reports, mut flaw) = (Vec::new(), None);
-        let mut take = |sample: Sample<'_>| match prefixed(sample.readings, prefix.as_deref()) {
+
+        let mut reports = Vec::new();
+        let mut prefix_error = None;
+        let mut on_sample = |sample: Sample<'_>| match prefixed(sample.readings, prefix.as_deref())
+        {
             Ok(readings) if readings.is_empty() => {},
             Ok(readings) => reports.push(Report {
                 device: device.clone(),
@@ -452,11 +479,12 @@ impl Mapping<'_> {
                 readings,
                 event: None,
             }),
-            Err(why) => flaw = Some(why),
+            Err(error) => prefix_error = Some(error),
         };
-        let error = decoder.decode(payload, metric, now, &mut take);
-        let so_far = &mut self.meant.decoded;
-        so_far.error = so_far.error.take().or(error).or(flaw);
-        so_far.reports = reports;
+        let error = decoder.decode(payload, metric, now, &mut on_sample);
+
+        let decoded = &mut self.meant.decoded;
+        decoded.error = decoded.error.take().or(error).or(prefix_error);
+        decoded.reports = reports;
     }
 }

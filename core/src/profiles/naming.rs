@@ -31,8 +31,8 @@ pub(crate) struct Naming {
 
 impl Naming {
     /// Converts a name from a topic, payload or client ID to a device ID.
-    pub(crate) fn device(&self, spelled: &str) -> Result<DeviceId, String> {
-        let mut name = spelled.to_owned();
+    pub(crate) fn device(&self, spelling: &str) -> Result<DeviceId, String> {
+        let mut name = spelling.to_owned();
         name.retain(|c| Some(c) != self.separator);
         match self.case {
             Case::Keep => {},
@@ -42,20 +42,21 @@ impl Naming {
         if self.escapes {
             name = escape(&name);
         }
-        let wrong = |what: &str| {
+
+        let invalid = |requirement: &str| {
             format!(
-                "`{}` is not a valid device ID, which must have {what}",
-                truncate_for_display(spelled)
+                "`{}` is not a valid device ID, which must have {requirement}",
+                truncate_for_display(spelling)
             )
         };
         if let Some(digits) = self.hex_digits
             && (name.len() != digits || !name.bytes().all(|byte| byte.is_ascii_hexdigit()))
         {
-            return Err(wrong(&format!("{digits} hexadecimal digits here")));
+            return Err(invalid(&format!("{digits} hexadecimal digits here")));
         }
         let device = DeviceId::parse(&format!("{}{name}", self.prefix)).ok();
         let device = device.filter(|_| !name.is_empty());
-        device.ok_or_else(|| wrong("1 to 128 characters of a-z A-Z 0-9 : _ -"))
+        device.ok_or_else(|| invalid("1 to 128 characters of a-z A-Z 0-9 : _ -"))
     }
 
     /// Returns the name of a device in topics.
@@ -91,17 +92,20 @@ impl Naming {
 
     /// Returns the accepted spellings of a name. Their number is the same for every device.
     pub(crate) fn spellings(&self, name: &str) -> Vec<String> {
-        let mut all = vec![name.to_owned()];
+        let mut spellings = vec![name.to_owned()];
         match self.case {
             Case::Keep => {},
-            Case::Upper => all.push(name.to_ascii_lowercase()),
-            Case::Lower => all.push(name.to_ascii_uppercase()),
+            Case::Upper => spellings.push(name.to_ascii_lowercase()),
+            Case::Lower => spellings.push(name.to_ascii_uppercase()),
         }
         if let Some(separator) = self.separator {
-            let paired: Vec<_> = all.iter().map(|name| in_pairs(name, separator)).collect();
-            all.extend(paired);
+            let paired: Vec<_> = spellings
+                .iter()
+                .map(|name| in_pairs(name, separator))
+                .collect();
+            spellings.extend(paired);
         }
-        all
+        spellings
     }
 }
 
@@ -121,8 +125,8 @@ fn escape(name: &str) -> String {
 
 fn in_pairs(name: &str, separator: char) -> String {
     let mut paired = String::new();
-    for (at, digit) in name.chars().enumerate() {
-        paired.extend((at > 0 && at % 2 == 0).then_some(separator));
+    for (index, digit) in name.chars().enumerate() {
+        paired.extend((index > 0 && index % 2 == 0).then_some(separator));
         paired.push(digit);
     }
     paired

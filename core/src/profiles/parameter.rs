@@ -33,21 +33,25 @@ pub(crate) struct Parameter {
 
 impl Parameter {
     /// Validates and converts a value.
-    pub(crate) fn check(&self, given: &Json) -> Result<Json, String> {
-        self.read(given).ok_or_else(|| {
-            let (name, given) = (&self.name, truncate_for_display(&given.to_text()));
-            format!("`{name}` must be {}, not {given}", self.expected())
+    pub(crate) fn check(&self, argument: &Json) -> Result<Json, String> {
+        self.read(argument).ok_or_else(|| {
+            let name = &self.name;
+            let argument = truncate_for_display(&argument.to_text());
+            format!("`{name}` must be {}, not {argument}", self.expected())
         })
     }
 
-    fn read(&self, given: &Json) -> Option<Json> {
-        let said = scalar(given);
-        let is_said = |word: &str| {
-            said.as_ref()
-                .is_some_and(|said| said.trim().eq_ignore_ascii_case(word))
+    fn read(&self, argument: &Json) -> Option<Json> {
+        let text = scalar(argument);
+        let matches_text = |word: &str| {
+            text.as_ref()
+                .is_some_and(|text| text.trim().eq_ignore_ascii_case(word))
         };
-        let alias = self.aliases.iter().find(|(word, _)| is_said(word));
-        let value = self.of_type.read(alias.map_or(given, |(_, value)| value))?;
+        let alias = self.aliases.iter().find(|(word, _)| matches_text(word));
+        let value = self
+            .of_type
+            .read(alias.map_or(argument, |(_, value)| value))?;
+
         if let Json::Number(number) = &value {
             let number = number.as_f64();
             if self.min.is_some_and(|min| number < min) || self.max.is_some_and(|max| number > max)
@@ -55,12 +59,13 @@ impl Parameter {
                 return None;
             }
         }
+
         if self.values.is_empty() || self.values.contains(&value) {
             return Some(value);
         }
         let mut words = self.values.iter();
         words
-            .find(|known| scalar(known).is_some_and(|word| is_said(&word)))
+            .find(|allowed| scalar(allowed).is_some_and(|word| matches_text(&word)))
             .cloned()
     }
 
@@ -70,7 +75,8 @@ impl Parameter {
             let words = self.values.iter().filter_map(scalar);
             return format!("one of {}", words.collect::<Vec<_>>().join(", "));
         }
-        let what = match self.of_type {
+
+        let type_name = match self.of_type {
             ValueType::Text => "a string",
             ValueType::Integer => "a whole number",
             ValueType::Number => "a number",
@@ -79,43 +85,45 @@ impl Parameter {
             ValueType::Object => "an object",
         };
         match (self.min, self.max) {
-            (Some(min), Some(max)) => format!("{what} from {min} to {max}"),
-            (Some(min), None) => format!("{what} of at least {min}"),
-            (None, Some(max)) => format!("{what} up to {max}"),
-            (None, None) => what.to_owned(),
+            (Some(min), Some(max)) => format!("{type_name} from {min} to {max}"),
+            (Some(min), None) => format!("{type_name} of at least {min}"),
+            (None, Some(max)) => format!("{type_name} up to {max}"),
+            (None, None) => type_name.to_owned(),
         }
     }
 
     /// Returns whether the parameter is required, given the other values.
     pub(super) fn is_required(&self, others: &JsonObject) -> bool {
-        let holds = |when: &JsonObject| {
-            when.iter()
+        let is_met = |condition: &JsonObject| {
+            condition
+                .iter()
                 .all(|(name, value)| others.get(name) == Some(value))
         };
-        self.needed_if.as_ref().is_some_and(holds)
+        self.needed_if.as_ref().is_some_and(is_met)
     }
 }
 
 impl ValueType {
     /// Also parses strings, because command lines and forms supply nothing else.
-    fn read(self, given: &Json) -> Option<Json> {
-        let said = scalar(given);
-        let structured = || match &said {
+    fn read(self, argument: &Json) -> Option<Json> {
+        let input = scalar(argument);
+        let structured = || match &input {
             Some(text) => json::read(text.as_bytes(), &JsonLimits::default()).ok(),
-            None => Some(given.clone()),
+            None => Some(argument.clone()),
         };
+
         match self {
             Self::Text => {
-                let text = said.filter(|text| text.len() <= TEXT_BYTES_MAX)?;
+                let text = input.filter(|text| text.len() <= TEXT_BYTES_MAX)?;
                 Some(Json::Text(text.into()))
             },
-            Self::Number => number(&said?),
+            Self::Number => number(&input?),
             Self::Integer => {
-                let said = said?;
-                let whole: i64 = said.trim().trim_end_matches(".0").parse().ok()?;
-                number(&whole.to_string())
+                let input = input?;
+                let integer: i64 = input.trim().trim_end_matches(".0").parse().ok()?;
+                number(&integer.to_string())
             },
-            Self::Boolean => match said?.trim().to_ascii_lowercase().as_str() {
+            Self::Boolean => match input?.trim().to_ascii_lowercase().as_str() {
                 "true" | "on" | "yes" | "1" => Some(Json::Bool(true)),
                 "false" | "off" | "no" | "0" => Some(Json::Bool(false)),
                 _ => None,

@@ -22,17 +22,18 @@ impl Affixes {
         if !text.contains(['{', '}']) {
             return Ok(None);
         }
+
         let parts = text.split_once('{');
-        let parts = parts.and_then(|(before, rest)| Some((before, rest.split_once('}')?)));
+        let parts = parts.and_then(|(prefix, rest)| Some((prefix, rest.split_once('}')?)));
         let is_plain = |text: &str| !text.contains(['{', '}', '+', '#']);
         match parts {
-            Some((before, (name, after)))
-                if is_name(name) && is_plain(before) && is_plain(after) =>
+            Some((prefix, (name, suffix)))
+                if is_name(name) && is_plain(prefix) && is_plain(suffix) =>
             {
                 Ok(Some(Self {
-                    before: before.to_owned(),
+                    before: prefix.to_owned(),
                     name: name.to_owned(),
-                    after: after.to_owned(),
+                    after: suffix.to_owned(),
                 }))
             },
             Some(_) | None => Err(format!(
@@ -50,8 +51,8 @@ impl Affixes {
 }
 
 fn is_name(text: &str) -> bool {
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
-    !text.is_empty() && text.bytes().all(fits)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+    !text.is_empty() && text.bytes().all(is_allowed)
 }
 
 /// A topic filter of a profile.
@@ -81,8 +82,9 @@ impl TopicPattern {
             return Err(format!("cannot have both `{MULTI_LEVEL_DEVICE}` and `#`"));
         }
 
-        let (mut named, mut levels) = (Vec::<(usize, Affixes)>::new(), Vec::new());
-        for (at, level) in text.split('/').enumerate() {
+        let mut captures = Vec::<(usize, Affixes)>::new();
+        let mut levels = Vec::new();
+        for (index, level) in text.split('/').enumerate() {
             let level = if level == MULTI_LEVEL_DEVICE {
                 "{device}"
             } else {
@@ -92,12 +94,16 @@ impl TopicPattern {
                 levels.push(level);
                 continue;
             };
-            if named.iter().any(|(_, known)| known.name == affixes.name) {
+            if captures
+                .iter()
+                .any(|(_, existing)| existing.name == affixes.name)
+            {
                 return Err(format!("`{{{}}}` appears twice", affixes.name));
             }
-            named.push((at, affixes));
+            captures.push((index, affixes));
             levels.push("+");
         }
+
         let filter = levels.join("/");
         Filter::parse(&filter, &Limits::default()).map_err(|error| error.to_string())?;
         // `a/#` matches `a`.
@@ -106,7 +112,7 @@ impl TopicPattern {
             text: text.to_owned(),
             prefix: literal.trim_end_matches('/').to_owned(),
             filter,
-            named,
+            named: captures,
             multi_level,
         })
     }
@@ -117,19 +123,22 @@ impl TopicPattern {
 
     /// Returns the levels with their captures.
     pub(super) fn levels(&self) -> impl Iterator<Item = (&str, Option<&Affixes>)> {
-        self.text.split('/').enumerate().map(|(at, level)| {
-            let named = self.named.iter().find(|(place, _)| *place == at);
-            (level, named.map(|(_, affixes)| affixes))
+        self.text.split('/').enumerate().map(|(index, level)| {
+            let capture = self
+                .named
+                .iter()
+                .find(|(capture_index, _)| *capture_index == index);
+            (level, capture.map(|(_, affixes)| affixes))
         })
     }
 
     /// Extracts the first capture from a filter with the same prefix.
     pub(super) fn first_capture<'a>(&self, filter: &'a str) -> Option<&'a str> {
-        let (at, affixes) = self
+        let (index, affixes) = self
             .named
             .first()
             .filter(|_| filter.starts_with(&self.prefix))?;
-        affixes.capture(filter.split('/').nth(*at)?)
+        affixes.capture(filter.split('/').nth(*index)?)
     }
 
     /// Returns the names and values of the captures if the topic matches.
@@ -137,13 +146,14 @@ impl TopicPattern {
         if !topic.starts_with(&self.prefix) {
             return None;
         }
+
         let is_match = match self.multi_level {
             None => matches(&self.filter, topic),
             Some(_) => {
                 !topic.starts_with('$')
-                    && self.filter.split('/').enumerate().all(|(at, wanted)| {
-                        self.level(topic, at)
-                            .is_some_and(|level| wanted == "+" || wanted == level)
+                    && self.filter.split('/').enumerate().all(|(index, expected)| {
+                        self.level(topic, index)
+                            .is_some_and(|level| expected == "+" || expected == level)
                     })
             },
         };
@@ -151,20 +161,20 @@ impl TopicPattern {
             return None;
         }
 
-        let named = self.named.iter().map(|(at, affixes)| {
-            let part = affixes.capture(self.level(topic, *at)?)?;
+        let captures = self.named.iter().map(|(index, affixes)| {
+            let part = affixes.capture(self.level(topic, *index)?)?;
             Some((affixes.name.as_str(), part))
         });
-        named.collect()
+        captures.collect()
     }
 
     /// Returns the part of the topic that corresponds to a level of the pattern.
-    fn level<'a>(&self, topic: &'a str, at: usize) -> Option<&'a str> {
-        let Some(start) = self.multi_level.filter(|start| at >= *start) else {
-            return topic.split('/').nth(at);
+    fn level<'a>(&self, topic: &'a str, index: usize) -> Option<&'a str> {
+        let Some(start) = self.multi_level.filter(|start| index >= *start) else {
+            return topic.split('/').nth(index);
         };
         let count = self.filter.split('/').count();
         let rest = topic.splitn(start + 1, '/').nth(start)?;
-        rest.rsplitn(count - start, '/').nth(count - 1 - at)
+        rest.rsplitn(count - start, '/').nth(count - 1 - index)
     }
 }

@@ -18,8 +18,10 @@ pub const SHIPPED: [(&str, &str); 6] = [
 
 /// Returns the YAML source of a bundled profile.
 pub fn shipped(name: &str) -> Option<&'static str> {
-    let found = SHIPPED.into_iter().find(|(known, _)| *known == name);
-    found.map(|(_, file)| file)
+    let entry = SHIPPED
+        .into_iter()
+        .find(|(shipped_name, _)| *shipped_name == name);
+    entry.map(|(_, file)| file)
 }
 
 impl Profile {

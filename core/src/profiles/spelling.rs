@@ -15,13 +15,13 @@ pub struct Spelling(Option<String>);
 
 impl Spelling {
     /// Returns the merge patch that stores the spelling, or `None` if it is already stored.
-    pub fn patch(&self, said: &Attributes) -> Option<Bytes> {
+    pub fn patch(&self, attributes: &Attributes) -> Option<Bytes> {
         let patch = || {
             json!({ "attributes": { TOPIC_NAME: self.0 } })
                 .to_string()
                 .into()
         };
-        (said.free.get(TOPIC_NAME) != self.0.as_ref()).then(patch)
+        (attributes.free.get(TOPIC_NAME) != self.0.as_ref()).then(patch)
     }
 }
 
@@ -34,9 +34,10 @@ impl Profiles {
                     .iter()
                     .filter_map(|filter| pattern.first_capture(filter.pattern()))
             });
-            let own = parts.filter(|part| profile.is_spelling_of(part, device));
-            let usual = profile.naming.name(device);
-            own.map(|part| (part != usual).then(|| part.to_owned()))
+            let spellings = parts.filter(|part| profile.is_spelling_of(part, device));
+            let canonical = profile.naming.name(device);
+            spellings
+                .map(|part| (part != canonical).then(|| part.to_owned()))
                 .min()
                 .map(Spelling)
         })
@@ -44,15 +45,19 @@ impl Profiles {
 }
 
 impl Profile {
-    fn is_spelling_of(&self, spelled: &str, device: &DeviceId) -> bool {
-        self.naming.device(spelled).as_ref() == Ok(device)
+    fn is_spelling_of(&self, spelling: &str, device: &DeviceId) -> bool {
+        self.naming.device(spelling).as_ref() == Ok(device)
     }
 
     /// Returns the device's name for command topics. Validates the attribute, because users can
     /// edit it.
-    pub(super) fn topic_name<'a>(&self, device: &'a DeviceId, said: &'a Attributes) -> &'a str {
-        let noted = said.free.get(TOPIC_NAME).map(String::as_str);
-        let noted = noted.filter(|spelled| self.is_spelling_of(spelled, device));
-        noted.unwrap_or_else(|| self.naming.name(device))
+    pub(super) fn topic_name<'a>(
+        &self,
+        device: &'a DeviceId,
+        attributes: &'a Attributes,
+    ) -> &'a str {
+        let stored = attributes.free.get(TOPIC_NAME).map(String::as_str);
+        let stored = stored.filter(|spelling| self.is_spelling_of(spelling, device));
+        stored.unwrap_or_else(|| self.naming.name(device))
     }
 }

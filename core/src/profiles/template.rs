@@ -120,26 +120,29 @@ impl TextTemplate {
     }
 
     /// `{{` and `}}` are literal braces.
-    pub(crate) fn parse(text: &str, known: &Placeholders) -> Result<Self, String> {
-        let (mut pieces, mut rest) = (Vec::new(), text);
-        while let Some(at) = rest.find(['{', '}']) {
-            let (literal, braced) = rest.split_at(at);
-            pieces.extend((at > 0).then(|| Piece::Literal(literal.to_owned())));
+    pub(crate) fn parse(text: &str, placeholders: &Placeholders) -> Result<Self, String> {
+        let mut pieces = Vec::new();
+        let mut rest = text;
+        while let Some(offset) = rest.find(['{', '}']) {
+            let (literal, braced) = rest.split_at(offset);
+            pieces.extend((offset > 0).then(|| Piece::Literal(literal.to_owned())));
             if braced.starts_with("{{") || braced.starts_with("}}") {
-                let (brace, behind) = braced.split_at(1);
+                let (brace, after) = braced.split_at(1);
                 pieces.push(Piece::Literal(brace.to_owned()));
-                rest = behind.split_at(1).1;
+                rest = after.split_at(1).1;
                 continue;
             }
+
             let inner = braced
                 .strip_prefix('{')
                 .and_then(|open| open.split_once('}'));
             let unpaired =
                 || "has an unmatched brace; write `{{` and `}}` for literal braces".to_owned();
-            let (inner, behind) = inner.ok_or_else(unpaired)?;
-            pieces.push(placeholder(inner, known)?);
-            rest = behind;
+            let (inner, after) = inner.ok_or_else(unpaired)?;
+            pieces.push(placeholder(inner, placeholders)?);
+            rest = after;
         }
+
         pieces.extend((!rest.is_empty()).then(|| Piece::Literal(rest.to_owned())));
         Ok(Self(pieces))
     }
@@ -164,9 +167,10 @@ impl TextTemplate {
         let texts = self.0.iter().map(|piece| {
             let text = piece.value(scope).as_ref().and_then(scalar);
             let text = text.ok_or_else(|| "a parameter of the topic has no value".to_owned())?;
+
             let is_device = matches!(piece, Piece::Placeholder(sources, _) if matches!(sources.as_slice(), [Source::Name(name)] if name == "device"));
-            let is_odd = |c: char| c.is_control() || matches!(c, '+' | '#' | '$') || c == '/' && !is_device;
-            if matches!(piece, Piece::Placeholder(..)) && (text.is_empty() || text.contains(is_odd))
+            let is_forbidden = |c: char| c.is_control() || matches!(c, '+' | '#' | '$') || c == '/' && !is_device;
+            if matches!(piece, Piece::Placeholder(..)) && (text.is_empty() || text.contains(is_forbidden))
             {
                 return Err(format!(
                     "`{}` cannot be used in a topic: it is empty, or contains one of / + # $",
@@ -179,51 +183,54 @@ impl TextTemplate {
     }
 }
 
-fn placeholder(inner: &str, known: &Placeholders) -> Result<Piece, String> {
+fn placeholder(inner: &str, placeholders: &Placeholders) -> Result<Piece, String> {
     let mut parts = inner.split('|').map(str::trim);
     let sources = parts.next().unwrap_or_default().split(" or ");
-    let sources = sources.map(|text| source(text.trim(), known));
+    let sources = sources.map(|text| source(text.trim(), placeholders));
+
     let filters = parts.map(|word| {
-        let found = FILTERS.iter().find(|(name, _)| *name == word);
-        found.map(|(_, filter)| *filter).ok_or_else(|| {
-            let all = FILTERS.map(|(name, _)| name).join(", ");
+        let entry = FILTERS.iter().find(|(name, _)| *name == word);
+        entry.map(|(_, filter)| *filter).ok_or_else(|| {
+            let names = FILTERS.map(|(name, _)| name).join(", ");
             format!(
-                "unknown filter `{}`; expected one of {all}",
+                "unknown filter `{}`; expected one of {names}",
                 truncate_for_display(word)
             )
         })
     });
+
     Ok(Piece::Placeholder(
         sources.collect::<Result<_, _>>()?,
         filters.collect::<Result<_, _>>()?,
     ))
 }
 
-fn source(text: &str, known: &Placeholders) -> Result<Source, String> {
+fn source(text: &str, placeholders: &Placeholders) -> Result<Source, String> {
     if let Some(literal) = text
         .strip_prefix('\'')
         .and_then(|rest| rest.strip_suffix('\''))
     {
         return Ok(Source::Literal(literal.into()));
     }
-    if known.names.iter().any(|name| name == text) {
+    if placeholders.names.iter().any(|name| name == text) {
         return Ok(Source::Name(text.to_owned()));
     }
-    if known.has_payload && (text == PAYLOAD || text.starts_with('/')) {
+    if placeholders.has_payload && (text == PAYLOAD || text.starts_with('/')) {
         let keys = text.split('/').skip(1);
         let keys = keys.map(unescape_token);
         return Ok(Source::Pointer(keys.collect()));
     }
-    let meant = match nearest(text, known.names.iter().map(String::as_str)) {
+
+    let hint = match nearest(text, placeholders.names.iter().map(String::as_str)) {
         Some(name) => format!("did you mean `{{{name}}}`?"),
-        None if known.has_payload => format!(
+        None if placeholders.has_payload => format!(
             "expected one of {}, {PAYLOAD}, or a payload field, like `{{/battery/level}}`",
-            known.names.join(", ")
+            placeholders.names.join(", ")
         ),
-        None => format!("expected one of {}", known.names.join(", ")),
+        None => format!("expected one of {}", placeholders.names.join(", ")),
     };
     Err(format!(
-        "`{{{}}}` is not a valid placeholder here; {meant}",
+        "`{{{}}}` is not a valid placeholder here; {hint}",
         truncate_for_display(text)
     ))
 }
@@ -245,7 +252,7 @@ impl Piece {
 
 impl Source {
     fn value(&self, scope: Scope<'_>) -> Option<Json> {
-        let found = match self {
+        let resolved = match self {
             Self::Literal(text) => return Some(Json::Text(Arc::clone(text))),
             Self::Name(name) => scope.names.get(name),
             Self::Pointer(keys) => keys.iter().try_fold(scope.payload, |value, key| {
@@ -255,7 +262,7 @@ impl Source {
                 value.as_object()?.get(key)
             }),
         };
-        found.filter(|value| **value != Json::Null).cloned()
+        resolved.filter(|value| **value != Json::Null).cloned()
     }
 }
 
@@ -278,8 +285,8 @@ impl Filter {
 
 /// Parses a JSON number.
 pub(super) fn number(text: &str) -> Option<Json> {
-    let read = json::read(text.trim().as_bytes(), &JsonLimits::default()).ok();
-    read.filter(|value| matches!(value, Json::Number(_)))
+    let parsed = json::read(text.trim().as_bytes(), &JsonLimits::default()).ok();
+    parsed.filter(|value| matches!(value, Json::Number(_)))
 }
 
 /// Converts a string, number or boolean to text.
@@ -296,6 +303,7 @@ fn python_bytes(printed: &str) -> Option<String> {
     let quoted = printed.strip_prefix('b')?;
     let inner = |quote: char| quoted.strip_prefix(quote)?.strip_suffix(quote);
     let mut rest = inner('\'').or_else(|| inner('"'))?.bytes();
+
     let mut bytes = Vec::new();
     while let Some(byte) = rest.next() {
         if byte != b'\\' {
@@ -312,33 +320,41 @@ fn python_bytes(printed: &str) -> Option<String> {
             other => other,
         });
     }
+
     // A card ID can be arbitrary bytes, which are more readable in their escaped form.
     String::from_utf8(bytes).ok()
 }
 
 impl Template {
     /// Parses a template. The error is a JSON pointer and a message.
-    pub(crate) fn parse(value: &Json, known: &Placeholders) -> Result<Self, (String, String)> {
-        let below = |key: &str| {
+    pub(crate) fn parse(
+        value: &Json,
+        placeholders: &Placeholders,
+    ) -> Result<Self, (String, String)> {
+        let nest_error = |key: &str| {
             let key = escape_token(key);
-            move |(place, why): (String, String)| (format!("/{key}{place}"), why)
+            move |(pointer, reason): (String, String)| (format!("/{key}{pointer}"), reason)
         };
-        let text =
-            |text: &str| TextTemplate::parse(text, known).map_err(|why| (String::new(), why));
+        let text = |text: &str| {
+            TextTemplate::parse(text, placeholders).map_err(|reason| (String::new(), reason))
+        };
+
         Ok(match value {
-            Json::Text(said) => Self::Text(text(said)?),
+            Json::Text(source) => Self::Text(text(source)?),
             Json::Array(items) => {
                 let items = items.iter().enumerate();
-                let items = items
-                    .map(|(at, item)| Self::parse(item, known).map_err(below(&at.to_string())));
+                let items = items.map(|(index, item)| {
+                    Self::parse(item, placeholders).map_err(nest_error(&index.to_string()))
+                });
                 Self::List(items.collect::<Result<_, _>>()?)
             },
-            Json::Object(members) if !members.is_empty() => {
-                let members = members.iter().map(|(key, value)| {
-                    let both = text(key).and_then(|key| Ok((key, Self::parse(value, known)?)));
-                    both.map_err(below(key))
+            Json::Object(fields) if !fields.is_empty() => {
+                let fields = fields.iter().map(|(key, value)| {
+                    let entry =
+                        text(key).and_then(|key| Ok((key, Self::parse(value, placeholders)?)));
+                    entry.map_err(nest_error(key))
                 });
-                Self::Object(members.collect::<Result<_, _>>()?)
+                Self::Object(fields.collect::<Result<_, _>>()?)
             },
             Json::Null | Json::Bool(_) | Json::Number(_) | Json::Object(_) => {
                 Self::Constant(value.clone())
@@ -355,12 +371,12 @@ impl Template {
                 let items = items.iter().filter_map(|item| item.value(scope));
                 Some(Json::Array(items.collect()))
             },
-            Self::Object(members) => {
-                let members = members.iter().filter_map(|(key, value)| {
+            Self::Object(fields) => {
+                let fields = fields.iter().filter_map(|(key, value)| {
                     Some((Arc::from(key.text(scope)?), value.value(scope)?))
                 });
-                let members: JsonObject = members.collect();
-                (!members.is_empty()).then_some(Json::Object(members))
+                let fields: JsonObject = fields.collect();
+                (!fields.is_empty()).then_some(Json::Object(fields))
             },
         }
     }
@@ -368,7 +384,7 @@ impl Template {
     /// Renders an object. Any other result becomes an empty object.
     pub(super) fn render_object(template: Option<&Self>, scope: Scope<'_>) -> JsonObject {
         match template.and_then(|template| template.value(scope)) {
-            Some(Json::Object(members)) => members,
+            Some(Json::Object(fields)) => fields,
             Some(_) | None => JsonObject::default(),
         }
     }

@@ -202,14 +202,17 @@ fn an_event_has_the_time_of_its_device_in_any_form_and_a_will_that_of_the_server
 fn an_unset_clock_is_ignored_and_a_zone_offset_is_accepted() {
     let (cam, start) = (cam(), "prod/device/message/hive-cam/C/activity/start");
     let (now, ahead) = (NOW.seconds(), NOW.seconds() + 26 * 3600);
-    for (said, meant) in [
+    for (timestamp, expected) in [
         (37, now),
         (946_684_800, now),
         (ahead, ahead),
         (ahead + 1, now),
     ] {
-        let event = &dry_run(&cam, start, &json!({"timestamp": said}).to_string())["event"];
-        assert_eq!(event["at"], Timestamp::from_millis(meant * 1000).rfc3339());
+        let event = &dry_run(&cam, start, &json!({"timestamp": timestamp}).to_string())["event"];
+        assert_eq!(
+            event["at"],
+            Timestamp::from_millis(expected * 1000).rfc3339()
+        );
     }
 }
 
@@ -414,7 +417,9 @@ fn settings_are_merged_over_the_stored_desired_state() {
 #[test]
 fn payloads_are_json_bare_or_empty_and_parameters_are_checked() {
     let (f2, none) = (f2(), json!({}));
-    let payload = |name, given: Value| rendered(&f2, name, &given, &none).map(|one| one.payload);
+    let payload = |name, parameters: Value| {
+        rendered(&f2, name, &parameters, &none).map(|message| message.payload)
+    };
     let strike = json!({"connector": 2, "power-flag": "2", "period": 3.0});
     let published = rendered(&f2, "strike", &strike, &none).unwrap();
     assert_eq!(
@@ -430,7 +435,8 @@ fn payloads_are_json_bare_or_empty_and_parameters_are_checked() {
         payload("strike-state", json!({"connector": "J1"})).unwrap(),
         ""
     );
-    for (name, given, why) in [
+
+    for (name, parameters, expected) in [
         (
             "strik",
             json!({}),
@@ -450,14 +456,15 @@ fn payloads_are_json_bare_or_empty_and_parameters_are_checked() {
         ("strike", json!({"period": 1.5}), "a whole number"),
         ("strike", json!({"perod": 1}), "did you mean `period`?"),
     ] {
-        let refused = payload(name, given).unwrap_err();
-        assert!(refused.contains(why), "{refused}");
+        let error = payload(name, parameters).unwrap_err();
+        assert!(error.contains(expected), "{error}");
     }
-    let free = json!({"commands": {"say": {"topic": "d/{device}/{to}", "parameters": {"to": {}}, "payload": {"to": "<{to}>"}}}});
-    let free = parse_profile(&free).unwrap();
-    let say = |to| rendered(&free, "say", &json!({"to": to}), &none);
-    assert_eq!(say("\",\"a").unwrap().payload, r#"{"to":"<\",\"a>"}"#);
-    assert!(["../b", "#", ""].into_iter().all(|to| say(to).is_err()));
+
+    let profile = json!({"commands": {"say": {"topic": "d/{device}/{to}", "parameters": {"to": {}}, "payload": {"to": "<{to}>"}}}});
+    let profile = parse_profile(&profile).unwrap();
+    let render = |to| rendered(&profile, "say", &json!({"to": to}), &none);
+    assert_eq!(render("\",\"a").unwrap().payload, r#"{"to":"<\",\"a>"}"#);
+    assert!(["../b", "#", ""].into_iter().all(|to| render(to).is_err()));
 }
 
 #[test]
@@ -467,7 +474,8 @@ fn an_invalid_spec_is_rejected_with_its_pointer() {
         json!({"messages": [rule]})
     };
     let shared = json!({"shared": "all"});
-    for (spec, why) in [
+
+    for (spec, expected) in [
         (
             json!({"certificate": {}}),
             "/spec/certificate: would match every certificate",
@@ -509,8 +517,8 @@ fn an_invalid_spec_is_rejected_with_its_pointer() {
             "n/default",
         ),
     ] {
-        let refused = parse_profile(&spec).unwrap_err();
-        assert!(refused.contains(why), "{refused}");
+        let error = parse_profile(&spec).unwrap_err();
+        assert!(error.contains(expected), "{error}");
     }
 }
 

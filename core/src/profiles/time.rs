@@ -18,6 +18,7 @@ pub(super) fn parse_time(text: &str, zone: &Zone, now: Timestamp) -> Option<Time
     if let Some(recent) = streams::parse_timestamp(text, zone, now) {
         return Some(recent);
     }
+
     let Some(Json::Number(number)) = number(text) else {
         let at = Timestamp::parse_lenient(text)?;
         let [in_zone, _] = zone.instants(at);

@@ -49,67 +49,73 @@ impl Profile {
             publisher: client,
             ..Message::from_cluster(topic.to_owned(), payload, Qos::AtLeastOnce, now)
         };
-        let meant = self.interpret(&message, Author::Trusted);
-        meant.map_or_else(|| DryRun::failed(self.no_match_reason(topic)), DryRun::from)
+        let interpretation = self.interpret(&message, Author::Trusted);
+        interpretation.map_or_else(|| DryRun::failed(self.no_match_reason(topic)), DryRun::from)
     }
 
     fn no_match_reason(&self, topic: &str) -> String {
         let patterns = || self.messages.iter().flat_map(|rule| &rule.topics);
-        let ignoring = self.messages.iter().filter(|rule| rule.is_ignored);
-        if ignoring
+        let ignore_rules = self.messages.iter().filter(|rule| rule.is_ignored);
+        if ignore_rules
             .flat_map(|rule| &rule.topics)
             .any(|pattern| pattern.captures(topic).is_some())
         {
             return "the topic matches a rule with `ignore`".to_owned();
         }
+
         if patterns().any(|pattern| pattern.captures(topic).is_some()) {
             return "the topic matches the profile, but the payload matches no `when` of its rules"
                 .to_owned();
         }
-        let known: Vec<_> = patterns().map(|pattern| pattern.text.as_str()).collect();
-        if known.is_empty() {
+
+        let topics: Vec<_> = patterns().map(|pattern| pattern.text.as_str()).collect();
+        if topics.is_empty() {
             return "the profile maps no messages".to_owned();
         }
         format!(
             "the profile does not match this topic; it matches `{}`",
-            known.join("`, `")
+            topics.join("`, `")
         )
     }
 }
 
 impl DryRun {
     /// Creates a result with only an error.
-    pub fn failed(why: String) -> Self {
+    pub fn failed(error: String) -> Self {
         Self {
-            error: Some(why),
+            error: Some(error),
             ..Self::default()
         }
     }
 }
 
 impl From<Interpretation> for DryRun {
-    fn from(meant: Interpretation) -> Self {
+    fn from(interpretation: Interpretation) -> Self {
         let object =
-            |members: JsonObject| (!members.is_empty()).then(|| Value::from(Json::Object(members)));
-        let readings = meant
+            |fields: JsonObject| (!fields.is_empty()).then(|| Value::from(Json::Object(fields)));
+        let readings = interpretation
             .decoded
             .reports
             .iter()
             .flat_map(|report| report.readings.iter());
+
         Self {
             metrics: readings
                 .map(|(name, value)| (name.to_owned(), value))
                 .collect(),
-            device: meant.decoded.device,
-            event: meant.event.as_ref().map(event),
-            presence: meant
+            device: interpretation.decoded.device,
+            event: interpretation.event.as_ref().map(event),
+            presence: interpretation
                 .presence
                 .map(|is_online| if is_online { "online" } else { "offline" }),
-            shadow: object(meant.shadow).map(|reported| json!({ "reported": reported })),
-            registration: object(meant.registration),
-            answers: meant.answer.map(|answer| answer.keys).unwrap_or_default(),
-            restore: meant.restore,
-            error: meant.decoded.error.map(|error| error.to_string()),
+            shadow: object(interpretation.shadow).map(|reported| json!({ "reported": reported })),
+            registration: object(interpretation.registration),
+            answers: interpretation
+                .answer
+                .map(|response| response.keys)
+                .unwrap_or_default(),
+            restore: interpretation.restore,
+            error: interpretation.decoded.error.map(|error| error.to_string()),
         }
     }
 }

@@ -54,27 +54,29 @@ impl CaSpec {
 }
 
 pub(crate) fn check(spec: &Spec<'_>) -> Result<Vec<ResourceRef>, InvalidField> {
-    let authority = read(spec)?;
-    let mut uses = first_connect::dependencies(spec, &authority.first_connect);
-    uses.extend(authority.site.map(|name| ResourceRef {
+    let ca = read(spec)?;
+    let mut dependencies = first_connect::dependencies(spec, &ca.first_connect);
+    dependencies.extend(ca.site.map(|name| ResourceRef {
         kind: Kind::Site,
         name,
         pointer: spec.pointer("site"),
     }));
-    Ok(uses)
+    Ok(dependencies)
 }
 
 fn read(spec: &Spec<'_>) -> Result<CaSpec, InvalidField> {
-    let known = ["description", "certificate", "key", "site"];
+    let fields = ["description", "certificate", "key", "site"];
     let flags = ["bootstrap", "signs_only", "only_site", "device_keys"];
-    spec.deny_unknown_fields(&[&known[..], &flags, &first_connect::FIELDS].concat())?;
+    spec.deny_unknown_fields(&[&fields[..], &flags, &first_connect::FIELDS].concat())?;
     spec.text("description")?;
+
     let key = spec.text_up_to("key", KEY_BYTES_MAX)?;
     if key.is_some_and(|key| key != REDACTED_SECRET && !key.starts_with(CaSpec::ENCRYPTED_PREFIX)) {
         return Err(spec.error("key", "must already be encrypted"));
     }
+
     let device_keys = device_keys(spec)?;
-    let authority = CaSpec {
+    let ca = CaSpec {
         certificate: certificate(spec)?.to_owned(),
         key: key.map(str::to_owned),
         site: spec.name("site")?,
@@ -84,28 +86,31 @@ fn read(spec: &Spec<'_>) -> Result<CaSpec, InvalidField> {
         device_keys,
         first_connect: first_connect::read(spec)?,
     };
-    if authority.is_bootstrap && authority.first_connect.requires_registration() {
+
+    if ca.is_bootstrap && ca.first_connect.requires_registration() {
         let detail = "does not apply to a bootstrap CA: its devices request their own certificates";
         return Err(spec.error("newcomers", detail));
     }
-    if authority.is_bootstrap && authority.site.is_some() {
+    if ca.is_bootstrap && ca.site.is_some() {
         let detail = "a bootstrap CA cannot belong to a site";
         return Err(spec.error("site", detail));
     }
-    if authority.only_site && authority.site.is_none() {
+    if ca.only_site && ca.site.is_none() {
         return Err(spec.error("only_site", "requires `site`"));
     }
-    if authority.is_bootstrap && authority.signs_only {
+    if ca.is_bootstrap && ca.signs_only {
         let detail = "cannot be combined with `bootstrap`: `tls.ca` does not trust bootstrap CAs";
         return Err(spec.error("signs_only", detail));
     }
-    Ok(authority)
+
+    Ok(ca)
 }
 
 fn device_keys(spec: &Spec<'_>) -> Result<KeyKind, InvalidField> {
-    let said = spec.text("device_keys")?.map(str::parse).transpose();
-    let said = said.map_err(|error: KeyKindError| spec.error("device_keys", error.to_string()))?;
-    Ok(said.unwrap_or_default())
+    let key_kind = spec.text("device_keys")?.map(str::parse).transpose();
+    let key_kind =
+        key_kind.map_err(|error: KeyKindError| spec.error("device_keys", error.to_string()))?;
+    Ok(key_kind.unwrap_or_default())
 }
 
 fn certificate<'a>(spec: &Spec<'a>) -> Result<&'a str, InvalidField> {
@@ -114,10 +119,12 @@ fn certificate<'a>(spec: &Spec<'a>) -> Result<&'a str, InvalidField> {
         let detail = "is required: the CA certificate as PEM text";
         spec.error("certificate", detail)
     })?;
+
     if certificate.contains("PRIVATE KEY") {
         let detail = "must not contain a private key; put the key in `key`";
         return Err(spec.error("certificate", detail));
     }
+
     match certificate.matches("-----BEGIN CERTIFICATE-----").count() {
         1 => Ok(certificate),
         0 => Err(spec.error(

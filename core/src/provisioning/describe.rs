@@ -69,31 +69,36 @@ impl Template {
         &self,
         values: &BTreeMap<String, String>,
     ) -> Result<ResolvedTemplate, TemplateEvalError> {
-        let with = EvalContext {
+        let context = EvalContext {
             names: &self.parameters,
             values,
             mappings: &self.mappings,
         };
+
         let source = match &self.source {
-            SourcePart::Id(id) => Source::Id(with.text("CertificateId", id)?),
-            SourcePart::Request(csr) => Source::Csr(with.text("CertificateSigningRequest", csr)?),
-            SourcePart::Pem(pem) => Source::Pem(with.text("CertificatePem", pem)?),
+            SourcePart::Id(id) => Source::Id(context.text("CertificateId", id)?),
+            SourcePart::Request(csr) => {
+                Source::Csr(context.text("CertificateSigningRequest", csr)?)
+            },
+            SourcePart::Pem(pem) => Source::Pem(context.text("CertificatePem", pem)?),
         };
         let status = match &self.status {
             Some(status) => {
-                let word = with.text("Status", status)?;
-                let read = word.parse::<Status>();
-                read.map_err(|error| invalid_value("Status", &word, &error))?
+                let text = context.text("Status", status)?;
+                let parsed = text.parse::<Status>();
+                parsed.map_err(|error| invalid_value("Status", &text, &error))?
             },
             None => Status::Active,
         };
-        let policies = self.policies.iter().map(|policy| with.policy(policy));
+
+        let policies = self.policies.iter().map(|policy| context.policy(policy));
         let configuration = self.configuration.iter().map(|(name, value)| {
-            let value = with.text("DeviceConfiguration", value)?;
+            let value = context.text("DeviceConfiguration", value)?;
             Ok((name.as_ref().to_owned(), value))
         });
+
         Ok(ResolvedTemplate {
-            thing: self.thing(&with)?,
+            thing: self.thing(&context)?,
             source,
             status,
             policies: policies.collect::<Result<_, TemplateEvalError>>()?,
@@ -102,38 +107,41 @@ impl Template {
         })
     }
 
-    fn thing(&self, with: &EvalContext<'_>) -> Result<Thing, TemplateEvalError> {
-        let maybe = |what: &str, one: &Option<Expression>| {
-            let text = one.as_ref().map(|one| with.text(what, one));
+    fn thing(&self, context: &EvalContext<'_>) -> Result<Thing, TemplateEvalError> {
+        let optional_text = |property: &str, expression: &Option<Expression>| {
+            let text = expression
+                .as_ref()
+                .map(|expression| context.text(property, expression));
             text.transpose()
         };
+
         let thing = &self.thing;
-        let name = with.text("ThingName", &thing.name)?;
-        let read = DeviceId::parse(&name);
+        let name = context.text("ThingName", &thing.name)?;
+        let parsed = DeviceId::parse(&name);
         Ok(Thing {
-            name: read.map_err(|error| invalid_value("ThingName", &name, &error))?,
-            r#type: maybe("ThingTypeName", &thing.r#type)?,
-            attributes: attributes(thing.attributes.as_ref(), with)?,
-            groups: groups(thing.groups.as_ref(), with)?,
-            billing_group: maybe("BillingGroup", &thing.billing_group)?,
+            name: parsed.map_err(|error| invalid_value("ThingName", &name, &error))?,
+            r#type: optional_text("ThingTypeName", &thing.r#type)?,
+            attributes: attributes(thing.attributes.as_ref(), context)?,
+            groups: groups(thing.groups.as_ref(), context)?,
+            billing_group: optional_text("BillingGroup", &thing.billing_group)?,
             overrides: thing.overrides,
         })
     }
 }
 
 impl EvalContext<'_> {
-    fn text(&self, what: &str, one: &Expression) -> Result<String, TemplateEvalError> {
-        let value = one.resolve(self)?;
-        Ok(scalar_text(&format!("`{what}`"), &value)?.into_owned())
+    fn text(&self, property: &str, expression: &Expression) -> Result<String, TemplateEvalError> {
+        let value = expression.resolve(self)?;
+        Ok(scalar_text(&format!("`{property}`"), &value)?.into_owned())
     }
 
     fn policy(&self, policy: &PolicyPart) -> Result<TemplatePolicy, TemplateEvalError> {
         match policy {
             PolicyPart::Named(name) => {
                 let name = self.text("PolicyName", name)?;
-                let read = Name::parse(&name);
-                let read = read.map_err(|error| invalid_value("PolicyName", &name, &error))?;
-                Ok(TemplatePolicy::Named(read))
+                let parsed = Name::parse(&name);
+                let parsed = parsed.map_err(|error| invalid_value("PolicyName", &name, &error))?;
+                Ok(TemplatePolicy::Named(parsed))
             },
             PolicyPart::Document(document) => {
                 let document = document_text(&document.resolve(self)?);
@@ -149,40 +157,44 @@ impl EvalContext<'_> {
     }
 }
 
-fn invalid_value(what: &str, value: &str, why: &impl ToString) -> TemplateEvalError {
+fn invalid_value(property: &str, value: &str, reason: &impl ToString) -> TemplateEvalError {
     TemplateEvalError::Value {
-        what: format!("`{what}`"),
+        what: format!("`{property}`"),
         value: json::truncate_for_display(value),
-        why: why.to_string(),
+        why: reason.to_string(),
     }
 }
 
 fn attributes(
     payload: Option<&Expression>,
-    with: &EvalContext<'_>,
+    context: &EvalContext<'_>,
 ) -> Result<BTreeMap<String, String>, TemplateEvalError> {
-    let Some(payload) = payload.map(|payload| payload.resolve(with)).transpose()? else {
+    let Some(payload) = payload
+        .map(|payload| payload.resolve(context))
+        .transpose()?
+    else {
         return Ok(BTreeMap::new());
     };
-    let Json::Object(members) = payload else {
-        let what = "`AttributePayload`".to_owned();
-        return Err(TemplateEvalError::Kind(what, "an object"));
+    let Json::Object(fields) = payload else {
+        let label = "`AttributePayload`".to_owned();
+        return Err(TemplateEvalError::Kind(label, "an object"));
     };
-    let members = members.iter().map(|(name, value)| {
-        let what = format!("the attribute `{name}`");
+
+    let fields = fields.iter().map(|(name, value)| {
+        let label = format!("the attribute `{name}`");
         Ok((
             name.as_ref().to_owned(),
-            scalar_text(&what, value)?.into_owned(),
+            scalar_text(&label, value)?.into_owned(),
         ))
     });
-    members.collect()
+    fields.collect()
 }
 
 fn groups(
     groups: Option<&Expression>,
-    with: &EvalContext<'_>,
+    context: &EvalContext<'_>,
 ) -> Result<Vec<String>, TemplateEvalError> {
-    let Some(groups) = groups.map(|groups| groups.resolve(with)).transpose()? else {
+    let Some(groups) = groups.map(|groups| groups.resolve(context)).transpose()? else {
         return Ok(Vec::new());
     };
     let Json::Array(groups) = groups else {
@@ -191,6 +203,7 @@ fn groups(
             "a list",
         ));
     };
+
     let groups = groups.iter();
     let groups = groups.map(|group| Ok(scalar_text("a thing group", group)?.into_owned()));
     groups.collect()

@@ -69,18 +69,18 @@ pub enum ProvisioningDeniedError {
 
 /// Authorizes an enrollment. Returns the merge patch for the device record.
 pub fn authorize_enrollment(
-    proof: EnrollmentCredential<'_>,
+    credential: EnrollmentCredential<'_>,
     device: &DeviceId,
-    said: &EnrollmentAttributes,
-    facts: EnrollmentContext<'_>,
+    requested: &EnrollmentAttributes,
+    context: EnrollmentContext<'_>,
 ) -> Result<Bytes, ProvisioningDeniedError> {
-    match proof {
-        EnrollmentCredential::Own(own) if own != device => {
-            return Err(ProvisioningDeniedError::Foreign(own.clone()));
+    match credential {
+        EnrollmentCredential::Own(owner) if owner != device => {
+            return Err(ProvisioningDeniedError::Foreign(owner.clone()));
         },
-        EnrollmentCredential::Claim if !facts.is_its_own => {
-            check_enrollment(facts.record, facts.admission)?;
-            if facts.is_fresh {
+        EnrollmentCredential::Claim if !context.is_its_own => {
+            check_enrollment(context.record, context.admission)?;
+            if context.is_fresh {
                 return Err(EnrollmentDeniedError::Taken.into());
             }
         },
@@ -88,98 +88,113 @@ pub fn authorize_enrollment(
         | EnrollmentCredential::Claim
         | EnrollmentCredential::Operator => {},
     }
-    let nothing = Attributes::default();
-    let now = facts.record.map_or(&nothing, |record| &record.attributes);
-    let is_there = facts.record.is_some();
+
+    let empty = Attributes::default();
+    let current = context.record.map_or(&empty, |record| &record.attributes);
+    let exists = context.record.is_some();
+
     let mut patch = Map::new();
-    let mut fact = |member: &str, now: Option<&String>, new: Option<&String>, how| {
-        let Some(new) = new.filter(|new| now != Some(*new)) else {
+    let mut patch_field = |field: &str, current: Option<&String>, new: Option<&String>, mode| {
+        let Some(new) = new.filter(|new| current != Some(*new)) else {
             return Ok(());
         };
-        let replaces = match how {
-            _ if now.is_none() && !is_there => true,
-            Override::Fill => now.is_none(),
+        let replaces = match mode {
+            _ if current.is_none() && !exists => true,
+            Override::Fill => current.is_none(),
             Override::Keep => false,
             Override::Replace | Override::Merge => true,
             Override::Fail => return Err(ProvisioningDeniedError::Different("type")),
         };
         if replaces {
-            patch.insert(member.to_owned(), Value::from(new.as_str()));
+            patch.insert(field.to_owned(), Value::from(new.as_str()));
         }
         Ok(())
     };
-    let how = said.overrides.r#type;
-    fact("type", now.device_type.as_ref(), said.r#type.as_ref(), how)?;
-    fact(
+
+    let mode = requested.overrides.r#type;
+    patch_field(
+        "type",
+        current.device_type.as_ref(),
+        requested.r#type.as_ref(),
+        mode,
+    )?;
+    patch_field(
         "site",
-        now.site.as_ref(),
-        said.site.as_ref(),
+        current.site.as_ref(),
+        requested.site.as_ref(),
         Override::Fill,
     )?;
-    if let Some(groups) = groups(&now.groups, said, is_there)? {
+
+    if let Some(groups) = groups(&current.groups, requested, exists)? {
         patch.insert("groups".to_owned(), groups);
     }
-    let attributes = attributes(&now.free, said, is_there)?;
+    let attributes = attributes(&current.free, requested, exists)?;
     if !attributes.is_empty() {
         patch.insert("attributes".to_owned(), Value::Object(attributes));
     }
+
     Ok(Value::Object(patch).to_string().into())
 }
 
 /// Returns the new groups, if they change.
 fn groups(
-    now: &BTreeSet<Name>,
-    said: &EnrollmentAttributes,
-    is_there: bool,
+    current: &BTreeSet<Name>,
+    requested: &EnrollmentAttributes,
+    exists: bool,
 ) -> Result<Option<Value>, ProvisioningDeniedError> {
-    let now: BTreeSet<_> = now.iter().map(Name::as_str).collect();
-    let new: BTreeSet<_> = said.groups.iter().map(String::as_str).collect();
-    let next = match said.overrides.groups {
-        _ if !is_there => new,
-        Override::Fill if now.is_empty() => new,
+    let current: BTreeSet<_> = current.iter().map(Name::as_str).collect();
+    let new: BTreeSet<_> = requested.groups.iter().map(String::as_str).collect();
+
+    let next = match requested.overrides.groups {
+        _ if !exists => new,
+        Override::Fill if current.is_empty() => new,
         Override::Replace => new,
-        Override::Merge => now.union(&new).copied().collect(),
-        Override::Fail if !new.is_subset(&now) => {
+        Override::Merge => current.union(&new).copied().collect(),
+        Override::Fail if !new.is_subset(&current) => {
             return Err(ProvisioningDeniedError::Different("group"));
         },
         Override::Fill | Override::Keep | Override::Fail => return Ok(None),
     };
-    Ok((next != now).then(|| next.into_iter().collect()))
+    Ok((next != current).then(|| next.into_iter().collect()))
 }
 
 /// Returns the patch for the free attributes.
 fn attributes(
-    now: &BTreeMap<String, String>,
-    said: &EnrollmentAttributes,
-    is_there: bool,
+    current: &BTreeMap<String, String>,
+    requested: &EnrollmentAttributes,
+    exists: bool,
 ) -> Result<Map<String, Value>, ProvisioningDeniedError> {
-    let how = said.overrides.attributes;
+    let mode = requested.overrides.attributes;
     // Only the server sets the enrollment marker.
-    let new = said
+    let new = requested
         .attributes
         .iter()
         .filter(|(name, _)| *name != ENROLLMENT_ATTRIBUTE);
+
     let mut patch = Map::new();
-    if is_there && how == Override::Keep {
+    if exists && mode == Override::Keep {
         return Ok(patch);
     }
+
     for (name, value) in new {
-        let old = now.get(name);
+        let old = current.get(name);
         if old == Some(value) {
             continue;
         }
-        if is_there && how == Override::Fail {
+        if exists && mode == Override::Fail {
             return Err(ProvisioningDeniedError::Different("attributes"));
         }
-        if old.is_none() || how != Override::Fill {
+        if old.is_none() || mode != Override::Fill {
             patch.insert(name.clone(), Value::from(value.as_str()));
         }
     }
-    if how == Override::Replace {
-        let gone = now.keys();
-        let gone = gone
-            .filter(|name| *name != ENROLLMENT_ATTRIBUTE && !said.attributes.contains_key(*name));
-        patch.extend(gone.map(|name| (name.clone(), Value::Null)));
+
+    if mode == Override::Replace {
+        let removed = current.keys();
+        let removed = removed.filter(|name| {
+            *name != ENROLLMENT_ATTRIBUTE && !requested.attributes.contains_key(*name)
+        });
+        patch.extend(removed.map(|name| (name.clone(), Value::Null)));
     }
     Ok(patch)
 }

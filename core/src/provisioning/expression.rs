@@ -99,41 +99,42 @@ pub enum TemplateEvalError {
 
 /// Whether the server fills a parameter.
 pub(super) fn is_certificate_parameter(name: &str) -> bool {
-    let fact = name.strip_prefix(CERTIFICATE_PREFIX);
-    fact.is_some_and(|fact| CERTIFICATE_FIELDS.contains(&fact))
+    let field = name.strip_prefix(CERTIFICATE_PREFIX);
+    field.is_some_and(|field| CERTIFICATE_FIELDS.contains(&field))
 }
 
 impl Expression {
     /// Parses an expression and checks its references.
     pub(super) fn read(
-        at: &JsonCursor<'_>,
-        names: Declarations<'_>,
+        cursor: &JsonCursor<'_>,
+        declarations: Declarations<'_>,
     ) -> Result<Self, TemplateParseError> {
-        match at.json {
+        match cursor.json {
             Json::Array(_) => {
-                let items = at.items()?;
-                let items = items.iter().map(|item| Self::read(item, names));
+                let items = cursor.items()?;
+                let items = items.iter().map(|item| Self::read(item, declarations));
                 Ok(Self::List(items.collect::<Result<_, _>>()?))
             },
-            Json::Object(members) => {
+            Json::Object(object) => {
                 let is_function = |name: &str| name == "Ref" || name.starts_with("Fn::");
-                let called = members.iter().find(|(name, _)| is_function(name));
-                if let Some((name, argument)) = called {
-                    if members.len() > 1 {
+                let call = object.iter().find(|(name, _)| is_function(name));
+                if let Some((name, argument)) = call {
+                    if object.len() > 1 {
                         let detail =
                             format!("the function `{name}` must be the only field of its object");
-                        return Err(at.error(detail));
+                        return Err(cursor.error(detail));
                     }
-                    return Self::function(name, &at.child(name, argument), names);
+                    return Self::function(name, &cursor.child(name, argument), declarations);
                 }
-                let mut read = Vec::with_capacity(members.len());
-                for (name, member) in at.fields()? {
-                    read.push((Arc::from(name), Self::read(&member, names)?));
+
+                let mut fields = Vec::with_capacity(object.len());
+                for (name, value) in cursor.fields()? {
+                    fields.push((Arc::from(name), Self::read(&value, declarations)?));
                 }
-                Ok(Self::Object(read))
+                Ok(Self::Object(fields))
             },
             Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) => {
-                Ok(Self::Literal(at.json.clone()))
+                Ok(Self::Literal(cursor.json.clone()))
             },
         }
     }
@@ -141,43 +142,48 @@ impl Expression {
     fn function(
         name: &str,
         argument: &JsonCursor<'_>,
-        names: Declarations<'_>,
+        declarations: Declarations<'_>,
     ) -> Result<Self, TemplateParseError> {
-        let read = |at: &JsonCursor<'_>| Self::read(at, names);
+        let read = |cursor: &JsonCursor<'_>| Self::read(cursor, declarations);
+
         match name {
             "Ref" => {
                 let text = argument.text()?;
-                names.check(text, argument)?;
+                declarations.check(text, argument)?;
                 Ok(Self::Ref(Arc::from(text)))
             },
             "Fn::Join" => {
-                let [between, parts] = arguments(argument, "a delimiter and a list")?;
+                let [delimiter, parts] = arguments(argument, "a delimiter and a list")?;
                 let parts = Box::new(read(&parts)?);
-                Ok(Self::Join(Arc::from(between.text()?), parts))
+                Ok(Self::Join(Arc::from(delimiter.text()?), parts))
             },
             "Fn::Select" => {
-                let [at, list] = arguments(argument, "a number and a list")?;
-                Ok(Self::Select(Box::new(read(&at)?), Box::new(read(&list)?)))
+                let [cursor, list] = arguments(argument, "a number and a list")?;
+                Ok(Self::Select(
+                    Box::new(read(&cursor)?),
+                    Box::new(read(&list)?),
+                ))
             },
             "Fn::Split" => {
-                let [at, text] = arguments(argument, "a delimiter and a string")?;
-                let delimiter = at.text()?;
+                let [cursor, text] = arguments(argument, "a delimiter and a string")?;
+                let delimiter = cursor.text()?;
                 if delimiter.is_empty() {
-                    return Err(at.error("must not be empty"));
+                    return Err(cursor.error("must not be empty"));
                 }
                 Ok(Self::Split(Arc::from(delimiter), Box::new(read(&text)?)))
             },
-            "Fn::Sub" => Self::sub(argument, names),
+            "Fn::Sub" => Self::sub(argument, declarations),
             "Fn::FindInMap" => {
-                let what = "the name of a mapping and two keys";
-                let [map, first, second] = arguments(argument, what)?;
+                let expected = "the name of a mapping and two keys";
+                let [map, first, second] = arguments(argument, expected)?;
                 if let Some(name) = map.json.as_str()
-                    && names.mappings.get(name).is_none()
+                    && declarations.mappings.get(name).is_none()
                 {
                     return Err(map.error(format!("there is no mapping `{name}`")));
                 }
-                let all = [read(&map)?, read(&first)?, read(&second)?];
-                Ok(Self::FindInMap(Box::new(all)))
+
+                let keys = [read(&map)?, read(&first)?, read(&second)?];
+                Ok(Self::FindInMap(Box::new(keys)))
             },
             other => {
                 let detail = format!(
@@ -190,42 +196,53 @@ impl Expression {
     }
 
     /// Parses `Fn::Sub`: a string with `${NAME}` placeholders, and optionally their values.
-    fn sub(argument: &JsonCursor<'_>, names: Declarations<'_>) -> Result<Self, TemplateParseError> {
-        let (at, own) = if argument.json.as_str().is_some() {
+    fn sub(
+        argument: &JsonCursor<'_>,
+        declarations: Declarations<'_>,
+    ) -> Result<Self, TemplateParseError> {
+        let (cursor, variables) = if argument.json.as_str().is_some() {
             (argument.clone(), None)
         } else {
             let [text, values] = arguments(argument, "a string and its variables")?;
             (text, Some(values))
         };
+
         let mut parts = Vec::new();
-        let mut rest = at.text()?;
+        let mut rest = cursor.text()?;
         let plain = |text: &str| Self::Literal(Json::Text(Arc::from(text)));
-        while let Some((before, behind)) = rest.split_once("${") {
+
+        while let Some((before, after)) = rest.split_once("${") {
             parts.push(plain(before));
-            let Some((name, behind)) = behind.split_once('}') else {
-                return Err(at.error("`${` has no `}`"));
+            let Some((name, after)) = after.split_once('}') else {
+                return Err(cursor.error("`${` has no `}`"));
             };
-            rest = behind;
+            rest = after;
             if let Some(literal) = name.strip_prefix('!') {
                 parts.push(plain(&format!("${{{literal}}}")));
                 continue;
             }
+
             let name = name.trim();
-            let value = own.as_ref().map(|own| own.get(name)).transpose()?.flatten();
+            let value = variables
+                .as_ref()
+                .map(|variables| variables.get(name))
+                .transpose()?
+                .flatten();
             parts.push(match value {
-                Some(value) => Self::read(&value, names)?,
+                Some(value) => Self::read(&value, declarations)?,
                 None if name.starts_with("iot:") => {
                     let detail = format!(
                         "write `${{!{name}}}` for a policy variable, so that it is not substituted"
                     );
-                    return Err(at.error(detail));
+                    return Err(cursor.error(detail));
                 },
                 None => {
-                    names.check(name, &at)?;
+                    declarations.check(name, &cursor)?;
                     Self::Ref(Arc::from(name))
                 },
             });
         }
+
         parts.push(plain(rest));
         Ok(Self::Sub(parts))
     }
@@ -236,65 +253,68 @@ impl Expression {
             Self::Literal(_) => true,
             Self::Ref(_) => false,
             Self::List(items) | Self::Sub(items) => items.iter().all(Self::is_constant),
-            Self::Object(members) => members.iter().all(|(_, member)| member.is_constant()),
-            Self::Join(_, one) | Self::Split(_, one) => one.is_constant(),
-            Self::Select(at, list) => at.is_constant() && list.is_constant(),
-            Self::FindInMap(all) => all.iter().all(Self::is_constant),
+            Self::Object(fields) => fields.iter().all(|(_, value)| value.is_constant()),
+            Self::Join(_, operand) | Self::Split(_, operand) => operand.is_constant(),
+            Self::Select(index, list) => index.is_constant() && list.is_constant(),
+            Self::FindInMap(keys) => keys.iter().all(Self::is_constant),
         }
     }
 
     /// Evaluates the expression.
-    pub(super) fn resolve(&self, with: &EvalContext<'_>) -> Result<Json, TemplateEvalError> {
-        self.expand(with, &mut Budget(EXPANSION_BYTES_MAX))
+    pub(super) fn resolve(&self, context: &EvalContext<'_>) -> Result<Json, TemplateEvalError> {
+        self.expand(context, &mut Budget(EXPANSION_BYTES_MAX))
     }
 
     fn expand(
         &self,
-        with: &EvalContext<'_>,
+        context: &EvalContext<'_>,
         budget: &mut Budget,
     ) -> Result<Json, TemplateEvalError> {
         match self {
             Self::Literal(json) => Ok(json.clone()),
             Self::List(items) => {
-                let items = items.iter().map(|item| item.expand(with, budget));
+                let items = items.iter().map(|item| item.expand(context, budget));
                 Ok(Json::Array(items.collect::<Result<_, _>>()?))
             },
-            Self::Object(members) => {
-                let members = members.iter();
-                let members = members
-                    .map(|(name, member)| Ok((Arc::clone(name), member.expand(with, budget)?)));
+            Self::Object(fields) => {
+                let fields = fields.iter();
+                let fields = fields
+                    .map(|(name, value)| Ok((Arc::clone(name), value.expand(context, budget)?)));
                 Ok(Json::Object(
-                    members.collect::<Result<_, TemplateEvalError>>()?,
+                    fields.collect::<Result<_, TemplateEvalError>>()?,
                 ))
             },
-            Self::Ref(name) => with.value(name, budget).map(Json::Text),
-            Self::Join(between, parts) => {
-                let parts = list("the list of Fn::Join", parts.expand(with, budget)?)?;
-                let whole = joined("an item of Fn::Join", parts.into_iter().map(Ok), between)?;
-                budget.text(&whole).map(Json::Text)
+            Self::Ref(name) => context.value(name, budget).map(Json::Text),
+            Self::Join(delimiter, parts) => {
+                let parts = list("the list of Fn::Join", parts.expand(context, budget)?)?;
+                let text = joined("an item of Fn::Join", parts.into_iter().map(Ok), delimiter)?;
+                budget.text(&text).map(Json::Text)
             },
             Self::Sub(parts) => {
-                let parts = parts.iter().map(|part| part.expand(with, budget));
-                let whole = joined("a value of Fn::Sub", parts, "")?;
-                budget.text(&whole).map(Json::Text)
+                let parts = parts.iter().map(|part| part.expand(context, budget));
+                let text = joined("a value of Fn::Sub", parts, "")?;
+                budget.text(&text).map(Json::Text)
             },
-            Self::Split(at, whole) => {
-                let whole = whole.expand(with, budget)?;
-                let whole = scalar_text("the string of Fn::Split", &whole)?;
-                budget.spend(whole.len() + whole.matches(at.as_ref()).count() * ITEM_BYTES)?;
-                let parts = whole.split(at.as_ref());
+            Self::Split(argument, text) => {
+                let text = text.expand(context, budget)?;
+                let text = scalar_text("the string of Fn::Split", &text)?;
+                budget.spend(text.len() + text.matches(argument.as_ref()).count() * ITEM_BYTES)?;
+                let parts = text.split(argument.as_ref());
                 let parts = parts.map(|part| Json::Text(Arc::from(part)));
                 Ok(Json::Array(parts.collect()))
             },
-            Self::Select(at, items) => {
-                let at = at.expand(with, budget)?;
-                let at = scalar_text("the number of Fn::Select", &at)?;
-                let items = list("the list of Fn::Select", items.expand(with, budget)?)?;
-                let item = at.parse().ok().and_then(|at: usize| items.get(at));
+            Self::Select(argument, items) => {
+                let argument = argument.expand(context, budget)?;
+                let argument = scalar_text("the number of Fn::Select", &argument)?;
+                let items = list("the list of Fn::Select", items.expand(context, budget)?)?;
+                let item = argument
+                    .parse()
+                    .ok()
+                    .and_then(|argument: usize| items.get(argument));
                 let item = item.cloned();
-                item.ok_or_else(|| TemplateEvalError::NoItem(at.into_owned(), items.len()))
+                item.ok_or_else(|| TemplateEvalError::NoItem(argument.into_owned(), items.len()))
             },
-            Self::FindInMap(all) => with.find(all, budget),
+            Self::FindInMap(keys) => context.find(keys, budget),
         }
     }
 }
@@ -318,20 +338,21 @@ impl Budget {
 }
 
 fn joined(
-    what: &str,
+    label: &str,
     parts: impl Iterator<Item = Result<Json, TemplateEvalError>>,
-    between: &str,
+    delimiter: &str,
 ) -> Result<String, TemplateEvalError> {
-    let mut whole = String::new();
-    for (at, part) in parts.enumerate() {
-        let (between, part) = (if at > 0 { between } else { "" }, part?);
-        let part = scalar_text(what, &part)?;
-        if whole.len() + between.len() + part.len() > TEXT_BYTES_MAX {
+    let mut text = String::new();
+    for (index, part) in parts.enumerate() {
+        let delimiter = if index > 0 { delimiter } else { "" };
+        let part = part?;
+        let part = scalar_text(label, &part)?;
+        if text.len() + delimiter.len() + part.len() > TEXT_BYTES_MAX {
             return Err(TemplateEvalError::TooLong);
         }
-        whole.extend([between, &part]);
+        text.extend([delimiter, &part]);
     }
-    Ok(whole)
+    Ok(text)
 }
 
 /// The inputs for evaluating expressions.
@@ -344,8 +365,8 @@ pub(super) struct EvalContext<'a> {
 
 impl EvalContext<'_> {
     fn value(&self, name: &str, budget: &mut Budget) -> Result<Arc<str>, TemplateEvalError> {
-        let given = self.values.get(name).map(String::as_str);
-        let value = given.or_else(|| self.names.get(name)?.as_deref());
+        let supplied = self.values.get(name).map(String::as_str);
+        let value = supplied.or_else(|| self.names.get(name)?.as_deref());
         budget.text(value.ok_or_else(|| TemplateEvalError::Missing(name.to_owned()))?)
     }
 
@@ -354,50 +375,53 @@ impl EvalContext<'_> {
         [map, first, second]: &[Expression; 3],
         budget: &mut Budget,
     ) -> Result<Json, TemplateEvalError> {
-        let mut key = |one: &Expression| -> Result<String, TemplateEvalError> {
-            let key = one.expand(self, budget)?;
+        let mut key = |expression: &Expression| -> Result<String, TemplateEvalError> {
+            let key = expression.expand(self, budget)?;
             Ok(scalar_text("a key of Fn::FindInMap", &key)?.into_owned())
         };
-        let (map, first, second) = (key(map)?, key(first)?, key(second)?);
-        let found = self.mappings.get(&map).and_then(Json::as_object);
-        let found = found.and_then(|map| map.get(&first)?.as_object()?.get(&second));
-        let found = found.ok_or(TemplateEvalError::NoEntry { map, first, second })?;
-        budget.spend(found.to_text().len())?;
-        Ok(found.clone())
+        let map = key(map)?;
+        let first = key(first)?;
+        let second = key(second)?;
+
+        let entry = self.mappings.get(&map).and_then(Json::as_object);
+        let entry = entry.and_then(|map| map.get(&first)?.as_object()?.get(&second));
+        let entry = entry.ok_or(TemplateEvalError::NoEntry { map, first, second })?;
+        budget.spend(entry.to_text().len())?;
+        Ok(entry.clone())
     }
 }
 
 impl Declarations<'_> {
-    fn check(&self, name: &str, at: &JsonCursor<'_>) -> Result<(), TemplateParseError> {
+    fn check(&self, name: &str, cursor: &JsonCursor<'_>) -> Result<(), TemplateParseError> {
         if self.parameters.contains_key(name) || is_certificate_parameter(name) {
             return Ok(());
         }
         let detail = format!("there is no parameter `{name}`: declare it in `Parameters`");
-        Err(at.error(detail))
+        Err(cursor.error(detail))
     }
 }
 
 fn arguments<'a, const N: usize>(
     argument: &JsonCursor<'a>,
-    what: &str,
+    expected: &str,
 ) -> Result<[JsonCursor<'a>; N], TemplateParseError> {
-    let wrong = || argument.error(format!("takes a list of {what}"));
-    let items = argument.items().map_err(|_mistake| wrong())?;
-    <[JsonCursor<'a>; N]>::try_from(items).map_err(|_items| wrong())
+    let invalid = || argument.error(format!("takes a list of {expected}"));
+    let items = argument.items().map_err(|_error| invalid())?;
+    <[JsonCursor<'a>; N]>::try_from(items).map_err(|_items| invalid())
 }
 
-fn list(what: &str, json: Json) -> Result<Vec<Json>, TemplateEvalError> {
+fn list(label: &str, json: Json) -> Result<Vec<Json>, TemplateEvalError> {
     match json {
         Json::Array(items) => Ok(items),
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) | Json::Object(_) => {
-            Err(TemplateEvalError::Kind(what.to_owned(), "a list"))
+            Err(TemplateEvalError::Kind(label.to_owned(), "a list"))
         },
     }
 }
 
 /// Converts a string, number or boolean to text.
 pub(super) fn scalar_text<'a>(
-    what: &str,
+    label: &str,
     json: &'a Json,
 ) -> Result<std::borrow::Cow<'a, str>, TemplateEvalError> {
     match json {
@@ -408,7 +432,7 @@ pub(super) fn scalar_text<'a>(
             Ok(text.into())
         },
         Json::Null | Json::Array(_) | Json::Object(_) => {
-            Err(TemplateEvalError::Kind(what.to_owned(), "a string"))
+            Err(TemplateEvalError::Kind(label.to_owned(), "a string"))
         },
     }
 }

@@ -83,7 +83,7 @@ impl JitSettings {
 }
 
 pub(crate) fn read(spec: &Spec<'_>) -> Result<JitSettings, InvalidField> {
-    let newcomers = match spec.text("newcomers")? {
+    let unregistered = match spec.text("newcomers")? {
         None | Some("admit") => UnregisteredPolicy::Admit,
         Some("register") => UnregisteredPolicy::Register,
         Some("refuse") => UnregisteredPolicy::Refuse,
@@ -92,47 +92,52 @@ pub(crate) fn read(spec: &Spec<'_>) -> Result<JitSettings, InvalidField> {
             return Err(spec.error("newcomers", detail));
         },
     };
-    let read = JitSettings {
-        newcomers,
+
+    let settings = JitSettings {
+        newcomers: unregistered,
         recipe: parse_template(spec)?,
         per_minute: per_minute(spec)?,
         is_inactive: spec.flag("inactive")?,
     };
+
     // Stored only so that AWS tools can read them back.
     spec.flag("sni_only")?;
     spec.text_up_to("role_arn", ROLE_BYTES_MAX)?;
-    if !read.requires_registration() {
+
+    if !settings.requires_registration() {
         let detail = "requires `newcomers: register`";
-        for (member, is_said) in [
-            ("template", read.recipe.is_some()),
-            ("inactive", read.is_inactive),
+        for (field, is_set) in [
+            ("template", settings.recipe.is_some()),
+            ("inactive", settings.is_inactive),
         ] {
-            if is_said {
-                return Err(spec.error(member, detail));
+            if is_set {
+                return Err(spec.error(field, detail));
             }
         }
     }
-    Ok(read)
+    Ok(settings)
 }
 
 /// Returns the named template, or the policies that the inline template attaches.
-pub(crate) fn dependencies(spec: &Spec<'_>, first: &JitSettings) -> Vec<ResourceRef> {
-    let used = |kind, name| ResourceRef {
+pub(crate) fn dependencies(spec: &Spec<'_>, settings: &JitSettings) -> Vec<ResourceRef> {
+    let reference = |kind, name| ResourceRef {
         kind,
         name,
         pointer: spec.pointer("template"),
     };
-    let text = match &first.recipe {
+
+    let text = match &settings.recipe {
         None => return Vec::new(),
-        Some(JitTemplate::Named(name)) => return vec![used(Kind::Template, name.clone())],
+        Some(JitTemplate::Named(name)) => return vec![reference(Kind::Template, name.clone())],
         Some(JitTemplate::Document(text)) => text,
     };
     let Ok(document) = template::Template::parse(text) else {
         return Vec::new();
     };
+
     // The default device policy exists even without a resource.
-    let named = document.policies().filter(|name| name.as_str() != "device");
-    named.map(|name| used(Kind::Policy, name)).collect()
+    let policies = document.policies().filter(|name| name.as_str() != "device");
+    policies.map(|name| reference(Kind::Policy, name)).collect()
 }
 
 /// Parses a template name, or an inline document as an object or as the JSON string that AWS tools
@@ -154,10 +159,11 @@ fn parse_template(spec: &Spec<'_>) -> Result<Option<JitTemplate>, InvalidField> 
             return Err(spec.error("template", detail));
         },
     };
-    let read = template::Template::parse(&text);
-    read.map_err(|mistake| {
-        let pointer = format!("{}{}", spec.pointer("template"), mistake.pointer);
-        InvalidField::new(pointer, mistake.detail)
+
+    let parsed = template::Template::parse(&text);
+    parsed.map_err(|error| {
+        let pointer = format!("{}{}", spec.pointer("template"), error.pointer);
+        InvalidField::new(pointer, error.detail)
     })?;
     Ok(Some(JitTemplate::Document(text)))
 }

@@ -33,20 +33,22 @@ pub fn hook_name(hook: &str) -> &str {
 /// Applies a hook's overrides to the device's parameters. Anything but an explicit `true` denies
 /// provisioning.
 pub fn apply_hook_response(
-    answer: &[u8],
+    response: &[u8],
     mut parameters: BTreeMap<String, String>,
 ) -> Result<BTreeMap<String, String>, HookResponseError> {
-    let answer = parse_response(answer)?;
-    match answer.get("allowProvisioning") {
+    let response = parse_response(response)?;
+    match response.get("allowProvisioning") {
         Some(Json::Bool(true)) => {},
         Some(Json::Bool(false)) => return Err(HookResponseError::Denied),
         Some(_) | None => return Err(malformed("`allowProvisioning` is neither true nor false")),
     }
-    let overrides = match answer.get("parameterOverrides") {
+
+    let overrides = match response.get("parameterOverrides") {
         None | Some(Json::Null) => return Ok(parameters),
         Some(overrides) => overrides.as_object(),
     };
     let overrides = overrides.ok_or_else(|| malformed("`parameterOverrides` is not an object"))?;
+
     for (name, value) in overrides.iter() {
         let value = value.as_str();
         let value = value.filter(|value| value.len() <= PARAMETER_BYTES_MAX);
@@ -58,6 +60,7 @@ pub fn apply_hook_response(
         })?;
         parameters.insert(name.as_ref().to_owned(), value.to_owned());
     }
+
     if parameters.len() > PARAMETERS_MAX {
         return Err(malformed(format!(
             "with `parameterOverrides` there are more than {PARAMETERS_MAX} parameters"
@@ -66,19 +69,19 @@ pub fn apply_hook_response(
     Ok(parameters)
 }
 
-fn parse_response(answer: &[u8]) -> Result<JsonObject, HookResponseError> {
+fn parse_response(response: &[u8]) -> Result<JsonObject, HookResponseError> {
     let limits = JsonLimits {
         bytes: HOOK_RESPONSE_BYTES_MAX,
         ..JsonLimits::default()
     };
-    let read = json::read(answer, &limits);
-    let read = read.map_err(|error| malformed(format!("its response is not JSON: {error}")))?;
-    let members = read.as_object().cloned();
-    members.ok_or_else(|| malformed("its response is not an object"))
+    let parsed = json::read(response, &limits);
+    let parsed = parsed.map_err(|error| malformed(format!("its response is not JSON: {error}")))?;
+    let fields = parsed.as_object().cloned();
+    fields.ok_or_else(|| malformed("its response is not an object"))
 }
 
-fn malformed(why: impl Into<String>) -> HookResponseError {
-    HookResponseError::Malformed(why.into())
+fn malformed(reason: impl Into<String>) -> HookResponseError {
+    HookResponseError::Malformed(reason.into())
 }
 
 #[cfg(test)]
@@ -121,12 +124,12 @@ mod tests {
     #[test]
     fn hook_overrides_replace_device_parameters() {
         let overrides = r#"{"Serial":"2","Site":"hq"}"#;
-        let answer = format!(r#"{{"allowProvisioning":true,"parameterOverrides":{overrides}}}"#);
-        let said = apply_response(&answer).unwrap();
-        let said: Vec<_> = said.values().map(String::as_str).collect();
-        assert_eq!(said, ["2", "hq"]);
+        let response = format!(r#"{{"allowProvisioning":true,"parameterOverrides":{overrides}}}"#);
+        let parameters = apply_response(&response).unwrap();
+        let parameters: Vec<_> = parameters.values().map(String::as_str).collect();
+        assert_eq!(parameters, ["2", "hq"]);
         let long = "x".repeat(PARAMETER_BYTES_MAX + 1);
-        let long = answer.replace("hq", &long);
+        let long = response.replace("hq", &long);
         assert!(matches!(
             apply_response(&long),
             Err(HookResponseError::Malformed(_))

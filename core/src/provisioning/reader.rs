@@ -46,17 +46,17 @@ impl<'a> JsonCursor<'a> {
     }
 
     pub(super) fn object(&self) -> Result<&'a JsonObject, TemplateParseError> {
-        let members = self.json.as_object();
-        members.ok_or_else(|| self.error("must be an object"))
+        let fields = self.json.as_object();
+        fields.ok_or_else(|| self.error("must be an object"))
     }
 
     /// Iterates over the fields of an object.
     pub(super) fn fields(
         &self,
     ) -> Result<impl Iterator<Item = (&'a str, Self)>, TemplateParseError> {
-        let members = self.object()?.iter();
+        let fields = self.object()?.iter();
         let this = self.clone();
-        Ok(members.map(move |(key, json)| (key.as_ref(), this.child(key, json))))
+        Ok(fields.map(move |(key, json)| (key.as_ref(), this.child(key, json))))
     }
 
     pub(super) fn items(&self) -> Result<Vec<Self>, TemplateParseError> {
@@ -65,7 +65,7 @@ impl<'a> JsonCursor<'a> {
         };
         let items = items.iter().enumerate();
         Ok(items
-            .map(|(at, item)| self.child(&at.to_string(), item))
+            .map(|(index, item)| self.child(&index.to_string(), item))
             .collect())
     }
 
@@ -78,8 +78,8 @@ impl<'a> JsonCursor<'a> {
 
     /// Returns a required field.
     pub(super) fn required(&self, key: &str) -> Result<Self, TemplateParseError> {
-        let there = self.get(key)?;
-        there.ok_or_else(|| self.error(format!("`{key}` is missing")))
+        let value = self.get(key)?;
+        value.ok_or_else(|| self.error(format!("`{key}` is missing")))
     }
 
     /// Returns a literal string.
@@ -89,15 +89,15 @@ impl<'a> JsonCursor<'a> {
     }
 
     /// Rejects unknown fields, which may be typos.
-    pub(super) fn deny_unknown_fields(&self, known: &[&str]) -> Result<(), TemplateParseError> {
-        for (name, member) in self.fields()? {
-            if !known.contains(&name) {
-                let meant = match nearest(name, known.iter().copied()) {
-                    Some(word) => format!("did you mean `{word}`?"),
-                    None => format!("expected one of {}", known.join(", ")),
+    pub(super) fn deny_unknown_fields(&self, allowed: &[&str]) -> Result<(), TemplateParseError> {
+        for (name, field) in self.fields()? {
+            if !allowed.contains(&name) {
+                let hint = match nearest(name, allowed.iter().copied()) {
+                    Some(suggestion) => format!("did you mean `{suggestion}`?"),
+                    None => format!("expected one of {}", allowed.join(", ")),
                 };
-                let shown = json::truncate_for_display(name);
-                return Err(member.error(format!("unknown field `{shown}`; {meant}")));
+                let short_name = json::truncate_for_display(name);
+                return Err(field.error(format!("unknown field `{short_name}`; {hint}")));
             }
         }
         Ok(())

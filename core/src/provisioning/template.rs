@@ -101,54 +101,61 @@ impl Template {
             bytes: DOCUMENT_BYTES_MAX,
             ..JsonLimits::default()
         };
-        let top = |detail: String| TemplateParseError {
+        let root_error = |detail: String| TemplateParseError {
             pointer: String::new(),
             detail,
         };
-        let read = json::read(text.as_bytes(), &limits);
-        let document =
-            read.map_err(|error| top(format!("the document is not valid JSON: {error}")))?;
+
+        let parsed = json::read(text.as_bytes(), &limits);
+        let document = parsed
+            .map_err(|error| root_error(format!("the document is not valid JSON: {error}")))?;
         Self::read(&document)
     }
 
     /// Reads a document.
     pub fn read(document: &Json) -> Result<Self, TemplateParseError> {
-        let top = JsonCursor::root(document);
-        top.deny_unknown_fields(&["Parameters", "Mappings", "Resources", "DeviceConfiguration"])?;
-        let parameters = parameters(&top)?;
-        let mappings = mappings(&top)?;
-        let names = Declarations {
+        let root = JsonCursor::root(document);
+        root.deny_unknown_fields(&["Parameters", "Mappings", "Resources", "DeviceConfiguration"])?;
+
+        let parameters = parameters(&root)?;
+        let mappings = mappings(&root)?;
+        let declarations = Declarations {
             parameters: &parameters,
             mappings: &mappings,
         };
-        let resources = top.required("Resources")?;
-        let mut found = Resources::default();
+
+        let resources = root.required("Resources")?;
+        let mut parsed = Resources::default();
         for (label, resource) in resources.fields()? {
-            found.add(label, &resource, names)?;
+            parsed.add(label, &resource, declarations)?;
         }
+
         let missing =
-            |what: &str| resources.error(format!("a resource of type {what} is required"));
-        let certificate = found.certificate;
+            |kind: &str| resources.error(format!("a resource of type {kind} is required"));
+        let certificate = parsed.certificate;
         let (source, status) = certificate.ok_or_else(|| missing("AWS::IoT::Certificate"))?;
-        let thing = found.thing.ok_or_else(|| missing("AWS::IoT::Thing"))?;
-        let configuration = match top.get("DeviceConfiguration")? {
+        let thing = parsed.thing.ok_or_else(|| missing("AWS::IoT::Thing"))?;
+
+        let configuration = match root.get("DeviceConfiguration")? {
             Some(configuration) => {
-                let each = configuration.fields()?;
-                let each = each
-                    .map(|(name, value)| Ok((Arc::from(name), text_expression(&value, names)?)));
-                each.collect::<Result<_, TemplateParseError>>()?
+                let entries = configuration.fields()?;
+                let entries = entries.map(|(name, value)| {
+                    Ok((Arc::from(name), text_expression(&value, declarations)?))
+                });
+                entries.collect::<Result<_, TemplateParseError>>()?
             },
             None => Vec::new(),
         };
+
         Ok(Self {
             parameters,
             mappings,
             thing,
             source,
             status,
-            policies: found.policies,
+            policies: parsed.policies,
             configuration,
-            labels: found.labels,
+            labels: parsed.labels,
         })
     }
 
@@ -163,13 +170,13 @@ impl Template {
 
     /// Returns whether the template attaches any policy other than the default device policy.
     pub fn has_policies(&self) -> bool {
-        let is_of_all = |policy: &PolicyPart| match policy {
+        let is_default = |policy: &PolicyPart| match policy {
             PolicyPart::Named(Expression::Literal(name)) => {
                 name.as_str() == Some(DEFAULT_DEVICE_POLICY)
             },
             PolicyPart::Named(_) | PolicyPart::Document(_) => false,
         };
-        !self.policies.iter().all(is_of_all)
+        !self.policies.iter().all(is_default)
     }
 
     /// Whether it has an inline policy, or one whose name is computed.
@@ -211,28 +218,29 @@ impl Resources {
         &mut self,
         label: &str,
         resource: &JsonCursor<'_>,
-        names: Declarations<'_>,
+        declarations: Declarations<'_>,
     ) -> Result<(), TemplateParseError> {
         resource.deny_unknown_fields(&["Type", "Properties", "OverrideSettings"])?;
         let properties = resource.required("Properties")?;
         let overrides = resource.get("OverrideSettings")?;
         let kind = resource.required("Type")?;
-        let another = match kind.text()? {
+
+        let is_duplicate = match kind.text()? {
             "AWS::IoT::Thing" => {
-                let read = read_thing(&properties, overrides.as_ref(), names)?;
+                let parsed = read_thing(&properties, overrides.as_ref(), declarations)?;
                 self.labels.thing = Arc::from(label);
-                self.thing.replace(read).is_some()
+                self.thing.replace(parsed).is_some()
             },
             "AWS::IoT::Certificate" => {
-                let read = read_certificate(&properties, overrides.as_ref(), names)?;
+                let parsed = read_certificate(&properties, overrides.as_ref(), declarations)?;
                 self.labels.certificate = Arc::from(label);
-                self.certificate.replace(read).is_some()
+                self.certificate.replace(parsed).is_some()
             },
             "AWS::IoT::Policy" => {
                 if let Some(overrides) = overrides {
                     return Err(overrides.error("policies do not support override settings"));
                 }
-                self.policies.push(read_policy(&properties, names)?);
+                self.policies.push(read_policy(&properties, declarations)?);
                 self.labels.policies.push(Arc::from(label));
                 if self.policies.len() > POLICIES_MAX {
                     let detail = format!("at most {POLICIES_MAX} policies are allowed");
@@ -245,7 +253,8 @@ impl Resources {
                 return Err(kind.error(detail));
             },
         };
-        if another {
+
+        if is_duplicate {
             return Err(resource.error("only one resource of this type is allowed"));
         }
         Ok(())
@@ -253,13 +262,14 @@ impl Resources {
 }
 
 fn parameters(
-    top: &JsonCursor<'_>,
+    root: &JsonCursor<'_>,
 ) -> Result<BTreeMap<Arc<str>, Option<Arc<str>>>, TemplateParseError> {
     let mut parameters = BTreeMap::new();
-    let Some(all) = top.get("Parameters")? else {
+    let Some(section) = root.get("Parameters")? else {
         return Ok(parameters);
     };
-    for (name, parameter) in all.fields()? {
+
+    for (name, parameter) in section.fields()? {
         parameter.deny_unknown_fields(&["Type", "Default", "Description"])?;
         let kind = parameter.required("Type")?;
         if kind.text()? != "String" {
@@ -269,18 +279,20 @@ fn parameters(
         let default = default.map(|default| default.text()).transpose()?;
         parameters.insert(Arc::from(name), default.map(Arc::from));
     }
+
     if parameters.len() > PARAMETERS_MAX {
-        return Err(all.error(format!("at most {PARAMETERS_MAX} parameters are allowed")));
+        return Err(section.error(format!("at most {PARAMETERS_MAX} parameters are allowed")));
     }
     Ok(parameters)
 }
 
 /// Two levels of keys, and values without functions.
-fn mappings(top: &JsonCursor<'_>) -> Result<JsonObject, TemplateParseError> {
-    let Some(all) = top.get("Mappings")? else {
+fn mappings(root: &JsonCursor<'_>) -> Result<JsonObject, TemplateParseError> {
+    let Some(section) = root.get("Mappings")? else {
         return Ok(JsonObject::default());
     };
-    for (_, mapping) in all.fields()? {
+
+    for (_, mapping) in section.fields()? {
         for (_, entry) in mapping.fields()? {
             for (name, value) in entry.fields()? {
                 if name == "Ref" || name.starts_with("Fn::") {
@@ -294,72 +306,79 @@ fn mappings(top: &JsonCursor<'_>) -> Result<JsonObject, TemplateParseError> {
             }
         }
     }
-    all.object().cloned()
+
+    section.object().cloned()
 }
 
 fn read_thing(
     properties: &JsonCursor<'_>,
     overrides: Option<&JsonCursor<'_>>,
-    names: Declarations<'_>,
+    declarations: Declarations<'_>,
 ) -> Result<ThingPart, TemplateParseError> {
-    let known = [
+    let fields = [
         "ThingName",
         "ThingTypeName",
         "AttributePayload",
         "ThingGroups",
     ];
-    properties.deny_unknown_fields(&[&known[..], &["BillingGroup"]].concat())?;
+    properties.deny_unknown_fields(&[&fields[..], &["BillingGroup"]].concat())?;
+
     let name = properties.required("ThingName")?;
-    let text = |member: &str| {
-        let value = properties.get(member)?;
+    let text = |field: &str| {
+        let value = properties.get(field)?;
         value
-            .map(|value| text_expression(&value, names))
+            .map(|value| text_expression(&value, declarations))
             .transpose()
     };
-    let any = |member: &str| {
-        let value = properties.get(member)?;
+    let expression = |field: &str| {
+        let value = properties.get(field)?;
         value
-            .map(|value| Expression::read(&value, names))
+            .map(|value| Expression::read(&value, declarations))
             .transpose()
     };
-    let mut said = Overrides::default();
+
+    let mut modes = Overrides::default();
     if let Some(overrides) = overrides {
         overrides.deny_unknown_fields(&["AttributePayload", "ThingTypeName", "ThingGroups"])?;
-        let word = |member: &str, merges| match overrides.get(member)? {
-            Some(word) => read_override(&word, merges),
+        let setting = |field: &str, allows_merge| match overrides.get(field)? {
+            Some(setting) => read_override(&setting, allows_merge),
             None => Ok(Override::default()),
         };
-        said = Overrides {
-            attributes: word("AttributePayload", true)?,
-            r#type: word("ThingTypeName", false)?,
-            groups: word("ThingGroups", true)?,
+        modes = Overrides {
+            attributes: setting("AttributePayload", true)?,
+            r#type: setting("ThingTypeName", false)?,
+            groups: setting("ThingGroups", true)?,
         };
     }
+
     Ok(ThingPart {
-        name: text_expression(&name, names)?,
+        name: text_expression(&name, declarations)?,
         r#type: text("ThingTypeName")?,
-        attributes: any("AttributePayload")?,
-        groups: any("ThingGroups")?,
+        attributes: expression("AttributePayload")?,
+        groups: expression("ThingGroups")?,
         billing_group: text("BillingGroup")?,
-        overrides: said,
+        overrides: modes,
     })
 }
 
-fn read_override(word: &JsonCursor<'_>, merges: bool) -> Result<Override, TemplateParseError> {
-    match word.text()? {
+fn read_override(
+    setting: &JsonCursor<'_>,
+    allows_merge: bool,
+) -> Result<Override, TemplateParseError> {
+    match setting.text()? {
         "DO_NOTHING" => Ok(Override::Keep),
         "REPLACE" => Ok(Override::Replace),
         "FAIL" => Ok(Override::Fail),
-        "MERGE" if merges => Ok(Override::Merge),
-        _ if merges => Err(word.error("must be DO_NOTHING, REPLACE, FAIL or MERGE")),
-        _ => Err(word.error("must be DO_NOTHING, REPLACE or FAIL")),
+        "MERGE" if allows_merge => Ok(Override::Merge),
+        _ if allows_merge => Err(setting.error("must be DO_NOTHING, REPLACE, FAIL or MERGE")),
+        _ => Err(setting.error("must be DO_NOTHING, REPLACE or FAIL")),
     }
 }
 
 fn read_certificate(
     properties: &JsonCursor<'_>,
     overrides: Option<&JsonCursor<'_>>,
-    names: Declarations<'_>,
+    declarations: Declarations<'_>,
 ) -> Result<(SourcePart, Option<Expression>), TemplateParseError> {
     let sources = [
         "CertificateId",
@@ -368,6 +387,7 @@ fn read_certificate(
     ];
     let others = ["CACertificatePem", "Status", "ThingPrincipalType"];
     properties.deny_unknown_fields(&[sources, others].concat())?;
+
     if let Some(kind) = properties.get("ThingPrincipalType")?
         && !matches!(
             kind.json.as_str(),
@@ -378,48 +398,51 @@ fn read_certificate(
     }
     if let Some(overrides) = overrides {
         overrides.deny_unknown_fields(&["Status"])?;
-        let word = overrides.get("Status")?;
-        word.map(|word| read_override(&word, false)).transpose()?;
+        let setting = overrides.get("Status")?;
+        setting
+            .map(|setting| read_override(&setting, false))
+            .transpose()?;
     }
+
     let mut source = None;
-    for member in sources {
-        let Some(value) = properties.get(member)? else {
+    for field in sources {
+        let Some(value) = properties.get(field)? else {
             continue;
         };
-        let read = text_expression(&value, names)?;
-        let read = match member {
-            "CertificateId" => SourcePart::Id(read),
-            "CertificateSigningRequest" => SourcePart::Request(read),
-            _ => SourcePart::Pem(read),
+        let parsed = text_expression(&value, declarations)?;
+        let parsed = match field {
+            "CertificateId" => SourcePart::Id(parsed),
+            "CertificateSigningRequest" => SourcePart::Request(parsed),
+            _ => SourcePart::Pem(parsed),
         };
-        if source.replace(read).is_some() {
+        if source.replace(parsed).is_some() {
             return Err(value.error(format!("only one of {} is allowed", sources.join(", "))));
         }
     }
     let source = source
         .ok_or_else(|| properties.error(format!("one of {} is missing", sources.join(", "))))?;
+
     let status = properties.get("Status")?;
     if let Some(status) = &status
-        && let Some(word) = status.json.as_str()
-        && let Err(error) = word.parse::<Status>()
+        && let Some(setting) = status.json.as_str()
+        && let Err(error) = setting.parse::<Status>()
     {
         return Err(status.error(error.to_string()));
     }
     let status = status
-        .map(|status| text_expression(&status, names))
+        .map(|status| text_expression(&status, declarations))
         .transpose()?;
     Ok((source, status))
 }
 
 fn read_policy(
     properties: &JsonCursor<'_>,
-    names: Declarations<'_>,
+    declarations: Declarations<'_>,
 ) -> Result<PolicyPart, TemplateParseError> {
     properties.deny_unknown_fields(&["PolicyName", "PolicyDocument"])?;
-    let (name, document) = (
-        properties.get("PolicyName")?,
-        properties.get("PolicyDocument")?,
-    );
+    let name = properties.get("PolicyName")?;
+    let document = properties.get("PolicyDocument")?;
+
     match (name, document) {
         (Some(name), None) => {
             if let Some(text) = name.json.as_str()
@@ -427,21 +450,21 @@ fn read_policy(
             {
                 return Err(name.error(error.to_string()));
             }
-            Ok(PolicyPart::Named(text_expression(&name, names)?))
+            Ok(PolicyPart::Named(text_expression(&name, declarations)?))
         },
         (None, Some(document)) => {
-            let read = Expression::read(&document, names)?;
-            if read.is_constant() {
-                let constant = read.resolve(&EvalContext {
-                    names: names.parameters,
+            let expression = Expression::read(&document, declarations)?;
+            if expression.is_constant() {
+                let constant = expression.resolve(&EvalContext {
+                    names: declarations.parameters,
                     values: &BTreeMap::new(),
-                    mappings: names.mappings,
+                    mappings: declarations.mappings,
                 });
                 let constant = constant.map_err(|error| document.error(error.to_string()))?;
-                let checked = Policy::parse(&document_text(&constant));
-                checked.map_err(|error| document.error(error.to_string()))?;
+                let policy = Policy::parse(&document_text(&constant));
+                policy.map_err(|error| document.error(error.to_string()))?;
             }
-            Ok(PolicyPart::Document(read))
+            Ok(PolicyPart::Document(expression))
         },
         (Some(name), Some(_)) => {
             let detail = "a policy cannot have both `PolicyName` and `PolicyDocument`";
@@ -456,11 +479,11 @@ fn read_policy(
 
 /// Parses an expression that evaluates to a string.
 fn text_expression(
-    at: &JsonCursor<'_>,
-    names: Declarations<'_>,
+    cursor: &JsonCursor<'_>,
+    declarations: Declarations<'_>,
 ) -> Result<Expression, TemplateParseError> {
-    let read = Expression::read(at, names)?;
-    let is_text = match &read {
+    let expression = Expression::read(cursor, declarations)?;
+    let is_text = match &expression {
         Expression::Literal(json) => json.as_str().is_some(),
         Expression::List(_) | Expression::Object(_) | Expression::Split(..) => false,
         Expression::Ref(_)
@@ -469,10 +492,11 @@ fn text_expression(
         | Expression::Sub(_)
         | Expression::FindInMap(_) => true,
     };
+
     if is_text {
-        Ok(read)
+        Ok(expression)
     } else {
-        Err(at.error("must be a string, or a function that returns one"))
+        Err(cursor.error("must be a string, or a function that returns one"))
     }
 }
 

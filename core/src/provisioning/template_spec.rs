@@ -63,8 +63,9 @@ impl Template {
 
     /// Returns whether the template attaches any policy other than the default device policy.
     pub fn has_policies(&self) -> bool {
-        let mut beside = self.policies.iter();
-        beside.any(|name| name.as_str() != DEFAULT_DEVICE_POLICY) || self.document.has_policies()
+        let mut extra_policies = self.policies.iter();
+        extra_policies.any(|name| name.as_str() != DEFAULT_DEVICE_POLICY)
+            || self.document.has_policies()
     }
 
     /// Returns whether devices with a bootstrap certificate can use the template.
@@ -80,13 +81,13 @@ impl Template {
         mut parameters: BTreeMap<String, String>,
     ) -> Result<ResolvedTemplate, TemplateEvalError> {
         parameters.insert(CERTIFICATE_ID.to_owned(), certificate.to_owned());
-        let mut described = self.document.evaluate(&parameters)?;
-        if described.source != Source::Id(certificate.to_owned()) {
+        let mut resolved = self.document.evaluate(&parameters)?;
+        if resolved.source != Source::Id(certificate.to_owned()) {
             return Err(TemplateEvalError::OtherCertificate);
         }
-        let beside = self.policies.iter().cloned().map(TemplatePolicy::Named);
-        described.policies.extend(beside);
-        Ok(described)
+        let extra_policies = self.policies.iter().cloned().map(TemplatePolicy::Named);
+        resolved.policies.extend(extra_policies);
+        Ok(resolved)
     }
 }
 
@@ -100,6 +101,7 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, In
         );
         return Err(InvalidField::new("/name", detail));
     }
+
     let template = read(spec)?;
     // Validate inactive versions too, because they can become the default.
     for version in spec.objects("versions", VERSIONS_MAX)? {
@@ -108,23 +110,24 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, In
         }
     }
     Versions::read(spec)?;
-    let of = |pointer: &str, name| ResourceRef {
+
+    let policy_ref = |pointer: &str, name| ResourceRef {
         kind: Kind::Policy,
         name,
         pointer: spec.pointer(pointer),
     };
-    let beside = template.policies.into_iter();
-    let beside = beside.map(|name| of("policies", name));
-    let named = template.document.policies();
+    let extra_policies = template.policies.into_iter();
+    let extra_policies = extra_policies.map(|name| policy_ref("policies", name));
+    let document_policies = template.document.policies();
     // The default device policy exists even without a resource.
-    let named = named.filter(|name| name.as_str() != DEFAULT_DEVICE_POLICY);
-    Ok(beside
-        .chain(named.map(|name| of("document", name)))
+    let document_policies = document_policies.filter(|name| name.as_str() != DEFAULT_DEVICE_POLICY);
+    Ok(extra_policies
+        .chain(document_policies.map(|name| policy_ref("document", name)))
         .collect())
 }
 
 fn read(spec: &Spec<'_>) -> Result<Template, InvalidField> {
-    let known = [
+    let fields = [
         "description",
         "document",
         "enabled",
@@ -136,9 +139,10 @@ fn read(spec: &Spec<'_>) -> Result<Template, InvalidField> {
         "role_arn",
         "versions",
     ];
-    spec.deny_unknown_fields(&known)?;
+    spec.deny_unknown_fields(&fields)?;
     spec.text("description")?;
     spec.text_up_to("role_arn", ARN_BYTES_MAX)?;
+
     let per_minute = match spec.fields().get("per_minute") {
         None => DEFAULT_PER_MINUTE,
         Some(Json::Number(number)) => {
@@ -148,6 +152,7 @@ fn read(spec: &Spec<'_>) -> Result<Template, InvalidField> {
         },
         Some(_) => return Err(spec.error("per_minute", "must be a number")),
     };
+
     let is_for_first_connect = spec.flag("first_connect")?;
     Ok(Template {
         hook: hook(spec, is_for_first_connect)?,
@@ -163,6 +168,7 @@ fn hook(spec: &Spec<'_>, is_for_first_connect: bool) -> Result<Option<String>, I
     let Some(hook) = spec.text_up_to("hook", ARN_BYTES_MAX)? else {
         return Ok(None);
     };
+
     if is_for_first_connect {
         let detail = "hooks are not supported for just-in-time provisioning, as in AWS";
         return Err(spec.error("hook", detail));
@@ -180,7 +186,8 @@ fn document(spec: &Spec<'_>) -> Result<template::Template, InvalidField> {
         let detail = "is required: the template document, which AWS calls `templateBody`";
         return Err(spec.error("document", detail));
     };
-    let read = match document {
+
+    let parsed = match document {
         Json::Text(text) => template::Template::parse(text),
         Json::Object(_) => template::Template::read(document),
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::Array(_) => {
@@ -190,9 +197,10 @@ fn document(spec: &Spec<'_>) -> Result<template::Template, InvalidField> {
             ));
         },
     };
-    read.map_err(|mistake| {
-        let pointer = format!("{}{}", spec.pointer("document"), mistake.pointer);
-        InvalidField::new(pointer, mistake.detail)
+
+    parsed.map_err(|error| {
+        let pointer = format!("{}{}", spec.pointer("document"), error.pointer);
+        InvalidField::new(pointer, error.detail)
     })
 }
 

@@ -72,55 +72,65 @@ impl Versions {
     }
 
     pub(crate) fn read(spec: &Spec<'_>) -> Result<Self, InvalidField> {
-        let own = spec.fields().get("document").cloned();
-        let own = own.unwrap_or(Json::Null);
-        let next = number(spec, "next_version")?;
+        let own_document = spec.fields().get("document").cloned();
+        let own_document = own_document.unwrap_or(Json::Null);
+        let next_number = number(spec, "next_version")?;
         let entries = spec.objects("versions", VERSIONS_MAX)?;
+
         if entries.is_empty() {
-            let next = next.unwrap_or(2).max(2);
-            let only = Version {
-                number: next - 1,
+            let next_number = next_number.unwrap_or(2).max(2);
+            let version = Version {
+                number: next_number - 1,
                 made_at: None,
-                document: own,
+                document: own_document,
             };
             return Ok(Self {
-                holding: only.number,
-                all: vec![only],
-                next,
+                holding: version.number,
+                all: vec![version],
+                next: next_number,
             });
         }
-        let (mut all, mut holding) = (Vec::<Version>::new(), None);
+
+        let mut versions = Vec::<Version>::new();
+        let mut default_number = None;
         for entry in &entries {
             entry.deny_unknown_fields(&["number", "made_at", "document"])?;
             let number = number(entry, "number")?
                 .ok_or_else(|| entry.error("number", "is required: the version number"))?;
-            if all.iter().any(|one| one.number == number) {
+            if versions.iter().any(|version| version.number == number) {
                 return Err(entry.error("number", "is already used by another version"));
             }
+
             let document = entry.fields().get("document").cloned();
-            if document.is_none() && holding.replace(number).is_some() {
+            if document.is_none() && default_number.replace(number).is_some() {
                 let detail = "is required: only one version can use the template's own document";
                 return Err(entry.error("document", detail));
             }
-            all.push(Version {
+            versions.push(Version {
                 number,
                 made_at: entry.timestamp("made_at")?,
-                document: document.unwrap_or_else(|| own.clone()),
+                document: document.unwrap_or_else(|| own_document.clone()),
             });
         }
-        let holding = holding.ok_or_else(|| {
+
+        let default_number = default_number.ok_or_else(|| {
             let detail =
                 "one version must have no `document`, so that it uses the template's own document";
             spec.error("versions", detail)
         })?;
-        all.sort_by_key(|one| one.number);
-        let last = all.last().map_or(0, |last| last.number);
-        let next = next.unwrap_or_else(|| last.saturating_add(1));
-        if next <= last {
+
+        versions.sort_by_key(|version| version.number);
+        let last = versions.last().map_or(0, |last| last.number);
+        let next_number = next_number.unwrap_or_else(|| last.saturating_add(1));
+        if next_number <= last {
             let detail = "must be greater than all version numbers";
             return Err(spec.error("next_version", detail));
         }
-        Ok(Self { all, holding, next })
+        Ok(Self {
+            all: versions,
+            holding: default_number,
+            next: next_number,
+        })
     }
 
     /// Returns the versions in ascending order.
@@ -134,8 +144,8 @@ impl Versions {
     }
 
     pub fn get(&self, number: u64) -> Result<&Version, VersionError> {
-        let found = self.all.iter().find(|one| one.number == number);
-        found.ok_or(VersionError::Unknown(number))
+        let version = self.all.iter().find(|version| version.number == number);
+        version.ok_or(VersionError::Unknown(number))
     }
 
     /// Adds an inactive version and returns its number.
@@ -163,36 +173,37 @@ impl Versions {
         if number == self.holding {
             return Err(VersionError::IsDefault(number));
         }
-        self.all.retain(|one| one.number != number);
+        self.all.retain(|version| version.number != number);
         Ok(())
     }
 
     /// Writes the versions into a spec.
     pub fn write(&self, spec: &mut JsonObject) {
-        let entry = |one: &Version| {
+        let entry = |version: &Version| {
             let mut entry = JsonObject::default();
-            entry.insert("number", one.number.into());
-            if let Some(at) = one.made_at {
+            entry.insert("number", version.number.into());
+            if let Some(at) = version.made_at {
                 entry.insert("made_at", Json::Text(at.rfc3339().into()));
             }
-            if one.number != self.holding {
-                entry.insert("document", one.document.clone());
+            if version.number != self.holding {
+                entry.insert("document", version.document.clone());
             }
             Json::Object(entry)
         };
+
         spec.insert(
             "versions",
             Json::Array(self.all.iter().map(entry).collect()),
         );
         spec.insert("next_version", self.next.into());
-        if let Ok(holding) = self.get(self.holding) {
-            spec.insert("document", holding.document.clone());
+        if let Ok(default_version) = self.get(self.holding) {
+            spec.insert("document", default_version.document.clone());
         }
     }
 }
 
-fn number(spec: &Spec<'_>, member: &str) -> Result<Option<u64>, InvalidField> {
-    let Some(value) = spec.fields().get(member) else {
+fn number(spec: &Spec<'_>, field: &str) -> Result<Option<u64>, InvalidField> {
+    let Some(value) = spec.fields().get(field) else {
         return Ok(None);
     };
     let number = if let Json::Number(number) = value {
@@ -200,8 +211,7 @@ fn number(spec: &Spec<'_>, member: &str) -> Result<Option<u64>, InvalidField> {
     } else {
         None
     };
-    let number =
-        number.ok_or_else(|| spec.error(member, "must be a whole number of at least 1"))?;
+    let number = number.ok_or_else(|| spec.error(field, "must be a whole number of at least 1"))?;
     Ok(Some(number))
 }
 
@@ -210,14 +220,14 @@ fn number(spec: &Spec<'_>, member: &str) -> Result<Option<u64>, InvalidField> {
 pub(crate) fn preserve(
     kind: Kind,
     before: Option<&JsonObject>,
-    said: &JsonObject,
-    wanted: &mut JsonObject,
+    submitted: &JsonObject,
+    desired: &mut JsonObject,
 ) {
-    let members = ["versions", "next_version"];
-    for member in members.iter().filter(|_| kind == Kind::Template) {
-        let kept = before.and_then(|before| before.get(member));
-        if let (None, Some(kept)) = (said.get(member), kept) {
-            wanted.insert(member, kept.clone());
+    let fields = ["versions", "next_version"];
+    for field in fields.iter().filter(|_| kind == Kind::Template) {
+        let existing = before.and_then(|before| before.get(field));
+        if let (None, Some(existing)) = (submitted.get(field), existing) {
+            desired.insert(field, existing.clone());
         }
     }
 }
@@ -302,14 +312,14 @@ mod tests {
     #[test]
     fn a_spec_that_omits_versions_keeps_them() {
         let before = members(r#"{"document":"a","next_version":3,"versions":[]}"#).unwrap();
-        let said = members(r#"{"document":"b"}"#).unwrap();
-        let mut wanted = said.clone();
-        preserve(Kind::Template, Some(&before), &said, &mut wanted);
-        let kept = r#"{"document":"b","next_version":3,"versions":[]}"#;
-        assert_eq!(wanted, members(kept).unwrap());
-        let said = members(r#"{"document":"b","next_version":null,"versions":null}"#).unwrap();
-        let mut wanted = members(r#"{"document":"b"}"#).unwrap();
-        preserve(Kind::Template, Some(&before), &said, &mut wanted);
-        assert_eq!(wanted.len(), 1);
+        let submitted = members(r#"{"document":"b"}"#).unwrap();
+        let mut merged = submitted.clone();
+        preserve(Kind::Template, Some(&before), &submitted, &mut merged);
+        let expected = r#"{"document":"b","next_version":3,"versions":[]}"#;
+        assert_eq!(merged, members(expected).unwrap());
+        let submitted = members(r#"{"document":"b","next_version":null,"versions":null}"#).unwrap();
+        let mut merged = members(r#"{"document":"b"}"#).unwrap();
+        preserve(Kind::Template, Some(&before), &submitted, &mut merged);
+        assert_eq!(merged.len(), 1);
     }
 }

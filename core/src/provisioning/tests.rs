@@ -334,21 +334,23 @@ const INVALID_EDITS: [[&str; 4]; 10] = [
 
 #[test]
 fn parse_errors_have_a_pointer() {
-    for [spoil, by, place, says] in INVALID_EDITS {
-        assert!(FLEET.contains(spoil), "{spoil}");
-        let mistake = Template::parse(&FLEET.replace(spoil, by)).expect_err(by);
-        assert_eq!(mistake.pointer, place, "{mistake}");
-        assert!(mistake.detail.contains(says), "{mistake}");
+    for [original, replacement, pointer, expected] in INVALID_EDITS {
+        assert!(FLEET.contains(original), "{original}");
+        let error = Template::parse(&FLEET.replace(original, replacement)).expect_err(replacement);
+        assert_eq!(error.pointer, pointer, "{error}");
+        assert!(error.detail.contains(expected), "{error}");
     }
-    for (document, says) in [
+
+    for (document, expected) in [
         ("{", "not valid JSON"),
         ("[]", "must be an object"),
         ("{}", "`Resources` is missing"),
         (r#"{"Resources": {}}"#, "of type AWS::IoT::Certificate"),
     ] {
-        let mistake = Template::parse(document).expect_err(document);
-        assert!(mistake.to_string().contains(says), "{mistake}");
+        let error = Template::parse(document).expect_err(document);
+        assert!(error.to_string().contains(expected), "{error}");
     }
+
     let long = format!("{FLEET}{}", " ".repeat(DOCUMENT_BYTES_MAX));
     assert!(Template::parse(&long).is_err());
 }
@@ -397,38 +399,50 @@ fn facts(record: Option<&DeviceRecord>) -> EnrollmentContext<'_> {
 #[test]
 fn a_claim_enrolls_an_id_once_and_can_be_retried() {
     fn claim(facts: EnrollmentContext<'_>) -> Result<bytes::Bytes, ProvisioningDeniedError> {
-        let said = lamp_attributes(&[("a", "1")], Override::Fill);
-        authorize_enrollment(EnrollmentCredential::Claim, &device("lamp-1"), &said, facts)
+        let attributes = lamp_attributes(&[("a", "1")], Override::Fill);
+        authorize_enrollment(
+            EnrollmentCredential::Claim,
+            &device("lamp-1"),
+            &attributes,
+            facts,
+        )
     }
-    let (lamp, said) = (device("lamp-1"), EnrollmentAttributes::default());
-    let made = claim(facts(None)).unwrap();
-    assert_eq!(made, r#"{"attributes":{"a":"1"},"type":"lamp"}"#);
+    let (lamp, attributes) = (device("lamp-1"), EnrollmentAttributes::default());
+    let patch = claim(facts(None)).unwrap();
+    assert_eq!(patch, r#"{"attributes":{"a":"1"},"type":"lamp"}"#);
+
     let mut record = DeviceRecord::new(Kind::Device, Timestamp::default());
     // An interrupted enrollment left this record.
     assert!(claim(facts(Some(&record))).is_ok());
     record.version_number = Some(VersionNumber::default());
     let taken = Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken));
     assert_eq!(claim(facts(Some(&record))), taken);
-    let again = EnrollmentContext {
+
+    let retry = EnrollmentContext {
         is_its_own: true,
         is_fresh: true,
         ..facts(Some(&record))
     };
-    assert!(claim(again).is_ok());
+    assert!(claim(retry).is_ok());
     let fresh = EnrollmentContext {
         is_fresh: true,
         ..facts(None)
     };
     assert_eq!(claim(fresh), taken);
+
     let other = device("lamp-2");
-    let foreign =
-        authorize_enrollment(EnrollmentCredential::Own(&other), &lamp, &said, facts(None));
+    let foreign = authorize_enrollment(
+        EnrollmentCredential::Own(&other),
+        &lamp,
+        &attributes,
+        facts(None),
+    );
     assert_eq!(foreign, Err(ProvisioningDeniedError::Foreign(other)));
     assert!(
         authorize_enrollment(
             EnrollmentCredential::Own(&lamp),
             &lamp,
-            &said,
+            &attributes,
             facts(Some(&record))
         )
         .is_ok()
@@ -437,7 +451,7 @@ fn a_claim_enrolls_an_id_once_and_can_be_retried() {
         authorize_enrollment(
             EnrollmentCredential::Operator,
             &lamp,
-            &said,
+            &attributes,
             facts(Some(&record))
         )
         .is_ok()
@@ -454,18 +468,20 @@ fn an_existing_device_follows_the_override_settings() {
         (ENROLLMENT_ATTRIBUTE, "allowed"),
     ]);
     record.attributes.device_type = Some("bulb".to_owned());
-    let patch = |how| {
-        let said = lamp_attributes(
+
+    let patch = |mode| {
+        let attributes = lamp_attributes(
             &[("a", "new"), ("c", "new"), (ENROLLMENT_ATTRIBUTE, "never")],
-            how,
+            mode,
         );
         authorize_enrollment(
             EnrollmentCredential::Claim,
             &lamp,
-            &said,
+            &attributes,
             facts(Some(&record)),
         )
     };
+
     assert_eq!(
         patch(Override::Fill).unwrap(),
         r#"{"attributes":{"c":"new"}}"#
@@ -488,25 +504,26 @@ fn an_existing_device_follows_the_override_settings() {
 #[test]
 fn a_device_joins_the_groups_of_its_template() {
     let lamp = device("lamp-1");
-    let patch = |now: &[&str], how| {
-        let said = EnrollmentAttributes {
+    let patch = |current: &[&str], mode| {
+        let attributes = EnrollmentAttributes {
             groups: vec!["new".to_owned(), "hall".to_owned()],
             overrides: Overrides {
-                groups: how,
+                groups: mode,
                 ..Overrides::default()
             },
             ..EnrollmentAttributes::default()
         };
         let mut record = DeviceRecord::new(Kind::Device, Timestamp::default());
-        let now = now.iter().map(|name| Name::parse(name).unwrap());
-        record.attributes.groups = now.collect();
+        let current = current.iter().map(|name| Name::parse(name).unwrap());
+        record.attributes.groups = current.collect();
         authorize_enrollment(
             EnrollmentCredential::Operator,
             &lamp,
-            &said,
+            &attributes,
             facts(Some(&record)),
         )
     };
+
     let both = r#"{"groups":["hall","new"]}"#;
     let cases: [(&[&str], _, _); 6] = [
         (&[], Override::Fill, both),
@@ -520,9 +537,14 @@ fn a_device_joins_the_groups_of_its_template() {
         ),
         (&["hall", "new", "old"], Override::Fail, "{}"),
     ];
-    for (now, how, wanted) in cases {
-        assert_eq!(patch(now, how).unwrap(), wanted, "{now:?} {how:?}");
+    for (current, mode, expected) in cases {
+        assert_eq!(
+            patch(current, mode).unwrap(),
+            expected,
+            "{current:?} {mode:?}"
+        );
     }
+
     let refused = patch(&["hall"], Override::Fail);
     assert_eq!(refused, Err(ProvisioningDeniedError::Different("group")));
 }

@@ -59,6 +59,7 @@ pub(super) fn check_value(field: &Field, item: &str) -> Result<(), String> {
         ));
     }
     check_signs(item)?;
+
     let text = unescape(item.trim_matches('"'));
     match Type::of_field(field) {
         _ if item.contains(['*', '?']) => Ok(()),
@@ -74,32 +75,34 @@ pub(super) fn check_value(field: &Field, item: &str) -> Result<(), String> {
 }
 
 /// Rejects the signs that word processors put in place of `-`, `<=`, `>=` and `!=`, unless the value is in quotes.
-fn check_signs(written: &str) -> Result<(), String> {
-    let is_negative = written
+fn check_signs(text: &str) -> Result<(), String> {
+    let is_negative = text
         .strip_prefix(['\u{2212}', '\u{2013}'])
         .and_then(number)
         .is_some();
-    if written.starts_with('"') || !is_negative && !written.contains(['≤', '≥', '≠']) {
+    if text.starts_with('"') || !is_negative && !text.contains(['≤', '≥', '≠']) {
         return Ok(());
     }
     Err(format!(
         "`{}` has a typographic sign: write `-`, `<=`, `>=` or `NOT`, or put the value in quotes",
-        truncate_for_display(written)
+        truncate_for_display(text)
     ))
 }
 
 fn check_reason(text: &str) -> Result<(), String> {
-    let (wanted, known) = (text.to_ascii_uppercase(), Reason::ALL.map(Reason::as_str));
+    let uppercase = text.to_ascii_uppercase();
+    let reasons = Reason::ALL.map(Reason::as_str);
     // Queries written for AWS IoT can name these two, which Umbel never reports.
-    if known.contains(&wanted.as_str()) || wanted == "UNKNOWN" || wanted == "NONE" {
+    if reasons.contains(&uppercase.as_str()) || uppercase == "UNKNOWN" || uppercase == "NONE" {
         return Ok(());
     }
-    let meant = match nearest(&wanted, known.into_iter()) {
-        Some(word) => format!("did you mean `{word}`?"),
-        None => format!("expected one of {}", known.join(", ")),
+
+    let hint = match nearest(&uppercase, reasons.into_iter()) {
+        Some(suggestion) => format!("did you mean `{suggestion}`?"),
+        None => format!("expected one of {}", reasons.join(", ")),
     };
     Err(format!(
-        "unknown reason `{}`; {meant}",
+        "unknown reason `{}`; {hint}",
         truncate_for_display(text)
     ))
 }
@@ -119,13 +122,14 @@ fn check_number(field: &Field, text: &str) -> Result<(), String> {
     {
         return Ok(());
     }
-    let wanted = if is_version {
+
+    let expected = if is_version {
         "a version like `v2.10`"
     } else {
         "a number without a unit"
     };
     Err(format!(
-        "this field cannot be compared with `{}`: write {wanted}",
+        "this field cannot be compared with `{}`: write {expected}",
         truncate_for_display(text)
     ))
 }
@@ -135,6 +139,7 @@ pub(super) fn check_bound(field: &Field, text: &str, is_quoted: bool) -> Result<
     let digits = text.trim_end_matches(|c: char| c.is_alphabetic() || "%°/".contains(c));
     let has_unit = number(text).is_none() && number(digits).is_some() || has_decimal_comma(digits);
     let is_relative = text == "now" || text.starts_with("now-") || text.starts_with("now+");
+
     match Type::of_field(field) {
         _ if text == "*" => Ok(()),
         Type::Number => check_number(field, text),
@@ -158,32 +163,35 @@ pub(super) fn check_bound(field: &Field, text: &str, is_quoted: bool) -> Result<
 /// Converts a date or a relative time to an instant. Returns `None` if the text needs no
 /// conversion.
 pub(super) fn instant(text: &str, now: Option<Timestamp>) -> Result<Option<Timestamp>, String> {
-    let wrong = || {
+    let invalid = || {
         format!(
             "`{}` is not a time: write `2027-01-31`, `2027-01-31T12:00Z`, `now-2h`, or milliseconds since 1970",
             truncate_for_display(text)
         )
     };
+
     if let Some(millis) = number(text) {
         // A year, a date without dashes, or seconds: as milliseconds, all of them are in the 1970s.
         // Microseconds and nanoseconds would be thousands of years ahead.
         let other_units = [1970.0..1e11, 1e15..4e15, 1e18..4e18];
         let is_other_unit = other_units.iter().any(|unit| unit.contains(&millis));
         return if is_other_unit {
-            Err(wrong())
+            Err(invalid())
         } else {
             Ok(None)
         };
     }
+
     let Some(offset) = text.strip_prefix("now") else {
         return if text == "*" {
             Ok(None)
         } else {
-            Timestamp::parse_lenient(text).map(Some).ok_or_else(wrong)
+            Timestamp::parse_lenient(text).map(Some).ok_or_else(invalid)
         };
     };
+
     let now = now.ok_or("a relative time works only in lists and counts: write a date")?;
-    let span = |span| parse_span(span).ok_or_else(wrong);
+    let span = |span| parse_span(span).ok_or_else(invalid);
     Ok(Some(match offset.split_at_checked(1) {
         None if offset.is_empty() => now,
         Some(("+", ahead)) => now + span(ahead)?,
@@ -191,6 +199,6 @@ pub(super) fn instant(text: &str, now: Option<Timestamp>) -> Result<Option<Times
             let ago = u64::try_from(span(ago)?.as_millis()).unwrap_or(u64::MAX);
             Timestamp::from_millis(now.millis().saturating_sub(ago))
         },
-        Some(_) | None => return Err(wrong()),
+        Some(_) | None => return Err(invalid()),
     }))
 }

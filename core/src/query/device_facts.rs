@@ -19,10 +19,11 @@ pub struct QueryableDevice<'a> {
 type ValuePredicate<'a> = &'a mut dyn FnMut(Value<'_>) -> bool;
 
 impl FieldValues for QueryableDevice<'_> {
-    fn any(&self, field: &Field, passes: ValuePredicate<'_>) -> Option<bool> {
+    fn any(&self, field: &Field, predicate: ValuePredicate<'_>) -> Option<bool> {
         let record = self.record;
-        let said = &record.attributes;
-        let mut text = |text: Option<&str>| text.is_some_and(|text| passes(Value::Text(text)));
+        let attributes = &record.attributes;
+        let mut text = |text: Option<&str>| text.is_some_and(|text| predicate(Value::Text(text)));
+
         Some(match field {
             Field::Any => self.any_field(text),
             Field::Id => text(Some(self.id)),
@@ -33,30 +34,30 @@ impl FieldValues for QueryableDevice<'_> {
             | Field::Maintenance
             | Field::Connected
             | Field::DisconnectReason => {
-                return StatusFlags::from_record(record, self.flapping).any(field, passes);
+                return StatusFlags::from_record(record, self.flapping).any(field, predicate);
             },
-            Field::Type => text(said.device_type.as_deref()),
-            Field::Site => text(said.site.as_deref()),
-            Field::Region => text(said.region.as_deref()),
+            Field::Type => text(attributes.device_type.as_deref()),
+            Field::Site => text(attributes.site.as_deref()),
+            Field::Region => text(attributes.region.as_deref()),
             Field::Group => {
-                let mut groups = said.groups.iter();
+                let mut groups = attributes.groups.iter();
                 groups.any(|group| text(Some(group.as_str())))
             },
-            Field::Tag(name) => any_of(&said.tags, name, text),
-            Field::Attribute(name) => any_of(&said.free, name, text),
-            Field::Fact(name) => said.any_fact(name, text),
-            Field::Position => said
+            Field::Tag(name) => any_of(&attributes.tags, name, text),
+            Field::Attribute(name) => any_of(&attributes.free, name, text),
+            Field::Fact(name) => attributes.any_fact(name, text),
+            Field::Position => attributes
                 .position()
-                .is_some_and(|at| passes(Value::Position(at))),
+                .is_some_and(|at| predicate(Value::Position(at))),
             Field::ConfigVersion => {
-                record.config_version > 0 && passes(number(record.config_version))
+                record.config_version > 0 && predicate(number(record.config_version))
             },
-            Field::Revision => passes(number(record.thing_version())),
+            Field::Revision => predicate(number(record.thing_version())),
             Field::ConnectionChanged => {
                 let changed = record.connection_changed();
-                changed.is_some_and(|at| passes(number(at.millis())))
+                changed.is_some_and(|at| predicate(number(at.millis())))
             },
-            Field::LastSeen => record.last_seen.is_some_and(|at| passes(at.into())),
+            Field::LastSeen => record.last_seen.is_some_and(|at| predicate(at.into())),
             Field::Metric(_) | Field::Unsupported(_) => return None,
         })
     }
@@ -64,16 +65,20 @@ impl FieldValues for QueryableDevice<'_> {
 
 impl QueryableDevice<'_> {
     /// Searches all fields, for a query term without a field name.
-    fn any_field(&self, mut text: impl FnMut(Option<&str>) -> bool) -> bool {
-        let said = &self.record.attributes;
-        let named = [Some(self.id), Some(self.record.presence.as_str())];
-        let facts = [&said.device_type, &said.site, &said.region];
+    fn any_field(&self, mut predicate: impl FnMut(Option<&str>) -> bool) -> bool {
+        let attributes = &self.record.attributes;
+        let id_and_state = [Some(self.id), Some(self.record.presence.as_str())];
+        let facts = [
+            &attributes.device_type,
+            &attributes.site,
+            &attributes.region,
+        ];
         let facts = facts.into_iter().map(|fact| fact.as_deref());
-        let groups = said.groups.iter().map(|group| Some(group.as_str()));
-        let more = said.tags.values().chain(said.free.values());
-        let more = more.map(|value| Some(value.as_str()));
-        let known = named.into_iter().chain(facts).chain(groups);
-        known.chain(more).any(&mut text) || said.any_fact("", text)
+        let groups = attributes.groups.iter().map(|group| Some(group.as_str()));
+        let custom = attributes.tags.values().chain(attributes.free.values());
+        let custom = custom.map(|value| Some(value.as_str()));
+        let built_in = id_and_state.into_iter().chain(facts).chain(groups);
+        built_in.chain(custom).any(&mut predicate) || attributes.any_fact("", predicate)
     }
 }
 
@@ -88,13 +93,15 @@ impl Attributes {
             .as_ref()
             .or_else(|| self.free.get("zone"));
         let places = [("zone", zone), ("floor", self.location.floor.as_ref())];
-        let places = places.into_iter().filter_map(|(name, said)| {
+        let places = places.into_iter().filter_map(|(name, explicit)| {
             Some((
                 name,
-                said.map(String::as_str)
+                explicit
+                    .map(String::as_str)
                     .or_else(|| self.derived.first(name))?,
             ))
         });
+
         let is_place =
             |name: &str| matches!(name.split('.').next(), Some("zone" | "floor" | "gps"));
         let others = self
@@ -109,9 +116,10 @@ impl Attributes {
         )
     }
 
-    fn any_fact(&self, wanted: &str, mut text: impl FnMut(Option<&str>) -> bool) -> bool {
-        self.facts()
-            .any(|(name, value)| (wanted.is_empty() || name == wanted) && text(Some(value)))
+    fn any_fact(&self, fact_name: &str, mut predicate: impl FnMut(Option<&str>) -> bool) -> bool {
+        self.facts().any(|(name, value)| {
+            (fact_name.is_empty() || name == fact_name) && predicate(Some(value))
+        })
     }
 
     /// Returns the position set by a user, or else the one that the device reports.
@@ -126,12 +134,12 @@ impl Attributes {
 fn any_of(
     entries: &std::collections::BTreeMap<String, String>,
     name: &str,
-    mut text: impl FnMut(Option<&str>) -> bool,
+    mut predicate: impl FnMut(Option<&str>) -> bool,
 ) -> bool {
     if name.is_empty() {
-        return entries.values().any(|value| text(Some(value)));
+        return entries.values().any(|value| predicate(Some(value)));
     }
-    text(entries.get(name).map(String::as_str))
+    predicate(entries.get(name).map(String::as_str))
 }
 
 #[expect(
@@ -162,7 +170,7 @@ impl DeviceRecord {
 }
 
 impl FieldValues for StatusFlags {
-    fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
+    fn any(&self, field: &Field, predicate: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
         let text = match field {
             Field::State => self.presence.as_str(),
             Field::Reason => self.reason.as_str(),
@@ -196,10 +204,11 @@ impl FieldValues for StatusFlags {
             | Field::Metric(_)
             | Field::Unsupported(_) => return None,
         };
-        Some(passes(Value::Text(text)))
+
+        Some(predicate(Value::Text(text)))
     }
 }
 
-const fn bool_text(is_so: bool) -> &'static str {
-    if is_so { "true" } else { "false" }
+const fn bool_text(value: bool) -> &'static str {
+    if value { "true" } else { "false" }
 }

@@ -158,7 +158,7 @@ impl Field {
             "thingId" => Self::Unsupported(name.into()),
             _ => match name.split_once('.') {
                 Some(("tags", tag)) if !tag.is_empty() => Self::Tag(tag.into()),
-                Some(("attributes", one)) if !one.is_empty() => Self::Attribute(one.into()),
+                Some(("attributes", key)) if !key.is_empty() => Self::Attribute(key.into()),
                 Some(("metrics", metric)) if !metric.is_empty() => Self::Metric(metric.into()),
                 Some(("shadow" | "models" | "network", path)) if !path.is_empty() => {
                     Self::Fact(name.into())
@@ -170,10 +170,10 @@ impl Field {
 }
 
 fn unknown_field_error(name: &str) -> String {
-    let shown = truncate_for_display(name);
-    let meant = match nearest(&shown, FIELD_NAMES.into_iter()) {
-        Some(word) => format!("did you mean `{word}`?"),
+    let short_name = truncate_for_display(name);
+    let hint = match nearest(&short_name, FIELD_NAMES.into_iter()) {
+        Some(suggestion) => format!("did you mean `{suggestion}`?"),
         None => format!("expected one of {}", FIELD_NAMES.join(", ")),
     };
-    format!("unknown field `{shown}`; {meant}")
+    format!("unknown field `{short_name}`; {hint}")
 }

@@ -18,23 +18,25 @@ impl Query {
     ) -> Result<Self, QueryError> {
         let tokens = tokens(&self.text)?;
         let tokens: Vec<_> = tokens.into_iter().map(|(_, token)| token).collect();
-        if !(0..tokens.len()).any(|at| is_group_term(&tokens, at)) {
+        if !(0..tokens.len()).any(|index| is_group_term(&tokens, index)) {
             return Ok(self.clone());
         }
+
         let groups = groups();
-        let mut parts = GroupExpander::default();
-        let mut rest = 0;
-        while let Some(token) = tokens.get(rest) {
-            if parts.values == ScanState::Outside && is_group_term(&tokens, rest) {
-                parts.values = ScanState::Next;
-                rest += 2;
+        let mut expander = GroupExpander::default();
+        let mut position = 0;
+        while let Some(token) = tokens.get(position) {
+            if expander.values == ScanState::Outside && is_group_term(&tokens, position) {
+                expander.values = ScanState::Next;
+                position += 2;
             } else {
-                parts.add(*token, &groups);
-                rest += 1;
+                expander.add(*token, &groups);
+                position += 1;
             }
         }
-        if parts.has_changed {
-            Self::read(&parts.texts.join(" "), &COMPOSED_LIMITS)
+
+        if expander.has_changed {
+            Self::read(&expander.texts.join(" "), &COMPOSED_LIMITS)
         } else {
             Ok(self.clone())
         }
@@ -42,11 +44,11 @@ impl Query {
 }
 
 /// Returns whether a group term starts at this token.
-fn is_group_term(tokens: &[Token<'_>], at: usize) -> bool {
-    let Some(Token::Word(name)) = tokens.get(at) else {
+fn is_group_term(tokens: &[Token<'_>], index: usize) -> bool {
+    let Some(Token::Word(name)) = tokens.get(index) else {
         return false;
     };
-    tokens.get(at + 1) == Some(&Token::Sign(":"))
+    tokens.get(index + 1) == Some(&Token::Sign(":"))
         && Field::parse(&unescape(name)) == Ok(Field::Group)
 }
 
@@ -82,6 +84,7 @@ impl GroupExpander {
             | (ScanState::Next | ScanState::Outside, _) => ScanState::Outside,
             (ScanState::Within(_), _) => self.values,
         };
+
         let is_value = !matches!(token, Token::Sign(_) | Token::Word("AND" | "OR" | "NOT"));
         let text = if self.values == ScanState::Outside {
             token_text(token)
@@ -93,24 +96,29 @@ impl GroupExpander {
         } else {
             token_text(token)
         };
+
         self.texts.push(text);
         self.values = next;
     }
 
     /// Expands a group value with the queries of all dynamic groups that it matches.
     fn value(&mut self, token: Token<'_>, groups: &[(Name, Query)]) -> String {
-        let test = match token {
+        let predicate = match token {
             Token::Phrase(text) => Predicate::Equals(Literal::new(text)),
             Token::Word(text) | Token::Sign(text) => Predicate::from_word(text),
         };
-        let named = groups
+
+        let matching = groups
             .iter()
-            .filter(|(name, _)| test.matches(Value::Text(name.as_str())));
-        let queries: Vec<_> = named.map(|(_, query)| format!(" OR ({query})")).collect();
+            .filter(|(name, _)| predicate.matches(Value::Text(name.as_str())));
+        let queries: Vec<_> = matching
+            .map(|(_, query)| format!(" OR ({query})"))
+            .collect();
         let value = format!("group:{}", token_text(token));
         if queries.is_empty() {
             return value;
         }
+
         self.has_changed = true;
         format!("({value}{})", queries.concat())
     }
@@ -146,10 +154,10 @@ mod tests {
 
     fn device(kind: &str, floor: &str, group: &str) -> DeviceRecord {
         let mut record = DeviceRecord::new(Kind::Device, Timestamp::default());
-        let said = &mut record.attributes;
-        said.device_type = Some(kind.to_owned());
-        said.tags = [("floor".to_owned(), floor.to_owned())].into();
-        said.groups = Name::parse(group).into_iter().collect();
+        let attributes = &mut record.attributes;
+        attributes.device_type = Some(kind.to_owned());
+        attributes.tags = [("floor".to_owned(), floor.to_owned())].into();
+        attributes.groups = Name::parse(group).into_iter().collect();
         record
     }
 

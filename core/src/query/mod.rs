@@ -45,7 +45,7 @@ pub(crate) use value::{Predicate, lower};
 pub trait FieldValues {
     /// Returns whether any value of a field passes the test, or `None` if the field is unknown.
     /// Unknown differs from empty: a record without group data is not known to be in no group.
-    fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool>;
+    fn any(&self, field: &Field, predicate: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool>;
 }
 
 /// An invalid query.
@@ -119,13 +119,14 @@ impl Query {
 
     /// Reads a query of the catalog. One that only an earlier release accepted keeps the meaning that it had there.
     pub fn parse_stored(text: &str) -> Result<Self, QueryError> {
-        Self::parse(text).or_else(|error| Self::read(text, &USER_LIMITS).map_err(|_same| error))
+        Self::parse(text).or_else(|error| Self::read(text, &USER_LIMITS).map_err(|_error| error))
     }
 
     fn parse_user_input(text: &str, now: Option<Timestamp>) -> Result<Self, QueryError> {
         if text.len() > USER_LIMITS.bytes {
             return Self::read(text, &USER_LIMITS);
         }
+
         let rewritten = rewrite::rewrite(text, now)?;
         let limits = Limits {
             bytes: COMPOSED_LIMITS.bytes,
@@ -144,11 +145,11 @@ impl Query {
     }
 
     fn read(text: &str, limits: &Limits) -> Result<Self, QueryError> {
-        let (tree, not_kept) = parser::parse(text, limits)?;
+        let (tree, unsupported) = parser::parse(text, limits)?;
         Ok(Self {
             text: text.into(),
             tree,
-            not_kept: not_kept.map(Arc::new),
+            not_kept: unsupported.map(Arc::new),
             joined: None,
         })
     }
@@ -195,19 +196,19 @@ impl Query {
 
     /// Whether a term selects this value of a field. A pattern counts only for groups, where it expands to their queries.
     pub(crate) fn selects_value(&self, field: &Field, value: &str) -> bool {
-        self.tree.has_term(&|own, test| {
-            own == field
-                && (*field == Field::Group || matches!(test, Predicate::Equals(_)))
-                && test.matches(Value::Text(value))
+        self.tree.has_term(&|term_field, predicate| {
+            term_field == field
+                && (*field == Field::Group || matches!(predicate, Predicate::Equals(_)))
+                && predicate.matches(Value::Text(value))
         })
     }
 
     /// Returns whether the query names `site` under a negation.
     pub(crate) fn negates_site(&self, site: &str) -> bool {
-        self.tree.has_negated_term(false, &|field, test| {
+        self.tree.has_negated_term(false, &|field, predicate| {
             *field == Field::Site
-                && matches!(test, Predicate::Equals(_))
-                && test.matches(Value::Text(site))
+                && matches!(predicate, Predicate::Equals(_))
+                && predicate.matches(Value::Text(site))
         })
     }
 
@@ -217,13 +218,13 @@ impl Query {
 
     /// Returns whether a record definitely matches. Uses three-valued logic: an unknown term stays
     /// unknown under `NOT`.
-    pub fn matches(&self, facts: &dyn FieldValues) -> bool {
-        self.tree.evaluate(facts) == Some(true)
+    pub fn matches(&self, values: &dyn FieldValues) -> bool {
+        self.tree.evaluate(values) == Some(true)
     }
 
     /// Returns whether a record definitely does not match. Useful to prefilter on partial data.
-    pub fn excludes(&self, facts: &dyn FieldValues) -> bool {
-        self.tree.evaluate(facts) == Some(false)
+    pub fn excludes(&self, values: &dyn FieldValues) -> bool {
+        self.tree.evaluate(values) == Some(false)
     }
 
     /// Combines two queries with `OR`.
@@ -238,27 +239,29 @@ impl Query {
         self.combine(other, BoolOperator::And)
     }
 
-    fn combine(&self, other: &Self, joint: BoolOperator) -> Self {
+    fn combine(&self, other: &Self, operator: BoolOperator) -> Self {
         if self == other {
             return self.clone();
         }
+
         let parts = vec![self.tree.clone(), other.tree.clone()];
-        let (word, tree) = match joint {
+        let (keyword, tree) = match operator {
             BoolOperator::And => ("AND", Node::all(parts)),
             BoolOperator::Or => ("OR", Node::any(parts)),
         };
-        let side = |query: &Self| {
-            if query.joined == Some(joint) {
+        let operand_text = |query: &Self| {
+            if query.joined == Some(operator) {
                 query.to_string()
             } else {
                 format!("({query})")
             }
         };
+
         Self {
-            text: format!("{} {word} {}", side(self), side(other)).into(),
+            text: format!("{} {keyword} {}", operand_text(self), operand_text(other)).into(),
             tree,
             not_kept: self.not_kept.clone().or_else(|| other.not_kept.clone()),
-            joined: Some(joint),
+            joined: Some(operator),
         }
     }
 }

@@ -19,7 +19,8 @@ pub(super) fn parse(text: &str, limits: &Limits) -> Result<(Node, Option<QueryEr
             cause: format!("a query can have at most {} bytes", limits.bytes),
         });
     }
-    let mut reader = QueryParser {
+
+    let mut parser = QueryParser {
         tokens: tokens(text)?,
         at: 0,
         terms: 0,
@@ -27,10 +28,11 @@ pub(super) fn parse(text: &str, limits: &Limits) -> Result<(Node, Option<QueryEr
         limits,
         not_kept: None,
     };
-    let tree = reader.query(0, None)?;
-    match reader.peek() {
-        None => Ok((tree, reader.not_kept)),
-        Some(_) => Err(reader.error("this parenthesis was never opened")),
+
+    let tree = parser.query(0, None)?;
+    match parser.peek() {
+        None => Ok((tree, parser.not_kept)),
+        Some(_) => Err(parser.error("this parenthesis was never opened")),
     }
 }
 
@@ -67,14 +69,14 @@ impl<'a> QueryParser<'a> {
     }
 
     fn eat_word(&mut self, word: &str) -> bool {
-        let is_it = self.peek() == Some(Token::Word(word));
-        self.at += usize::from(is_it);
-        is_it
+        let is_match = self.peek() == Some(Token::Word(word));
+        self.at += usize::from(is_match);
+        is_match
     }
 
     /// Parses up to the end or a closing parenthesis. Within the field `of`, only values are
     /// allowed.
-    fn query(&mut self, depth: usize, of: Option<&Field>) -> Result<Node, QueryError> {
+    fn query(&mut self, depth: usize, outer_field: Option<&Field>) -> Result<Node, QueryError> {
         if depth > self.limits.depth {
             let cause = format!(
                 "parentheses are nested more than {} levels deep",
@@ -82,28 +84,30 @@ impl<'a> QueryParser<'a> {
             );
             return Err(self.error(cause));
         }
-        let (mut any, mut all) = (Vec::new(), Vec::new());
+
+        let mut or_operands = Vec::new();
+        let mut and_operands = Vec::new();
         loop {
-            all.push(self.part(depth, of)?);
+            and_operands.push(self.part(depth, outer_field)?);
             if self.eat_word("OR") {
-                any.push(Node::all(std::mem::take(&mut all)));
+                or_operands.push(Node::all(std::mem::take(&mut and_operands)));
             } else if !self.eat_word("AND") && matches!(self.peek(), None | Some(Token::Sign(")")))
             {
-                any.push(Node::all(all));
-                return Ok(Node::any(any));
+                or_operands.push(Node::all(and_operands));
+                return Ok(Node::any(or_operands));
             }
         }
     }
 
-    fn part(&mut self, depth: usize, of: Option<&Field>) -> Result<Node, QueryError> {
+    fn part(&mut self, depth: usize, outer_field: Option<&Field>) -> Result<Node, QueryError> {
         let mut is_negated = false;
         while self.eat_word("NOT") || self.eat_sign(&["-"]).is_some() {
             is_negated = !is_negated;
         }
         let part = if self.eat_sign(&["("]).is_some() {
-            self.rest_of_parentheses(depth, of)?
+            self.rest_of_parentheses(depth, outer_field)?
         } else {
-            self.term(depth, of)?
+            self.term(depth, outer_field)?
         };
         Ok(if is_negated { part.negated() } else { part })
     }
@@ -111,86 +115,94 @@ impl<'a> QueryParser<'a> {
     fn rest_of_parentheses(
         &mut self,
         depth: usize,
-        of: Option<&Field>,
+        outer_field: Option<&Field>,
     ) -> Result<Node, QueryError> {
-        let inner = self.query(depth + 1, of)?;
+        let inner = self.query(depth + 1, outer_field)?;
         match self.eat_sign(&[")"]) {
             Some(_) => Ok(inner),
             None => Err(self.error("a parenthesis is never closed")),
         }
     }
 
-    fn term(&mut self, depth: usize, of: Option<&Field>) -> Result<Node, QueryError> {
+    fn term(&mut self, depth: usize, outer_field: Option<&Field>) -> Result<Node, QueryError> {
         let is_field = matches!(self.tokens.get(self.at + 1), Some((_, Token::Sign(":"))));
         if !is_field {
-            self.check_operator(of)?;
-            let (from, test) = (self.at, self.value()?);
-            let field = of.cloned().unwrap_or(Field::Any);
-            self.check_versions(&field, from)?;
-            self.check_state(&field, &test)?;
-            return Ok(match (field, test) {
+            self.check_operator(outer_field)?;
+            let start = self.at;
+            let predicate = self.value()?;
+            let field = outer_field.cloned().unwrap_or(Field::Any);
+            self.check_versions(&field, start)?;
+            self.check_state(&field, &predicate)?;
+            return Ok(match (field, predicate) {
                 (Field::Any, Predicate::Exists) => Node::all(Vec::new()),
-                (field, test) => Node::Term((field, test).into()),
+                (field, predicate) => Node::Term((field, predicate).into()),
             });
         }
-        if of.is_some() {
+
+        if outer_field.is_some() {
             return Err(self.error("a field cannot appear inside the values of another field"));
         }
         let field = self.field()?;
         if field == Field::Position {
             return Ok(Node::Term((field, self.geofence()?).into()));
         }
+
         self.at += 2;
         if self.eat_sign(&["("]).is_some() {
             return self.rest_of_parentheses(depth, Some(&field));
         }
-        let from = self.at;
-        let test = match self.eat_sign(&["[", "{", "<=", ">=", "<", ">"]) {
+
+        let start = self.at;
+        let predicate = match self.eat_sign(&["[", "{", "<=", ">=", "<", ">"]) {
             Some(sign @ ("[" | "{")) => self.rest_of_range(sign, &field)?,
             Some(sign) => {
-                let word = Literal::bound(self.word()?, &field);
+                let literal = Literal::bound(self.word()?, &field);
                 self.count_term()?;
                 match sign {
-                    "<=" => Predicate::Within(Bound::Unbounded, Bound::Included(word)),
-                    "<" => Predicate::Within(Bound::Unbounded, Bound::Excluded(word)),
-                    ">=" => Predicate::Within(Bound::Included(word), Bound::Unbounded),
-                    _ => Predicate::Within(Bound::Excluded(word), Bound::Unbounded),
+                    "<=" => Predicate::Within(Bound::Unbounded, Bound::Included(literal)),
+                    "<" => Predicate::Within(Bound::Unbounded, Bound::Excluded(literal)),
+                    ">=" => Predicate::Within(Bound::Included(literal), Bound::Unbounded),
+                    _ => Predicate::Within(Bound::Excluded(literal), Bound::Unbounded),
                 }
             },
             None => self.value()?,
         };
+
         if self.peek() == Some(Token::Sign(":")) {
             return Err(self.error("a value with a colon needs quotes, like id:\"a:1\""));
         }
-        self.check_versions(&field, from)?;
-        self.check_state(&field, &test)?;
-        Ok(Node::Term((field, test).into()))
+        self.check_versions(&field, start)?;
+        self.check_state(&field, &predicate)?;
+        Ok(Node::Term((field, predicate).into()))
     }
 
     /// Rejects a misspelled version in the tokens since `from`. It would be compared as a number or
     /// a string and select the wrong devices.
-    fn check_versions(&self, field: &Field, from: usize) -> Result<(), QueryError> {
-        for (column, token) in self.tokens.get(from..self.at).unwrap_or_default() {
+    fn check_versions(&self, field: &Field, start: usize) -> Result<(), QueryError> {
+        for (column, token) in self.tokens.get(start..self.at).unwrap_or_default() {
             let (Token::Word(word) | Token::Phrase(word)) = token else {
                 continue;
             };
+
             let dotted = word.replace(',', ".");
             let is_numeric = |c: char| c.is_ascii_digit() || matches!(c, '.' | 'v' | 'V');
             if !dotted.contains('.') || !dotted.chars().all(is_numeric) {
                 continue;
             }
-            let meant = if *field == Field::ConfigVersion {
+
+            let suggestion = if *field == Field::ConfigVersion {
                 format!("v{}", dotted.trim_start_matches(['v', 'V']))
             } else if field.holds_versions() {
                 dotted
             } else {
                 continue;
             };
-            if !meant.eq_ignore_ascii_case(word) {
-                let (meant, word) = (truncate_for_display(&meant), truncate_for_display(word));
+            if !suggestion.eq_ignore_ascii_case(word) {
+                let suggestion = truncate_for_display(&suggestion);
+                let word = truncate_for_display(word);
                 return Err(QueryError {
                     column: *column,
-                    cause: format!("write `{meant}` in place of `{word}`"),
+                    cause: format!("write `{suggestion}` in place of `{word}`"),
                 });
             }
         }
@@ -202,49 +214,52 @@ impl<'a> QueryParser<'a> {
         let is_circle = self.peek() == Some(Token::Word("near"));
         let is_polygon = self.peek() == Some(Token::Word("polygon"));
         self.at += 2;
-        let test = match self.word()? {
+
+        let predicate = match self.word()? {
             "*" => Ok(Predicate::Exists),
             text if is_circle => Geofence::circle(text).map(Predicate::Inside),
             text if is_polygon => text.parse().map(Predicate::InPolygon),
             text => Geofence::bounding_box(text).map(Predicate::Inside),
         };
         self.count_term()?;
-        test.map_err(|cause| {
+        predicate.map_err(|cause| {
             self.at -= 1;
             self.error(cause)
         })
     }
 
     /// Rejects the operators of other query languages, which would silently match nothing.
-    fn check_operator(&self, of: Option<&Field>) -> Result<(), QueryError> {
+    fn check_operator(&self, outer_field: Option<&Field>) -> Result<(), QueryError> {
         let Some(Token::Word(word)) = self.peek() else {
             return Ok(());
         };
-        let compared = word
+
+        let left_side = word
             .split_once('=')
             .map(|(name, _)| name.trim_end_matches('!'));
         let is_comparison =
-            compared.is_some_and(|name| name.is_empty() || Field::parse(name).is_ok());
-        let meant = match word.to_ascii_lowercase().as_str() {
+            left_side.is_some_and(|name| name.is_empty() || Field::parse(name).is_ok());
+        let suggestion = match word.to_ascii_lowercase().as_str() {
             "and" | "&&" | "&" => "AND",
             "or" | "||" | "|" | "," => "OR",
             "not" | "!" => "NOT",
-            _ if is_comparison && of.is_none() => "field:value",
+            _ if is_comparison && outer_field.is_none() => "field:value",
             _ => word,
         };
-        if meant == word {
+        if suggestion == word {
             return Ok(());
         }
+
         let word = truncate_for_display(word);
         Err(self.error(format!(
-            "write `{meant}` in place of `{word}`, or \"{word}\" in quotes to look for that text"
+            "write `{suggestion}` in place of `{word}`, or \"{word}\" in quotes to look for that text"
         )))
     }
 
     /// Rejects an impossible state, which is a typo and would silently match nothing.
-    fn check_state(&mut self, field: &Field, test: &Predicate) -> Result<(), QueryError> {
+    fn check_state(&mut self, field: &Field, predicate: &Predicate) -> Result<(), QueryError> {
         let states = Presence::ALL.map(Presence::as_str);
-        let (wanted, states) = match (field, test) {
+        let (value, states) = match (field, predicate) {
             (Field::State, Predicate::Equals(word)) => (word.text(), &states[..]),
             (
                 Field::Flapping | Field::Listed | Field::Connected | Field::Maintenance,
@@ -252,17 +267,18 @@ impl<'a> QueryParser<'a> {
             ) => (word.text(), &["true", "false"][..]),
             _ => return Ok(()),
         };
-        if states.contains(&wanted) {
+        if states.contains(&value) {
             return Ok(());
         }
+
         self.at -= 1;
-        let meant = match nearest(wanted, states.iter().copied()) {
+        let hint = match nearest(value, states.iter().copied()) {
             Some(word) => format!("did you mean `{word}`?"),
             None => format!("expected one of {}", states.join(", ")),
         };
         Err(self.error(format!(
-            "unknown state `{}`; {meant}",
-            truncate_for_display(wanted)
+            "unknown state `{}`; {hint}",
+            truncate_for_display(value)
         )))
     }
 
@@ -277,10 +293,11 @@ impl<'a> QueryParser<'a> {
             return Err(self.error("a range must end with ] or }"));
         };
         self.count_term()?;
-        let bound = |written: &str, is_included| match written {
+
+        let bound = |text: &str, is_included| match text {
             "*" => Bound::Unbounded,
-            _ if is_included => Bound::Included(Literal::bound(written, field)),
-            _ => Bound::Excluded(Literal::bound(written, field)),
+            _ if is_included => Bound::Included(Literal::bound(text, field)),
+            _ => Bound::Excluded(Literal::bound(text, field)),
         };
         Ok(Predicate::Within(
             bound(from, opening == "["),
@@ -292,11 +309,13 @@ impl<'a> QueryParser<'a> {
         let Some(Token::Word(name)) = self.peek() else {
             return Err(self.error("a field name must be a word without quotes"));
         };
+
         let name = unescape(name);
         let field = match Field::parse(&name) {
             Err(_) if self.limits.later_fields => Field::Unsupported(name.into()),
             parsed => parsed.map_err(|cause| self.error(cause))?,
         };
+
         if let Field::Unsupported(name) = &field
             && self.not_kept.is_none()
         {
@@ -308,23 +327,23 @@ impl<'a> QueryParser<'a> {
 
     fn value(&mut self) -> Result<Predicate, QueryError> {
         let is_phrase = matches!(self.peek(), Some(Token::Phrase(_)));
-        let written = self.word()?;
+        let text = self.word()?;
         self.count_term()?;
         Ok(if is_phrase {
-            Predicate::Equals(Literal::new(written))
+            Predicate::Equals(Literal::new(text))
         } else {
-            Predicate::from_word(written)
+            Predicate::from_word(text)
         })
     }
 
     fn word(&mut self) -> Result<&'a str, QueryError> {
-        let is_joint = |word: &str| ["AND", "OR", "NOT", "TO"].contains(&word);
+        let is_keyword = |word: &str| ["AND", "OR", "NOT", "TO"].contains(&word);
         match self.peek() {
             Some(Token::Phrase(text)) => {
                 self.at += 1;
                 Ok(text)
             },
-            Some(Token::Word(word)) if !is_joint(word) => {
+            Some(Token::Word(word)) if !is_keyword(word) => {
                 self.at += 1;
                 Ok(word)
             },

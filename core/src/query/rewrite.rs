@@ -43,6 +43,7 @@ pub(super) fn rewrite(text: &str, now: Option<Timestamp>) -> Result<Rewritten, Q
             added_terms: 0,
         },
     };
+
     while let Some(token) = writer.token(0) {
         match (token, writer.token(1)) {
             (Token::Word(name), Some(Token::Sign(sign)))
@@ -57,6 +58,7 @@ pub(super) fn rewrite(text: &str, now: Option<Timestamp>) -> Result<Rewritten, Q
             _ => writer.at += 1,
         }
     }
+
     let end = writer.source.len() + 1;
     writer.replace((end, end), "");
     writer.out.columns.push(end);
@@ -82,8 +84,8 @@ struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    fn token(&self, ahead: usize) -> Option<Token<'a>> {
-        self.tokens.get(self.at + ahead).map(|(_, token)| *token)
+    fn token(&self, offset: usize) -> Option<Token<'a>> {
+        self.tokens.get(self.at + offset).map(|(_, token)| *token)
     }
 
     /// The first column of a token, and the column after it.
@@ -101,11 +103,11 @@ impl<'a> Writer<'a> {
     }
 
     fn replace(&mut self, (from, to): (usize, usize), text: &str) {
-        let kept = self
+        let unchanged = self
             .source
             .get(self.copied - 1..from - 1)
             .unwrap_or_default();
-        self.out.text.extend(kept);
+        self.out.text.extend(unchanged);
         self.out.columns.extend(self.copied..from);
         self.out.text.push_str(text);
         self.out.columns.extend(text.chars().map(|_| from));
@@ -114,16 +116,16 @@ impl<'a> Writer<'a> {
 
     /// Rejects `site IN (hq, plant)` and `site NOT LIKE hq`.
     fn check_foreign_operator(&self) -> Result<(), QueryError> {
-        let ahead = 1 + usize::from(self.token(1) == Some(Token::Word("NOT")));
+        let offset = 1 + usize::from(self.token(1) == Some(Token::Word("NOT")));
         if let (Some(Token::Word(name)), Some(Token::Word(word))) =
-            (self.token(0), self.token(ahead))
+            (self.token(0), self.token(offset))
             && FOREIGN_OPERATORS
                 .iter()
-                .any(|one| word.eq_ignore_ascii_case(one))
+                .any(|operator| word.eq_ignore_ascii_case(operator))
             && Field::parse(name).is_ok()
         {
             return Err(QueryError {
-                column: self.span(self.at + ahead).0,
+                column: self.span(self.at + offset).0,
                 cause: format!(
                     "`{word}` is not an operator: write `field:value`, `field:(a OR b)` or `field>5`"
                 ),
@@ -142,6 +144,7 @@ impl<'a> Writer<'a> {
                 cause,
             });
         }
+
         let field = Field::parse(&unescape(name)).map_err(|cause| QueryError { column, cause })?;
         self.at += 1;
         if sign == ":" {
@@ -149,6 +152,7 @@ impl<'a> Writer<'a> {
         } else {
             self.replace((end, end), ":");
         }
+
         let Some(Token::Sign(sign)) = self.token(0) else {
             return self.values(&field);
         };
@@ -167,6 +171,7 @@ impl<'a> Writer<'a> {
         if self.token(0) != Some(Token::Word("TO")) {
             return Ok(());
         }
+
         self.at += 1;
         if from
             .zip(self.bound(field)?)
@@ -199,17 +204,19 @@ impl<'a> Writer<'a> {
             Token::Word(word) => {
                 let is_operator = ["and", "or", "not"]
                     .iter()
-                    .any(|one| word.eq_ignore_ascii_case(one));
+                    .any(|operator| word.eq_ignore_ascii_case(operator));
                 !is_operator && !word.contains(['*', '?', '|', '&', '!'])
             },
             Token::Phrase(_) => true,
             Token::Sign(_) => false,
         };
-        let has_many = matches!(field, Field::Group | Field::Fact(_))
+
+        let is_multi_valued = matches!(field, Field::Group | Field::Fact(_))
             || matches!(field, Field::Tag(name) | Field::Attribute(name) if name.is_empty());
-        if has_many || !is_exact(previous) || !self.token(0).is_some_and(is_exact) {
+        if is_multi_valued || !is_exact(previous) || !self.token(0).is_some_and(is_exact) {
             return Ok(());
         }
+
         let cause =
             "a device has only one value in this field: put `OR` or a comma between the values"
                 .to_owned();
@@ -228,16 +235,18 @@ impl<'a> Writer<'a> {
 
     /// One value, or a list of them.
     fn values(&mut self, field: &Field) -> Result<(), QueryError> {
-        let (first, (column, _)) = (self.at, self.span(self.at));
-        let wrong = |cause| QueryError { column, cause };
-        let only = match self.token(0) {
+        let first = self.at;
+        let (column, _) = self.span(self.at);
+        let invalid = |cause| QueryError { column, cause };
+        let bare_word = match self.token(0) {
             // The parser reports a missing value, and the operators of other languages.
             None | Some(Token::Word("AND" | "OR" | "NOT" | "TO")) => return Ok(()),
             Some(Token::Word(word)) => Some(word),
             Some(Token::Sign(_) | Token::Phrase(_)) => None,
         };
-        let is_operator = only.is_some_and(|word| word.chars().all(|c| ",|!=".contains(c)));
-        let is_decimal = only.is_some_and(has_decimal_comma);
+
+        let is_operator = bare_word.is_some_and(|word| word.chars().all(|c| ",|!=".contains(c)));
+        let is_decimal = bare_word.is_some_and(has_decimal_comma);
         let is_version = field.holds_versions() || *field == Field::ConfigVersion;
         if Type::of_field(field) == Type::Area
             || is_operator && *field == Field::Any
@@ -247,28 +256,32 @@ impl<'a> Writer<'a> {
             return Ok(());
         }
         if is_decimal && Type::of_field(field) == Type::Number {
-            return Err(wrong(
+            return Err(invalid(
                 "write a decimal number with a point, or a list with `OR`".to_owned(),
             ));
         }
+
         let is_negative = self.is_negative_number();
         let mut items = self.items()?;
         items
             .iter()
             .try_for_each(|item| check_value(field, item))
-            .map_err(wrong)?;
+            .map_err(invalid)?;
         if items.len() == 1 && !is_negative {
             return Ok(());
         }
+
         // Text can contain the separator itself.
-        let whole = only.filter(|_| self.at == first + 1 && Type::of_field(field) == Type::Text);
-        items.extend(whole.map(escape_separators));
+        let unsplit =
+            bare_word.filter(|_| self.at == first + 1 && Type::of_field(field) == Type::Text);
+        items.extend(unsplit.map(escape_separators));
         self.out.added_terms += items.len() - 1;
         if self.out.added_terms > LISTED_MAX {
-            return Err(wrong(format!(
+            return Err(invalid(format!(
                 "the lists of a query have at most {LISTED_MAX} values: use a group"
             )));
         }
+
         let items: Vec<_> = items.iter().map(|item| literal(item)).collect();
         self.replace(
             (column, self.span(self.at - 1).1),
@@ -288,12 +301,13 @@ impl<'a> Writer<'a> {
                     self.token(1),
                     Some(Token::Sign(":" | "<" | ">" | "<=" | ">="))
                 );
-            let mut is_open = false;
+
+            let mut ends_with_separator = false;
             match self.token(0).filter(|token| is_value(*token) && !is_field) {
                 Some(Token::Phrase(text)) => items.push(format!("\"{text}\"")),
                 Some(Token::Word(word)) => {
                     let parts = split(&format!("{sign}{word}"));
-                    is_open = parts.last().is_some_and(String::is_empty);
+                    ends_with_separator = parts.last().is_some_and(String::is_empty);
                     items.extend(parts.into_iter().filter(|part| !part.is_empty()));
                 },
                 Some(Token::Sign(_)) | None => {
@@ -306,8 +320,9 @@ impl<'a> Writer<'a> {
                     });
                 },
             }
+
             self.at += 1;
-            if !is_open
+            if !ends_with_separator
                 && !matches!(self.token(0), Some(Token::Word(next)) if next.starts_with(','))
             {
                 return Ok(items);
@@ -322,13 +337,15 @@ impl<'a> Writer<'a> {
             Some(Token::Phrase(text)) => (unescape(text), true),
             Some(Token::Word(_) | Token::Sign(_)) | None => return Ok(None),
         };
+
         let column = self.span(self.at).0;
         self.at += 1;
-        let wrong = |cause| QueryError { column, cause };
+        let invalid = |cause| QueryError { column, cause };
         if Type::of_field(field) != Type::Time {
-            check_bound(field, &text, is_quoted).map_err(wrong)?;
+            check_bound(field, &text, is_quoted).map_err(invalid)?;
             return Ok(text.parse().ok());
         }
+
         // The colons of a time of day are tokens.
         while let (Some(Token::Sign(":")), Some(Token::Word(rest))) = (self.token(0), self.token(1))
         {
@@ -336,15 +353,19 @@ impl<'a> Writer<'a> {
             self.at += 2;
         }
         if text == "now" && self.is_offset_next() {
-            return Err(wrong(
+            return Err(invalid(
                 "write a relative time without spaces, like `now-2h`".to_owned(),
             ));
         }
-        let Some(at) = instant(&text, self.now).map_err(wrong)? else {
+
+        let Some(timestamp) = instant(&text, self.now).map_err(invalid)? else {
             return Ok(text.parse().ok());
         };
-        self.replace((column, self.span(self.at - 1).1), &at.millis().to_string());
-        Ok(Some(at.millis().into()))
+        self.replace(
+            (column, self.span(self.at - 1).1),
+            &timestamp.millis().to_string(),
+        );
+        Ok(Some(timestamp.millis().into()))
     }
 
     /// Whether `- 2h` or `+2h` follows, which would be a term of its own.
@@ -361,7 +382,8 @@ impl<'a> Writer<'a> {
 
 /// Splits a word at the separators that are not escaped.
 fn split(word: &str) -> Vec<String> {
-    let (mut parts, mut part) = (Vec::new(), String::new());
+    let mut parts = Vec::new();
+    let mut part = String::new();
     for (c, is_escaped) in characters(word) {
         if !is_escaped && SEPARATORS.contains(&c) {
             parts.push(std::mem::take(&mut part));
@@ -387,7 +409,7 @@ fn escape_separators(word: &str) -> String {
 fn literal(item: &str) -> String {
     let is_operator = ["and", "or", "not", "to"]
         .iter()
-        .any(|one| item.eq_ignore_ascii_case(one));
+        .any(|operator| item.eq_ignore_ascii_case(operator));
     let escape = if is_operator || item.starts_with('-') {
         "\\"
     } else {

@@ -32,15 +32,20 @@ impl Query {
         if !tokens.windows(3).any(|term| polygon(term).is_some()) {
             return Ok(self.clone());
         }
+
         let sites = sites();
-        let (mut texts, mut rest) = (Vec::new(), tokens.as_slice());
+        let mut texts = Vec::new();
+        let mut rest = tokens.as_slice();
         while let Some((first, others)) = rest.split_first() {
             let Some((corners, polygon)) = polygon(rest) else {
                 texts.push(token_text(*first));
                 rest = others;
                 continue;
             };
-            let inside = sites.iter().filter(|(_, at)| polygon.contains(*at));
+
+            let inside = sites
+                .iter()
+                .filter(|(_, position)| polygon.contains(*position));
             let names: Vec<_> = inside.map(|(name, _)| format!("\"{name}\"")).collect();
             let term = format!("polygon:\"{corners}\"");
             texts.push(if names.is_empty() {
@@ -50,6 +55,7 @@ impl Query {
             });
             rest = rest.get(3..).unwrap_or_default();
         }
+
         Self::read(&texts.join(" "), &COMPOSED_LIMITS)
     }
 }
@@ -82,7 +88,7 @@ mod tests {
     fn a_polygon_takes_devices_by_their_position_or_else_by_that_of_their_site() {
         let sites = || vec![(Name::parse("hq").unwrap(), "1,-1".parse().unwrap())];
         let around_hq = "polygon:-2,0,0,0,0,2,-2,2";
-        for (query, site, gps, is_wanted) in [
+        for (query, site, gps, expected) in [
             (around_hq, "hq", None, true),
             (around_hq, "lab", None, false),
             (around_hq, "lab", Some("1,-1"), true),
@@ -93,13 +99,18 @@ mod tests {
             let mut record = DeviceRecord::new(Kind::Device, Timestamp::default());
             record.attributes.site = Some(site.to_owned());
             record.attributes.location.gps = gps.map(|gps: &str| gps.parse().unwrap());
-            let known = QueryableDevice {
+
+            let device = QueryableDevice {
                 id: "x",
                 record: &record,
                 flapping: false,
             };
-            let asked = Query::parse(query).unwrap().expand_sites(sites).unwrap();
-            assert_eq!(asked.matches(&known), is_wanted, "{asked} {site} {gps:?}");
+            let expanded = Query::parse(query).unwrap().expand_sites(sites).unwrap();
+            assert_eq!(
+                expanded.matches(&device),
+                expected,
+                "{expanded} {site} {gps:?}"
+            );
         }
     }
 }

@@ -22,7 +22,8 @@ pub(super) enum Token<'a> {
 /// The tokens and their columns.
 pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, QueryError> {
     let mut tokens = Vec::new();
-    let (mut rest, mut column) = (text, 1);
+    let mut rest = text;
+    let mut column = 1;
     while let Some(first) = rest.chars().next() {
         let (token, length) = if first.is_whitespace() {
             (None, first.len_utf8())
@@ -43,16 +44,18 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, QueryError> 
             let cause = format!("use \" for quotes, not {first}");
             return Err(QueryError { column, cause });
         } else {
-            let ends = |c: char| c.is_whitespace() || "()[]{}:\"<>".contains(c);
-            let end = end_of(rest, ends);
+            let is_delimiter = |c: char| c.is_whitespace() || "()[]{}:\"<>".contains(c);
+            let end = end_of(rest, is_delimiter);
             let word = rest.get(..end).unwrap_or_default();
             (Some(Token::Word(word)), end)
         };
+
         tokens.extend(token.map(|token| (column, token)));
-        let (done, left) = rest.split_at(length);
-        column += done.chars().count();
-        rest = left;
+        let (consumed, remaining) = rest.split_at(length);
+        column += consumed.chars().count();
+        rest = remaining;
     }
+
     Ok(tokens)
 }
 
@@ -66,19 +69,19 @@ fn is_value_next(tokens: &[(usize, Token<'_>)]) -> bool {
 }
 
 /// Returns the byte offset of the first unescaped terminator.
-fn end_of(text: &str, ends: impl Fn(char) -> bool) -> usize {
+fn end_of(text: &str, is_delimiter: impl Fn(char) -> bool) -> usize {
     let mut is_escaped = false;
     let end = text.char_indices().find(|(_, c)| {
-        let is_end = !is_escaped && ends(*c);
+        let is_end = !is_escaped && is_delimiter(*c);
         is_escaped = !is_escaped && *c == '\\';
         is_end
     });
-    end.map_or(text.len(), |(at, _)| at)
+    end.map_or(text.len(), |(index, _)| index)
 }
 
 /// The characters of a word or phrase, and whether each was escaped.
-pub(super) fn characters(written: &str) -> impl Iterator<Item = (char, bool)> {
-    let mut rest = written.chars();
+pub(super) fn characters(text: &str) -> impl Iterator<Item = (char, bool)> {
+    let mut rest = text.chars();
     std::iter::from_fn(move || match rest.next()? {
         // A trailing backslash is literal.
         '\\' => Some(rest.next().map_or(('\\', true), |c| (c, true))),
@@ -87,6 +90,6 @@ pub(super) fn characters(written: &str) -> impl Iterator<Item = (char, bool)> {
 }
 
 /// Removes backslash escapes.
-pub(super) fn unescape(written: &str) -> String {
-    characters(written).map(|(c, _)| c).collect()
+pub(super) fn unescape(text: &str) -> String {
+    characters(text).map(|(c, _)| c).collect()
 }

@@ -47,9 +47,9 @@ impl Node {
         let Self::Any(parts) = self else { return None };
         let ids = parts.iter().map(|part| {
             if let Self::Term(term) = part
-                && let (Field::Id, Predicate::Equals(word)) = term.as_ref()
+                && let (Field::Id, Predicate::Equals(literal)) = term.as_ref()
             {
-                return Some(word.text());
+                return Some(literal.text());
             }
             None
         });
@@ -81,14 +81,14 @@ impl Node {
     }
 
     /// Evaluates with three-valued logic. `None` means unknown.
-    pub(super) fn evaluate(&self, facts: &dyn FieldValues) -> Option<bool> {
+    pub(super) fn evaluate(&self, values: &dyn FieldValues) -> Option<bool> {
         match self {
-            Self::All(parts) => short_circuit(parts, facts, false),
-            Self::Any(parts) => short_circuit(parts, facts, true),
-            Self::Not(part) => part.evaluate(facts).map(|holds| !holds),
+            Self::All(parts) => short_circuit(parts, values, false),
+            Self::Any(parts) => short_circuit(parts, values, true),
+            Self::Not(part) => part.evaluate(values).map(|is_match| !is_match),
             Self::Term(term) => {
-                let (field, test) = term.as_ref();
-                facts.any(field, &mut |value| test.matches(value))
+                let (field, predicate) = term.as_ref();
+                values.any(field, &mut |value| predicate.matches(value))
             },
         }
     }
@@ -97,7 +97,7 @@ impl Node {
 /// Joins operands, flattening those that use the same operator.
 fn join_flat(
     mut parts: Vec<Node>,
-    inner: impl Fn(&Node) -> Option<Arc<[Node]>>,
+    children: impl Fn(&Node) -> Option<Arc<[Node]>>,
     join: fn(Arc<[Node]>) -> Node,
 ) -> Node {
     if parts.len() == 1
@@ -105,10 +105,11 @@ fn join_flat(
     {
         return only;
     }
+
     let mut flat = Vec::new();
     for part in parts {
-        match inner(&part) {
-            Some(inner) => flat.extend_from_slice(&inner),
+        match children(&part) {
+            Some(children) => flat.extend_from_slice(&children),
             None => flat.push(part),
         }
     }
@@ -117,14 +118,14 @@ fn join_flat(
 
 /// Returns `decisive` if any operand has that value, its negation if all have the negation, and
 /// otherwise `None`.
-fn short_circuit(parts: &[Node], facts: &dyn FieldValues, decisive: bool) -> Option<bool> {
-    let mut verdict = Some(!decisive);
+fn short_circuit(parts: &[Node], values: &dyn FieldValues, stop_at: bool) -> Option<bool> {
+    let mut result = Some(!stop_at);
     for part in parts {
-        match part.evaluate(facts) {
-            Some(holds) if holds == decisive => return Some(decisive),
+        match part.evaluate(values) {
+            Some(is_match) if is_match == stop_at => return Some(stop_at),
             Some(_) => {},
-            None => verdict = None,
+            None => result = None,
         }
     }
-    verdict
+    result
 }

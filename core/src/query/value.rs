@@ -57,15 +57,16 @@ pub(crate) enum Piece {
 
 impl Predicate {
     /// Parses a word. Unescaped `*` and `?` are wildcards.
-    pub(super) fn from_word(written: &str) -> Self {
-        if written.bytes().all(|byte| byte == b'*') {
+    pub(super) fn from_word(text: &str) -> Self {
+        if text.bytes().all(|byte| byte == b'*') {
             return Self::Exists;
         }
-        if !characters(written).any(|(c, is_escaped)| !is_escaped && (c == '*' || c == '?')) {
-            return Self::Equals(Literal::new(written));
+        if !characters(text).any(|(c, is_escaped)| !is_escaped && (c == '*' || c == '?')) {
+            return Self::Equals(Literal::new(text));
         }
+
         let mut pieces = Vec::new();
-        for (c, is_escaped) in characters(written) {
+        for (c, is_escaped) in characters(text) {
             match c {
                 '*' if !is_escaped => pieces.push(Piece::Many),
                 '?' if !is_escaped => pieces.push(Piece::One),
@@ -79,7 +80,7 @@ impl Predicate {
     pub(crate) fn prefix(&self) -> String {
         match self {
             Self::Exists | Self::Within(..) | Self::Inside(_) | Self::InPolygon(_) => String::new(),
-            Self::Equals(word) => word.text.as_ref().to_owned(),
+            Self::Equals(literal) => literal.text.as_ref().to_owned(),
             Self::Like(pieces) => {
                 let plain = pieces.iter().map_while(|piece| match piece {
                     Piece::Char(c) => Some(*c),
@@ -93,20 +94,22 @@ impl Predicate {
     pub(crate) fn matches(&self, value: Value<'_>) -> bool {
         match (self, value) {
             (Self::Exists, _) => true,
-            (Self::Inside(fence), Value::Position(at)) => fence.contains(at),
-            (Self::InPolygon(polygon), Value::Position(at)) => polygon.contains(at),
+            (Self::Inside(fence), Value::Position(position)) => fence.contains(position),
+            (Self::InPolygon(polygon), Value::Position(position)) => polygon.contains(position),
             (Self::Inside(_) | Self::InPolygon(_), _) | (_, Value::Position(_)) => false,
-            (Self::Equals(word), Value::Text(text)) => word.eq_ignore_case(text),
-            (Self::Equals(word), Value::Number(_)) => word.compare(value) == Some(Ordering::Equal),
+            (Self::Equals(literal), Value::Text(text)) => literal.eq_ignore_case(text),
+            (Self::Equals(literal), Value::Number(_)) => {
+                literal.compare(value) == Some(Ordering::Equal)
+            },
             (Self::Like(pieces), Value::Text(text)) => is_like(pieces, text),
             (Self::Like(pieces), Value::Number(number)) => is_like(pieces, &number.to_string()),
             (Self::Within(from, to), _) => {
-                let fits = |bound: &Bound<Literal>, wanted: Ordering| match bound {
+                let fits = |bound: &Bound<Literal>, expected: Ordering| match bound {
                     Bound::Unbounded => true,
-                    Bound::Excluded(word) => word.compare(value) == Some(wanted),
-                    Bound::Included(word) => {
-                        let order = word.compare(value);
-                        order.is_some_and(|order| order == wanted || order == Ordering::Equal)
+                    Bound::Excluded(literal) => literal.compare(value) == Some(expected),
+                    Bound::Included(literal) => {
+                        let order = literal.compare(value);
+                        order.is_some_and(|order| order == expected || order == Ordering::Equal)
                     },
                 };
                 fits(from, Ordering::Greater) && fits(to, Ordering::Less)
@@ -116,8 +119,8 @@ impl Predicate {
 }
 
 impl Literal {
-    pub(super) fn new(written: &str) -> Self {
-        let text: String = lower(&unescape(written)).collect();
+    pub(super) fn new(raw: &str) -> Self {
+        let text: String = lower(&unescape(raw)).collect();
         Self {
             number: number(&text),
             text: text.into(),
@@ -126,15 +129,15 @@ impl Literal {
     }
 
     /// Parses a range bound for a field.
-    pub(super) fn bound(written: &str, field: &Field) -> Self {
-        let digits = written.trim_start_matches(['v', 'V']);
+    pub(super) fn bound(text: &str, field: &Field) -> Self {
+        let digits = text.trim_start_matches(['v', 'V']);
         let is_dotted = digits.starts_with(|c: char| c.is_ascii_digit()) && digits.contains('.');
         // `2.10.1` and `v2.10` can only be versions. `2.10` is a number, unless the field's name indicates a version.
         let is_version = is_dotted
-            && (field.is_named_version() || number(written).is_none() && !written.contains(':'));
+            && (field.is_named_version() || number(text).is_none() && !text.contains(':'));
         Self {
             is_version: field.holds_versions() || is_version,
-            ..Self::new(written)
+            ..Self::new(text)
         }
     }
 
@@ -193,29 +196,30 @@ fn is_like(pieces: &[Piece], text: &str) -> bool {
 
 /// Matches lower-case characters. Backtracks only to the last `*`.
 fn matches_pattern(pieces: &[Piece], mut rest: impl Iterator<Item = char> + Clone) -> bool {
-    let mut at = 0;
-    let mut last_many = None;
+    let mut index = 0;
+    let mut last_star = None;
+
     loop {
-        let here = rest.clone();
-        match (pieces.get(at), rest.next()) {
-            (Some(Piece::Many), _) if at + 1 == pieces.len() => return true,
+        let checkpoint = rest.clone();
+        match (pieces.get(index), rest.next()) {
+            (Some(Piece::Many), _) if index + 1 == pieces.len() => return true,
             (Some(Piece::Many), _) => {
-                at += 1;
-                rest = here;
-                last_many = Some((at, rest.clone()));
+                index += 1;
+                rest = checkpoint;
+                last_star = Some((index, rest.clone()));
             },
             (None, None) => return true,
-            (Some(Piece::One), Some(_)) => at += 1,
-            (Some(Piece::Char(wanted)), Some(c)) if *wanted == c => at += 1,
+            (Some(Piece::One), Some(_)) => index += 1,
+            (Some(Piece::Char(expected)), Some(c)) if *expected == c => index += 1,
             (Some(_), None) => return false,
             (Some(_) | None, Some(_)) => {
-                let Some((after, from)) = &mut last_many else {
+                let Some((resume_index, resume_chars)) = &mut last_star else {
                     return false;
                 };
                 // Let the `*` consume one more character.
-                from.next();
-                at = *after;
-                rest = from.clone();
+                resume_chars.next();
+                index = *resume_index;
+                rest = resume_chars.clone();
             },
         }
     }

@@ -3,12 +3,13 @@
 use std::cmp::Ordering;
 
 /// Numbers compare as numbers, missing ones are 0, and letters come before numbers: `2.1-rc1` < `v2.1` = `2.1.0` < `2.10`.
-pub(crate) fn compare(one: &str, other: &str) -> Ordering {
-    let (mut one, mut other) = (parts(one), parts(other));
+pub(crate) fn compare(left: &str, right: &str) -> Ordering {
+    let mut left = parts(left);
+    let mut right = parts(right);
     loop {
-        let order = match (one.next(), other.next()) {
+        let order = match (left.next(), right.next()) {
             (None, None) => return Ordering::Equal,
-            (one, other) => compare_parts(one.unwrap_or(b"0"), other.unwrap_or(b"0")),
+            (left, right) => compare_parts(left.unwrap_or(b"0"), right.unwrap_or(b"0")),
         };
         if order.is_ne() {
             return order;
@@ -24,8 +25,9 @@ pub(crate) fn is_downgrade(target: &str, running: &str) -> bool {
         .zip(padded(running))
         .take(length)
         .enumerate()
-        .find(|(_, (one, other))| compare_parts(one, other).is_ne());
-    let Some((index, (one, other))) = difference else {
+        .find(|(_, (target_part, running_part))| compare_parts(target_part, running_part).is_ne());
+
+    let Some((index, (target_part, running_part))) = difference else {
         // Builds with different letters, such as commit hashes, have no order.
         let letters = |version: &str| build(version).replace(|c: char| !c.is_alphabetic(), "");
         return letters(target) == letters(running)
@@ -35,7 +37,9 @@ pub(crate) fn is_downgrade(target: &str, running: &str) -> bool {
     let is_patch = |suffix: &[u8], base: &[u8]| {
         index > 0 && is_patch_suffix(suffix) && compare_parts(base, b"0").is_eq()
     };
-    is_patch(other, one) || (!is_patch(one, other) && compare_parts(one, other).is_lt())
+    is_patch(running_part, target_part)
+        || (!is_patch(target_part, running_part)
+            && compare_parts(target_part, running_part).is_lt())
 }
 
 /// Whether a version has a meaningful order, unlike a commit hash or `unknown`.
@@ -62,8 +66,8 @@ fn build(version: &str) -> &str {
 }
 
 /// Whether two spellings name one build: `v2.1` is `2.1.0`, but `2.1+7` is not `2.1+8`.
-pub(crate) fn is_same(one: &str, other: &str) -> bool {
-    compare(one, other).is_eq() && build(one) == build(other)
+pub(crate) fn is_same(left: &str, right: &str) -> bool {
+    compare(left, right).is_eq() && build(left) == build(right)
 }
 
 /// Removes the line ending or padding of a version that was read from a file or a C buffer.
@@ -83,14 +87,14 @@ fn parts(version: &str) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-fn compare_parts(one: &[u8], other: &[u8]) -> Ordering {
+fn compare_parts(left: &[u8], right: &[u8]) -> Ordering {
     let number = |part: &[u8]| str::from_utf8(part).ok()?.parse::<u128>().ok();
-    match (number(one), number(other)) {
-        (None, None) => one
+    match (number(left), number(right)) {
+        (None, None) => left
             .iter()
             .map(u8::to_ascii_lowercase)
-            .cmp(other.iter().map(u8::to_ascii_lowercase)),
-        (one, other) => one.cmp(&other),
+            .cmp(right.iter().map(u8::to_ascii_lowercase)),
+        (left, right) => left.cmp(&right),
     }
 }
 

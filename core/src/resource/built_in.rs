@@ -33,15 +33,16 @@ pub(crate) fn for_kind(kind: Kind) -> Option<&'static Resources> {
 
 /// Merges two lists sorted by name. The first list wins on equal names.
 pub(crate) fn merge_by_name<'a, T>(
-    made: impl Iterator<Item = (&'a Name, T)>,
+    stored: impl Iterator<Item = (&'a Name, T)>,
     built_in: impl Iterator<Item = (&'a Name, T)>,
 ) -> impl Iterator<Item = (&'a Name, T)> {
-    let (mut made, mut built_in) = (made.peekable(), built_in.peekable());
+    let mut stored = stored.peekable();
+    let mut built_in = built_in.peekable();
     std::iter::from_fn(move || {
-        let next = made.peek().map(|(name, _)| *name);
+        let next = stored.peek().map(|(name, _)| *name);
         built_in.next_if(|(name, _)| Some(*name) == next);
         let earlier = built_in.next_if(|(name, _)| next.is_none_or(|next| *name < next));
-        earlier.or_else(|| made.next())
+        earlier.or_else(|| stored.next())
     })
 }
 

@@ -73,19 +73,19 @@ pub enum DocumentError {
     },
 }
 
-fn pointer_suffix(fault: &InvalidField) -> String {
-    if fault.pointer.is_empty() {
+fn pointer_suffix(error: &InvalidField) -> String {
+    if error.pointer.is_empty() {
         String::new()
     } else {
-        format!(", {}", fault.pointer)
+        format!(", {}", error.pointer)
     }
 }
 
 impl Format {
     /// Detects the format from the file extension, or else from the content.
     pub fn detect(name: &str, bytes: &[u8]) -> Self {
-        let ending = name.rsplit_once('.').map(|(_, ending)| ending);
-        match ending.map(str::to_ascii_lowercase).as_deref() {
+        let extension = name.rsplit_once('.').map(|(_, extension)| extension);
+        match extension.map(str::to_ascii_lowercase).as_deref() {
             Some("yaml" | "yml") => Self::Yaml,
             Some("json") => Self::Json,
             Some("toml") => Self::Toml,
@@ -98,12 +98,16 @@ impl Format {
     fn from_content(text: &str) -> Self {
         let lines = text.lines().map(str::trim);
         let mut lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let first = lines.next().unwrap_or_default();
-        let word = first.find(|c: char| !c.is_alphanumeric() && !matches!(c, '_' | '-' | '"'));
-        let after = word.and_then(|at| first.get(at..)).unwrap_or_default();
-        if first.starts_with('{') || first == "[" || first.starts_with("[{") {
+        let first_line = lines.next().unwrap_or_default();
+        let key_end =
+            first_line.find(|c: char| !c.is_alphanumeric() && !matches!(c, '_' | '-' | '"'));
+        let after_key = key_end
+            .and_then(|index| first_line.get(index..))
+            .unwrap_or_default();
+
+        if first_line.starts_with('{') || first_line == "[" || first_line.starts_with("[{") {
             Self::Json
-        } else if first.starts_with('[') || after.trim_start().starts_with('=') {
+        } else if first_line.starts_with('[') || after_key.trim_start().starts_with('=') {
             Self::Toml
         } else {
             Self::Yaml
@@ -119,13 +123,16 @@ pub fn read(bytes: &[u8], format: Format) -> Result<Vec<Document>, DocumentError
         Format::Json => json_values(&text)?,
         Format::Toml => toml(&text)?,
     };
-    let mut found = Vec::new();
+
+    let mut documents = Vec::new();
     for (index, value) in values.into_iter().enumerate() {
         let number = index + 1;
-        collect(value, number, 0, &mut found)
-            .map_err(|fault| DocumentError::Resource { number, fault })?;
+        collect(value, number, 0, &mut documents).map_err(|error| DocumentError::Resource {
+            number,
+            fault: error,
+        })?;
     }
-    Ok(found)
+    Ok(documents)
 }
 
 /// Warnings about unquoted YAML values whose spelling is lost because YAML reads them as numbers, such as `2.10` or `+15550100`.
@@ -133,18 +140,21 @@ pub fn respelled_numbers(bytes: &[u8], format: Format) -> Vec<String> {
     let Some(text) = text::decode(bytes).ok().filter(|_| format == Format::Yaml) else {
         return Vec::new();
     };
+
     let events = Parser::new_from_str(&text).map_while(Result::ok);
     let warnings = events.filter_map(|(event, span)| {
-        let Event::Scalar { value: written, style: ScalarStyle::Plain { .. }, tag: None, .. } = event else {
+        let Event::Scalar { value: literal, style: ScalarStyle::Plain { .. }, tag: None, .. } = event else {
             return None;
         };
-        let may_change = written.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c))
-            && !written.parse::<i64>().is_ok_and(|number| number.to_string() == written);
-        let read = may_change.then(|| yaml(&written).ok()?.pop())??;
-        let number = matches!(read, Json::Number(_)).then(|| read.to_text())?;
-        (number != written).then(|| {
+
+        let may_change = literal.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c))
+            && !literal.parse::<i64>().is_ok_and(|number| number.to_string() == literal);
+        let parsed = may_change.then(|| yaml(&literal).ok()?.pop())??;
+        let number = matches!(parsed, Json::Number(_)).then(|| parsed.to_text())?;
+
+        (number != literal).then(|| {
             let line = span.start.line();
-            format!("line {line}: YAML reads `{written}` as the number {number}. To keep it as text, write \"{written}\"")
+            format!("line {line}: YAML reads `{literal}` as the number {number}. To keep it as text, write \"{literal}\"")
         })
     });
     warnings.collect()
@@ -171,9 +181,10 @@ fn yaml(text: &str) -> Result<Vec<Json>, DocumentError> {
         },
         alias_limits: alias_limits! { max_total_replayed_events: 400_000 },
     };
+
     let values: Vec<Value> =
         serde_saphyr::from_multiple_with_options(text, options).map_err(|error| {
-            let line = error.location().map_or(0, |at| at.line());
+            let line = error.location().map_or(0, |location| location.line());
             let hint = invisible_char_hint(text, usize::try_from(line).unwrap_or_default());
             DocumentError::Syntax(format!("{error}{}", hint.unwrap_or_default()))
         })?;
@@ -188,17 +199,17 @@ fn invisible_char_hint(text: &str, line: usize) -> Option<String> {
         .enumerate()
         .take(line)
         .skip(line.saturating_sub(2));
-    let found =
-        lines.filter_map(|(at, line)| Some((at + 1, line.chars().find(|c| is_invisible(*c))?)));
-    let (line, odd) = found.last()?;
+    let occurrences = lines
+        .filter_map(|(index, line)| Some((index + 1, line.chars().find(|c| is_invisible(*c))?)));
+    let (line, invisible) = occurrences.last()?;
     Some(format!(
         "; line {line} has {}",
-        describe_invisible_char(odd)
+        describe_invisible_char(invisible)
     ))
 }
 
-fn describe_invisible_char(odd: char) -> String {
-    let code = u32::from(odd);
+fn describe_invisible_char(invisible: char) -> String {
+    let code = u32::from(invisible);
     format!(
         "a no-break space or a similar character (U+{code:04X}): replace it with a normal space"
     )
@@ -230,11 +241,11 @@ fn stringify_dates(value: toml::Value) -> toml::Value {
         toml::Value::Array(items) => {
             toml::Value::Array(items.into_iter().map(stringify_dates).collect())
         },
-        toml::Value::Table(members) => {
-            let members = members
+        toml::Value::Table(fields) => {
+            let fields = fields
                 .into_iter()
                 .map(|(name, value)| (name, stringify_dates(value)));
-            toml::Value::Table(members.collect())
+            toml::Value::Table(fields.collect())
         },
         toml::Value::String(_)
         | toml::Value::Integer(_)
@@ -253,20 +264,24 @@ fn json_values(text: &str) -> Result<Vec<Json>, DocumentError> {
     let mut values = Vec::new();
     let mut rest = text;
     while !rest.trim_start().is_empty() {
-        let mut parts = serde_json::Deserializer::from_str(rest).into_iter::<IgnoredAny>();
-        let is_whole = matches!(parts.next(), Some(Ok(_)));
-        let end = if is_whole {
-            parts.byte_offset()
+        let mut stream = serde_json::Deserializer::from_str(rest).into_iter::<IgnoredAny>();
+        let is_complete = matches!(stream.next(), Some(Ok(_)));
+        let end = if is_complete {
+            stream.byte_offset()
         } else {
             rest.len()
         };
         let (value, after) = rest.split_at_checked(end).unwrap_or((rest, ""));
+
         let value = json_value(value).map_err(|error| {
-            let line = text.len() - rest.len();
-            let before = text.get(..line).unwrap_or_default().matches('\n').count();
-            match before {
+            let offset = text.len() - rest.len();
+            let lines_before = text.get(..offset).unwrap_or_default().matches('\n').count();
+            match lines_before {
                 0 => error,
-                _ => DocumentError::Syntax(format!("{error}, counted from line {}", before + 1)),
+                _ => DocumentError::Syntax(format!(
+                    "{error}, counted from line {}",
+                    lines_before + 1
+                )),
             }
         })?;
         values.push(value);
@@ -292,14 +307,14 @@ fn collect(
     value: Json,
     number: usize,
     depth: usize,
-    found: &mut Vec<Document>,
+    documents: &mut Vec<Document>,
 ) -> Result<(), InvalidField> {
     let items = match value {
         // An empty document, as between two `---`.
         Json::Null => return Ok(()),
         Json::Array(items) => items,
-        Json::Object(mut members) => match members.remove("items") {
-            Some(Json::Array(items)) if members.get("kind").is_none() => items,
+        Json::Object(mut fields) => match fields.remove("items") {
+            Some(Json::Array(items)) if fields.get("kind").is_none() => items,
             Some(_) => {
                 return Err(InvalidField::new(
                     "/items",
@@ -307,7 +322,7 @@ fn collect(
                 ));
             },
             None => {
-                found.push(resource(&members, number)?);
+                documents.push(resource(&fields, number)?);
                 return Ok(());
             },
         },
@@ -318,50 +333,57 @@ fn collect(
             ));
         },
     };
+
     if depth == LIST_DEPTH_MAX {
         return Err(InvalidField::new("", "lists are nested too deeply"));
     }
     let mut items = items.into_iter();
-    items.try_for_each(|item| collect(item, number, depth + 1, found))
+    items.try_for_each(|item| collect(item, number, depth + 1, documents))
 }
 
-fn resource(members: &JsonObject, number: usize) -> Result<Document, InvalidField> {
-    let known = || ["kind", "name", "spec"].into_iter().chain(READ_ONLY_FIELDS);
-    let mut names = members.iter().map(|(name, _)| name.as_ref());
-    if let Some(foreign) = names.find(|name| known().all(|one| one != *name)) {
-        let odd = foreign.chars().find(|c| is_invisible(*c));
-        let hint = match (odd, nearest(foreign, known())) {
-            (Some(odd), _) => format!("its name contains {}", describe_invisible_char(odd)),
-            (None, Some(word)) => format!("did you mean `{word}`?"),
+fn resource(fields: &JsonObject, number: usize) -> Result<Document, InvalidField> {
+    let allowed = || ["kind", "name", "spec"].into_iter().chain(READ_ONLY_FIELDS);
+    let mut names = fields.iter().map(|(name, _)| name.as_ref());
+    if let Some(unknown) = names.find(|name| allowed().all(|field| field != *name)) {
+        let invisible = unknown.chars().find(|c| is_invisible(*c));
+        let hint = match (invisible, nearest(unknown, allowed())) {
+            (Some(invisible), _) => {
+                format!("its name contains {}", describe_invisible_char(invisible))
+            },
+            (None, Some(suggestion)) => format!("did you mean `{suggestion}`?"),
             (None, None) => "the settings of a resource belong in `spec`".to_owned(),
         };
         let detail = format!(
             "unknown field `{}`; {hint}",
-            json::truncate_for_display(foreign)
+            json::truncate_for_display(unknown)
         );
         return Err(InvalidField::new("", detail));
     }
-    let text = |member: &str| {
-        let wrong = || InvalidField::new(format!("/{member}"), "is required and must be a string");
-        members.get(member).and_then(Json::as_str).ok_or_else(wrong)
+
+    let text = |field: &str| {
+        let invalid = || InvalidField::new(format!("/{field}"), "is required and must be a string");
+        fields.get(field).and_then(Json::as_str).ok_or_else(invalid)
     };
+
     let kind = text("kind")?;
     let kind = Kind::parse(kind).filter(|kind| kind.is_user_writable());
     let kind = kind.ok_or_else(|| {
-        let written = Kind::ALL.into_iter().filter(|kind| kind.is_user_writable());
-        let words: Vec<_> = written.map(Kind::singular).collect();
-        let shown = json::truncate_for_display(text("kind").unwrap_or_default());
-        let known = words.join(", ");
+        let writable = Kind::ALL.into_iter().filter(|kind| kind.is_user_writable());
+        let kind_names: Vec<_> = writable.map(Kind::singular).collect();
+        let short_kind = json::truncate_for_display(text("kind").unwrap_or_default());
+        let allowed = kind_names.join(", ");
         InvalidField::new(
             "/kind",
-            format!("unknown kind `{shown}`; expected one of {known}"),
+            format!("unknown kind `{short_kind}`; expected one of {allowed}"),
         )
     })?;
+
     let name = text("name")?;
     let name = Name::parse(name).map_err(|error| InvalidField::new("/name", error.to_string()))?;
-    let spec = members.get("spec").and_then(Json::as_object);
+    let spec = fields.get("spec").and_then(Json::as_object);
     let spec =
         spec.ok_or_else(|| InvalidField::new("/spec", "is required and must be an object"))?;
+
     let mut text = String::new();
     json::write_value(&mut text, &Json::Object(spec.clone()));
     Ok(Document {

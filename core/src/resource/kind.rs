@@ -145,9 +145,9 @@ impl Kind {
     }
 
     /// Parses a singular or plural name.
-    pub fn parse(word: &str) -> Option<Self> {
-        let is_word = |kind: &Self| [kind.singular(), kind.plural()].contains(&word);
-        Self::ALL.into_iter().find(is_word)
+    pub fn parse(name: &str) -> Option<Self> {
+        let has_name = |kind: &Self| [kind.singular(), kind.plural()].contains(&name);
+        Self::ALL.into_iter().find(has_name)
     }
 
     /// Returns the number used in storage keys. Numbers are never reused.
@@ -216,12 +216,14 @@ impl Kind {
 
     /// Returns a sort key that puts dependencies first.
     pub fn dependency_order(self) -> (Self, bool) {
-        let later = self
+        let later_kinds = self
             .dependency_kinds()
             .iter()
             .copied()
-            .filter(|needed| *needed > self);
-        later.max().map_or((self, false), |needed| (needed, true))
+            .filter(|dependency| *dependency > self);
+        later_kinds
+            .max()
+            .map_or((self, false), |dependency| (dependency, true))
     }
 }
 

@@ -47,15 +47,15 @@ pub enum ChangeError {
     State(String),
 }
 
-fn in_use_message(by: &[(Kind, Name)], all: usize) -> String {
-    let shown: Vec<String> = by
+fn in_use_message(dependents: &[(Kind, Name)], total: usize) -> String {
+    let labels: Vec<String> = dependents
         .iter()
         .take(5)
         .map(|(kind, name)| format!("{kind} `{name}`"))
         .collect();
-    let more = match all - shown.len() {
+    let remainder = match total - labels.len() {
         0 => String::new(),
-        more => format!(" and {more} more"),
+        remainder => format!(" and {remainder} more"),
     };
-    format!("the resource is used by {}{more}", shown.join(", "))
+    format!("the resource is used by {}{remainder}", labels.join(", "))
 }

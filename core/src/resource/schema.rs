@@ -46,7 +46,7 @@ impl ObjectSchema {
 
     /// Checks the declared ranges and lengths, and adds the defaults of the spec's type.
     pub(crate) fn complete(&self, spec: &Spec<'_>) -> Result<JsonObject, InvalidField> {
-        let mut complete = spec.fields().clone();
+        let mut fields = spec.fields().clone();
         for field in self.fields {
             if let Shape::Integer(min, max) = field.shape {
                 spec.integer(field.name, min..=max)?;
@@ -56,12 +56,12 @@ impl ObjectSchema {
 
             if let Some(default) = field.default
                 && (field.types.is_empty() || is_specific(field, spec))
-                && complete.get(field.name).is_none()
+                && fields.get(field.name).is_none()
             {
-                complete.insert(field.name, scalar(default));
+                fields.insert(field.name, scalar(default));
             }
         }
-        Ok(complete)
+        Ok(fields)
     }
 
     /// Names a field or a choice in a spec or merge patch that release 0.3 cannot read.
@@ -71,6 +71,7 @@ impl ObjectSchema {
             if field.is_since_0_4 {
                 return Some(field.name);
             }
+
             if let Shape::Object(inner) | Shape::List(&Shape::Object(inner), _) = field.shape {
                 let mut items = value.one_or_more().iter();
                 return items.find_map(|item| inner.needs_0_4(item.as_object()?));
@@ -83,8 +84,8 @@ impl ObjectSchema {
 }
 
 fn is_specific(field: &Field, spec: &Spec<'_>) -> bool {
-    let of_type = spec.fields().get("type").and_then(Json::as_str);
-    field.types.iter().any(|name| of_type == Some(*name))
+    let spec_type = spec.fields().get("type").and_then(Json::as_str);
+    field.types.iter().any(|name| spec_type == Some(*name))
 }
 
 fn scalar(text: &str) -> Json {

@@ -75,11 +75,13 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<(), InvalidField> {
     if name.as_str() == HOLD_SETTING {
         return spec.deny_unknown_fields(&[]);
     }
-    let words = EventType::ALL.map(EventType::as_str);
-    spec.deny_unknown_fields(&words)?;
+    let fields = EventType::ALL.map(EventType::as_str);
+    spec.deny_unknown_fields(&fields)?;
     if name.as_str() != EVENTS_SETTING {
         let detail = format!("the settings are `{EVENTS_SETTING}` and `{HOLD_SETTING}`");
         return Err(InvalidField::new("/name", detail));
     }
-    words.iter().try_for_each(|word| spec.flag(word).map(drop))
+    fields
+        .iter()
+        .try_for_each(|field| spec.flag(field).map(drop))
 }

@@ -51,17 +51,17 @@ pub(crate) struct Spec<'a> {
 
 impl<'a> Spec<'a> {
     /// Starts at the root of a spec.
-    pub(crate) fn new(members: &'a JsonObject) -> Self {
+    pub(crate) fn new(fields: &'a JsonObject) -> Self {
         Self {
-            members,
+            members: fields,
             pointer: "/spec".to_owned(),
         }
     }
 
     /// Reads other fields at the same pointer.
-    pub(crate) fn with<'b>(&self, members: &'b JsonObject) -> Spec<'b> {
+    pub(crate) fn with<'b>(&self, fields: &'b JsonObject) -> Spec<'b> {
         Spec {
-            members,
+            members: fields,
             pointer: self.pointer.clone(),
         }
     }
@@ -71,170 +71,171 @@ impl<'a> Spec<'a> {
     }
 
     /// Returns the JSON pointer of a field.
-    pub(crate) fn pointer(&self, member: &str) -> String {
-        let member = escape_token(member);
-        format!("{}/{member}", self.pointer)
+    pub(crate) fn pointer(&self, field: &str) -> String {
+        let field = escape_token(field);
+        format!("{}/{field}", self.pointer)
     }
 
     /// Creates an error for a field.
-    pub(crate) fn error(&self, member: &str, detail: impl Into<String>) -> InvalidField {
-        InvalidField::new(self.pointer(member), detail)
+    pub(crate) fn error(&self, field: &str, detail: impl Into<String>) -> InvalidField {
+        InvalidField::new(self.pointer(field), detail)
     }
 
     /// Rejects unknown fields, which may be typos.
-    pub(crate) fn deny_unknown_fields(&self, known: &[&str]) -> Result<(), InvalidField> {
+    pub(crate) fn deny_unknown_fields(&self, allowed: &[&str]) -> Result<(), InvalidField> {
         let mut names = self.members.iter().map(|(name, _)| name.as_ref());
-        let Some(foreign) = names.find(|name| !known.contains(name)) else {
+        let Some(unknown) = names.find(|name| !allowed.contains(name)) else {
             return Ok(());
         };
-        let meant = match nearest(foreign, known.iter().copied()) {
-            Some(word) => format!("did you mean `{word}`?"),
-            None => format!("expected one of {}", known.join(", ")),
+        let hint = match nearest(unknown, allowed.iter().copied()) {
+            Some(suggestion) => format!("did you mean `{suggestion}`?"),
+            None => format!("expected one of {}", allowed.join(", ")),
         };
-        let shown = json::truncate_for_display(foreign);
-        Err(self.error(foreign, format!("unknown field `{shown}`; {meant}")))
+        let short_name = json::truncate_for_display(unknown);
+        Err(self.error(unknown, format!("unknown field `{short_name}`; {hint}")))
     }
 
     /// Reads an optional string.
-    pub(crate) fn text(&self, member: &str) -> Result<Option<&'a str>, InvalidField> {
-        self.text_up_to(member, TEXT_BYTES_MAX)
+    pub(crate) fn text(&self, field: &str) -> Result<Option<&'a str>, InvalidField> {
+        self.text_up_to(field, TEXT_BYTES_MAX)
     }
 
     /// Reads an optional string of at most `max` bytes.
     pub(crate) fn text_up_to(
         &self,
-        member: &str,
+        field: &str,
         max: usize,
     ) -> Result<Option<&'a str>, InvalidField> {
-        let Some(value) = self.members.get(member) else {
+        let Some(value) = self.members.get(field) else {
             return Ok(None);
         };
+
         let text = value
             .as_str()
-            .ok_or_else(|| self.error(member, "must be a string"))?;
+            .ok_or_else(|| self.error(field, "must be a string"))?;
         if text.trim().is_empty() || text.len() > max {
             let detail = format!("must have 1 to {max} bytes, and must not be blank");
-            return Err(self.error(member, detail));
+            return Err(self.error(field, detail));
         }
-        let is_odd = |c: char| c.is_control() && !matches!(c, '\n' | '\r' | '\t');
-        if text.chars().any(is_odd) {
-            return Err(self.error(member, "must not contain control characters"));
+
+        let is_forbidden = |c: char| c.is_control() && !matches!(c, '\n' | '\r' | '\t');
+        if text.chars().any(is_forbidden) {
+            return Err(self.error(field, "must not contain control characters"));
         }
         Ok(Some(text))
     }
 
     /// Reads a boolean. Default: `false`.
-    pub(crate) fn flag(&self, member: &str) -> Result<bool, InvalidField> {
-        match self.members.get(member) {
+    pub(crate) fn flag(&self, field: &str) -> Result<bool, InvalidField> {
+        match self.members.get(field) {
             None => Ok(false),
             Some(Json::Bool(flag)) => Ok(*flag),
-            Some(_) => Err(self.error(member, "must be true or false")),
+            Some(_) => Err(self.error(field, "must be true or false")),
         }
     }
 
     /// Reads the `time_zone` field. Default: UTC.
     pub(crate) fn time_zone(&self) -> Result<Zone, InvalidField> {
         let zone = self.text("time_zone")?.map_or(Ok(Zone::UTC), Zone::parse);
-        zone.map_err(|why| self.error("time_zone", why))
+        zone.map_err(|reason| self.error("time_zone", reason))
     }
 
     /// Reads an optional RFC 3339 timestamp.
-    pub(crate) fn timestamp(&self, member: &str) -> Result<Option<Timestamp>, InvalidField> {
-        let Some(text) = self.text(member)? else {
+    pub(crate) fn timestamp(&self, field: &str) -> Result<Option<Timestamp>, InvalidField> {
+        let Some(text) = self.text(field)? else {
             return Ok(None);
         };
-        let read = Timestamp::parse(text);
-        let read = read.ok_or_else(|| self.error(member, "must be like `2027-01-31T12:00:00Z`"))?;
-        Ok(Some(read))
+        let parsed = Timestamp::parse(text);
+        let parsed =
+            parsed.ok_or_else(|| self.error(field, "must be like `2027-01-31T12:00:00Z`"))?;
+        Ok(Some(parsed))
     }
 
     /// Reads a required field with `read`.
     pub(crate) fn required<T>(
         &self,
-        member: &str,
+        field: &str,
         read: impl FnOnce(&Self, &str) -> Result<Option<T>, InvalidField>,
     ) -> Result<T, InvalidField> {
-        read(self, member)?.ok_or_else(|| self.error(member, "is required"))
+        read(self, field)?.ok_or_else(|| self.error(field, "is required"))
     }
 
     /// Reads an optional object.
-    pub(crate) fn object(&self, member: &str) -> Result<Option<Self>, InvalidField> {
-        match self.members.get(member) {
+    pub(crate) fn object(&self, field: &str) -> Result<Option<Self>, InvalidField> {
+        match self.members.get(field) {
             None => Ok(None),
-            Some(Json::Object(members)) => Ok(Some(Self {
-                members,
-                pointer: self.pointer(member),
+            Some(Json::Object(fields)) => Ok(Some(Self {
+                members: fields,
+                pointer: self.pointer(field),
             })),
-            Some(_) => Err(self.error(member, "must be an object")),
+            Some(_) => Err(self.error(field, "must be an object")),
         }
     }
 
     /// Reads an optional integer within `range`.
     pub(crate) fn integer<T: TryFrom<u64> + PartialOrd + Display>(
         &self,
-        member: &str,
+        field: &str,
         range: RangeInclusive<T>,
     ) -> Result<Option<T>, InvalidField> {
-        let number = match self.members.get(member) {
+        let number = match self.members.get(field) {
             None => return Ok(None),
             Some(Json::Number(number)) => number.as_u64().and_then(|number| number.try_into().ok()),
             Some(_) => None,
         };
         let number = number.filter(|number| range.contains(number));
+
         let (min, max) = range.into_inner();
-        let wrong = || {
-            self.error(
-                member,
-                format!("must be a whole number from {min} to {max}"),
-            )
-        };
-        number.map(Some).ok_or_else(wrong)
+        let invalid = || self.error(field, format!("must be a whole number from {min} to {max}"));
+        number.map(Some).ok_or_else(invalid)
     }
 
     /// Reads an optional nonzero duration.
-    pub(crate) fn duration(&self, member: &str) -> Result<Option<Duration>, InvalidField> {
-        let read = self.members.get(member).map(|value| {
+    pub(crate) fn duration(&self, field: &str) -> Result<Option<Duration>, InvalidField> {
+        let parsed = self.members.get(field).map(|value| {
             let span = value
                 .as_str()
                 .and_then(parse_span)
                 .filter(|span| !span.is_zero());
-            span.ok_or_else(|| self.error(member, "must be like `30s`, `10m`, `2h` or `7d`"))
+            span.ok_or_else(|| self.error(field, "must be like `30s`, `10m`, `2h` or `7d`"))
         });
-        read.transpose()
+        parsed.transpose()
     }
 
     /// Reads an optional keyword and returns its value in `known`.
     pub(crate) fn choice<T: Copy>(
         &self,
-        member: &str,
-        known: &[(&str, T)],
+        field: &str,
+        choices: &[(&str, T)],
     ) -> Result<Option<T>, InvalidField> {
-        let read = self.members.get(member).map(|value| {
-            let found = known.iter().find(|(word, _)| value.as_str() == Some(*word));
-            found.map(|(_, meant)| *meant).ok_or_else(|| {
-                let words: Vec<_> = known.iter().map(|(word, _)| *word).collect();
-                self.error(member, format!("must be one of {}", words.join(", ")))
+        let parsed = self.members.get(field).map(|value| {
+            let entry = choices
+                .iter()
+                .find(|(keyword, _)| value.as_str() == Some(*keyword));
+            entry.map(|(_, choice)| *choice).ok_or_else(|| {
+                let keywords: Vec<_> = choices.iter().map(|(keyword, _)| *keyword).collect();
+                self.error(field, format!("must be one of {}", keywords.join(", ")))
             })
         });
-        read.transpose()
+        parsed.transpose()
     }
 
     /// Reads an optional resource name.
-    pub(crate) fn name(&self, member: &str) -> Result<Option<Name>, InvalidField> {
-        let name = self.text(member)?.map(Name::parse).transpose();
-        name.map_err(|error| self.error(member, error.to_string()))
+    pub(crate) fn name(&self, field: &str) -> Result<Option<Name>, InvalidField> {
+        let name = self.text(field)?.map(Name::parse).transpose();
+        name.map_err(|error| self.error(field, error.to_string()))
     }
 
     /// Reads a list of distinct resource names.
-    pub(crate) fn names(&self, member: &str, max: usize) -> Result<Vec<Name>, InvalidField> {
+    pub(crate) fn names(&self, field: &str, max: usize) -> Result<Vec<Name>, InvalidField> {
         let mut names = Vec::new();
-        for (at, item) in self.list(member, max)?.iter().enumerate() {
-            let wrong =
-                |detail| InvalidField::new(format!("{}/{at}", self.pointer(member)), detail);
+        for (index, item) in self.list(field, max)?.iter().enumerate() {
+            let invalid =
+                |detail| InvalidField::new(format!("{}/{index}", self.pointer(field)), detail);
             let name = Name::parse(item.as_str().unwrap_or_default());
-            let name = name.map_err(|error| wrong(error.to_string()))?;
+            let name = name.map_err(|error| invalid(error.to_string()))?;
             if names.contains(&name) {
-                return Err(wrong(format!("`{name}` is listed twice")));
+                return Err(invalid(format!("`{name}` is listed twice")));
             }
             names.push(name);
         }
@@ -242,23 +243,26 @@ impl<'a> Spec<'a> {
     }
 
     /// Reads a list. Default: empty.
-    pub(crate) fn list(&self, member: &str, max: usize) -> Result<&'a [Json], InvalidField> {
-        match self.members.get(member) {
+    pub(crate) fn list(&self, field: &str, max: usize) -> Result<&'a [Json], InvalidField> {
+        match self.members.get(field) {
             None => Ok(&[]),
             Some(Json::Array(items)) if items.len() <= max => Ok(items),
-            Some(Json::Array(_)) => Err(self.error(member, format!("has more than {max} items"))),
-            Some(_) => Err(self.error(member, "must be a list")),
+            Some(Json::Array(_)) => Err(self.error(field, format!("has more than {max} items"))),
+            Some(_) => Err(self.error(field, "must be a list")),
         }
     }
 
     /// Reads a list of objects. Default: empty.
-    pub(crate) fn objects(&self, member: &str, max: usize) -> Result<Vec<Self>, InvalidField> {
-        let items = (0_usize..).zip(self.list(member, max)?);
+    pub(crate) fn objects(&self, field: &str, max: usize) -> Result<Vec<Self>, InvalidField> {
+        let items = (0_usize..).zip(self.list(field, max)?);
         items
-            .map(|(at, item)| {
-                let pointer = format!("{}/{at}", self.pointer(member));
+            .map(|(index, item)| {
+                let pointer = format!("{}/{index}", self.pointer(field));
                 match item.as_object() {
-                    Some(members) => Ok(Self { members, pointer }),
+                    Some(fields) => Ok(Self {
+                        members: fields,
+                        pointer,
+                    }),
                     None => Err(InvalidField::new(pointer, "must be an object")),
                 }
             })
@@ -266,26 +270,27 @@ impl<'a> Spec<'a> {
     }
 
     /// Validates a nonempty list of distinct keywords from `known`.
-    pub(crate) fn check_keywords(&self, member: &str, known: &[&str]) -> Result<(), InvalidField> {
-        let items = self.list(member, known.len())?;
+    pub(crate) fn check_keywords(&self, field: &str, allowed: &[&str]) -> Result<(), InvalidField> {
+        let items = self.list(field, allowed.len())?;
         if items.is_empty() {
             return Err(self.error(
-                member,
-                format!("must list at least one of {}", known.join(", ")),
+                field,
+                format!("must list at least one of {}", allowed.join(", ")),
             ));
         }
-        for (at, item) in items.iter().enumerate() {
-            let wrong =
-                |detail| InvalidField::new(format!("{}/{at}", self.pointer(member)), detail);
-            let Some(word) = item.as_str().filter(|word| known.contains(word)) else {
-                return Err(wrong(format!("must be one of {}", known.join(", "))));
+
+        for (index, item) in items.iter().enumerate() {
+            let invalid =
+                |detail| InvalidField::new(format!("{}/{index}", self.pointer(field)), detail);
+            let Some(keyword) = item.as_str().filter(|keyword| allowed.contains(keyword)) else {
+                return Err(invalid(format!("must be one of {}", allowed.join(", "))));
             };
             if items
                 .iter()
-                .take(at)
-                .any(|other| other.as_str() == Some(word))
+                .take(index)
+                .any(|other| other.as_str() == Some(keyword))
             {
-                return Err(wrong(format!("`{word}` is listed twice")));
+                return Err(invalid(format!("`{keyword}` is listed twice")));
             }
         }
         Ok(())

@@ -85,11 +85,12 @@ impl Catalog {
         after: Option<&Name>,
     ) -> impl Iterator<Item = (&Name, &Arc<Resource>)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let made = self.kinds.get(&kind).map(|made| made.after(after));
-        let made = made.into_iter().flatten();
+        let stored = self.kinds.get(&kind).map(|stored| stored.after(after));
+        let stored = stored.into_iter().flatten();
         let built_in = built_in::for_kind(kind).into_iter();
-        let built_in = built_in.flat_map(move |all| all.range::<Name, _>((from, Bound::Unbounded)));
-        built_in::merge_by_name(made, built_in)
+        let built_in = built_in
+            .flat_map(move |resources| resources.range::<Name, _>((from, Bound::Unbounded)));
+        built_in::merge_by_name(stored, built_in)
     }
 
     /// A snapshot of the resources of a kind, without those that are built in.
@@ -127,8 +128,9 @@ impl Catalog {
     pub fn required_by(&self, kind: Kind, name: &Name) -> impl Iterator<Item = (Kind, &Name)> {
         let start = ((kind, name.clone()), None);
         let pairs = self.needed_by.after(Some(&start));
-        let pairs = pairs.take_while(move |((used, _), ())| *used == start.0);
-        pairs.filter_map(|((_, user), ())| user.as_ref().map(|(kind, name)| (*kind, name)))
+        let pairs = pairs.take_while(move |((dependency, _), ())| *dependency == start.0);
+        pairs
+            .filter_map(|((_, dependent), ())| dependent.as_ref().map(|(kind, name)| (*kind, name)))
     }
 }
 
@@ -148,8 +150,8 @@ pub const CLOUD_AUTHOR: &str = "$cloud";
 impl Resource {
     /// The spec without the status.
     pub(crate) fn user_spec(&self) -> JsonObject {
-        let mut said = self.fields();
-        said.remove(STATUS_FIELD);
-        said
+        let mut spec = self.fields();
+        spec.remove(STATUS_FIELD);
+        spec
     }
 }

@@ -26,16 +26,17 @@ const DEFAULT_CONFIRM_WITHIN: Duration = Duration::from_mins(5);
 
 pub(crate) fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> {
     spec.deny_unknown_fields(&fields::ACTION.names())?;
-    let mut named = spec.fields().iter();
-    let (Some((word, _)), None) = (named.next(), named.next()) else {
+    let mut entries = spec.fields().iter();
+    let (Some((kind, _)), None) = (entries.next(), entries.next()) else {
         let detail = format!(
             "requires exactly one of {}",
             fields::ACTION.names().join(", ")
         );
         return Err(InvalidField::new("/spec/action", detail));
     };
-    let action = spec.required(word, Spec::object)?;
-    match word.as_ref() {
+
+    let action = spec.required(kind, Spec::object)?;
+    match kind.as_ref() {
         "configuration" => configuration(&action),
         "job" => job(&action),
         "firmware" => firmware(catalog, &action),
@@ -43,11 +44,11 @@ pub(crate) fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, Invalid
         "shadow" => shadow(&action),
         "edit" => {
             check_record_patch(&Catalog::default(), action.fields())
-                .map_err(|why| spec.error(word, why))?;
+                .map_err(|reason| spec.error(kind, reason))?;
             Ok(Action::Edit(action.fields().clone()))
         },
         _ if action.fields().is_empty() => Ok(Action::RenewCertificate),
-        _ => Err(spec.error(word, "takes no fields: write `{}`")),
+        _ => Err(spec.error(kind, "takes no fields: write `{}`")),
     }
 }
 
@@ -61,18 +62,20 @@ fn configuration(spec: &Spec<'_>) -> Result<Action, InvalidField> {
 
 fn job(spec: &Spec<'_>) -> Result<Action, InvalidField> {
     spec.deny_unknown_fields(&fields::JOB.names())?;
-    let wrong = |detail: String| spec.error("document", detail);
-    let said = match spec.fields().get("document") {
+
+    let invalid = |detail: String| spec.error("document", detail);
+    let submitted = match spec.fields().get("document") {
         // The AWS API sends and returns the document as a string.
-        Some(Json::Text(text)) => members(text).map_err(|error| wrong(error.to_string()))?,
+        Some(Json::Text(text)) => members(text).map_err(|error| invalid(error.to_string()))?,
         _ => spec.required("document", Spec::object)?.fields().clone(),
     };
-    let document = Json::Object(apply_merge_patch(&JsonObject::default(), &said)).to_text();
+    let document = Json::Object(apply_merge_patch(&JsonObject::default(), &submitted)).to_text();
     if document.len() > DOCUMENT_BYTES_MAX {
-        return Err(wrong(format!(
+        return Err(invalid(format!(
             "can have at most {DOCUMENT_BYTES_MAX} bytes"
         )));
     }
+
     let namespace = spec.name("namespace")?;
     if !namespace.as_ref().is_none_or(is_topic_level) {
         return Err(spec.error(
@@ -80,6 +83,7 @@ fn job(spec: &Spec<'_>) -> Result<Action, InvalidField> {
             "must have 1 to 64 characters of a-z A-Z 0-9 _ -",
         ));
     }
+
     Ok(Action::Job {
         document: document.into(),
         namespace,
@@ -95,6 +99,7 @@ fn download_url(spec: &Spec<'_>, artifact: &Name) -> Result<Option<String>, Inva
             "must be the address of the HTTPS API, like `https://fleet.example.com:8444`",
         ));
     }
+
     let lifetime = spec.duration("url_lifetime")?;
     if lifetime.is_some() && origin.is_none() {
         return Err(spec.error("url_lifetime", "requires `download_origin`"));
@@ -120,6 +125,7 @@ fn firmware(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> 
     let artifact = catalog.artifact(&name);
     let certificate_file = spec.text("certificate_file")?.unwrap_or_default();
     let is_forced = spec.flag("force")?;
+
     let render = |url: Option<&str>| {
         let document = artifact.as_ref().map(|artifact| {
             artifact.job_document(&name, url, certificate_file, is_forced, component.as_ref())
@@ -131,6 +137,7 @@ fn firmware(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> 
         .to_text()
     };
     let document_without_url = render(None).into();
+
     Ok(Action::Job {
         document: render(url.as_deref()).into(),
         namespace: None,
@@ -178,9 +185,9 @@ pub(crate) fn check_record_patch(catalog: &Catalog, patch: &JsonObject) -> Resul
         return Err("changes nothing".to_owned());
     }
     let blank = Attributes::default();
-    let next = blank.patched(&Json::Object(patch.clone()).to_text().into());
-    let next = next.map_err(|error| error.to_string())?;
+    let patched = blank.patched(&Json::Object(patch.clone()).to_text().into());
+    let patched = patched.map_err(|error| error.to_string())?;
     catalog
-        .check_attribute_change(&blank, &next)
-        .map_err(|fault| fault.detail)
+        .check_attribute_change(&blank, &patched)
+        .map_err(|error| error.detail)
 }

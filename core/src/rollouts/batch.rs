@@ -140,10 +140,10 @@ impl<'a> Batch<'a> {
     pub(super) fn command(&self, execution: &Execution) -> Option<Command> {
         match self
             .rollout(&execution.key)
-            .map(|one| &one.definition.action)
+            .map(|source| &source.definition.action)
         {
             Some(Action::Command(command)) => Some(command.clone()),
-            _ => execution.invocation().map(|one| one.command.clone()),
+            _ => execution.invocation().map(|source| source.command.clone()),
         }
     }
 
@@ -181,19 +181,21 @@ impl<'a> Batch<'a> {
     /// Stores an execution with a new status. All updates go through here, which keeps counts and
     /// notifications consistent.
     pub(super) fn set_status(&mut self, execution: &mut Execution, status: Status) {
-        let before = self.transition(execution, status);
-        self.write(execution, Some(before), true);
+        let previous = self.transition(execution, status);
+        self.write(execution, Some(previous), true);
     }
 
     /// Sets the status and version, and emits events. Returns the previous status.
     fn transition(&mut self, execution: &mut Execution, status: Status) -> Status {
-        let before = std::mem::replace(&mut execution.status, status);
+        let previous = std::mem::replace(&mut execution.status, status);
         // FreeRTOS agents hard-code `expectedVersion`, and assume that a queued job has version 1.
-        if status == Status::Queued && before == status && matches!(execution.task, Task::Job(_)) {
+        if status == Status::Queued && previous == status && matches!(execution.task, Task::Job(_))
+        {
             execution.version = execution.version.max(1);
         } else {
             execution.version += 1;
         }
+
         execution.updated_at = self.context.now;
         execution.deadline = execution.deadline.filter(|_| status.is_open());
         if execution
@@ -202,7 +204,8 @@ impl<'a> Batch<'a> {
         {
             execution.code = None;
         }
-        if before != status {
+
+        if previous != status {
             if let Some(command) = self.command(execution) {
                 self.changes
                     .messages
@@ -210,33 +213,37 @@ impl<'a> Batch<'a> {
             }
             self.changes.events.push(execution.clone());
         }
-        before
+        previous
     }
 
-    fn write(&mut self, execution: &Execution, before: Option<Status>, is_kept: bool) {
+    fn write(&mut self, execution: &Execution, previous: Option<Status>, is_stored: bool) {
         let key = &execution.key;
         let pending = self.pending_in_namespace(execution);
         self.tracker.untrack(key);
-        if is_kept {
+        if is_stored {
             self.tracker.track(execution);
         }
+
         if let Some(rollout) = key.rollout() {
             self.update_progress(rollout, |progress| {
-                if let Some(before) = before {
-                    progress.counts.add(before, -1);
+                if let Some(previous) = previous {
+                    progress.counts.add(previous, -1);
                 }
-                progress.counts.add(execution.status, is_kept.into());
+                progress.counts.add(execution.status, is_stored.into());
             });
         }
+
         self.bytes += execution.estimated_bytes();
-        let stored = is_kept.then(|| execution.clone());
+        let stored = is_stored.then(|| execution.clone());
         self.changes.executions.insert(key.clone(), stored);
+
         if let Task::Job(namespace) = &execution.task {
             self.notify(&key.device, namespace.as_ref(), &pending);
         }
-        let has_ended = !is_kept || !execution.status.is_open();
+
+        let has_ended = !is_stored || !execution.status.is_open();
         let is_awaited = execution.is_command() || (has_ended && execution.is_job_in(None));
-        if is_awaited && before.is_some_and(Status::is_open) {
+        if is_awaited && previous.is_some_and(Status::is_open) {
             // The device's next command or firmware job may have waited for this one.
             self.tracker
                 .on_activity(&key.device, Activity::Shadow, self.context.now);
@@ -262,13 +269,16 @@ impl<'a> Batch<'a> {
         namespace: Option<&Name>,
         before: &[Attempt],
     ) {
-        let (pending, now) = (self.tracker.pending(device, namespace), self.context.now);
+        let pending = self.tracker.pending(device, namespace);
+        let now = self.context.now;
         let after = attempts(&pending);
-        if after.len() != before.len() || after.iter().any(|one| !before.contains(one)) {
+
+        if after.len() != before.len() || after.iter().any(|attempt| !before.contains(attempt)) {
             self.changes
                 .messages
                 .push(job_documents::notify(device, namespace, &pending, now));
         }
+
         if after.first() != before.first() && namespace.is_none() {
             let next = match pending
                 .first()
@@ -289,25 +299,32 @@ impl<'a> Batch<'a> {
     pub(super) fn queue(&mut self, execution: &mut Execution) {
         let expires = match self.rollout(&execution.key) {
             Some(rollout) => rollout.definition.expires,
-            None => execution.invocation().map(|one| one.expires),
+            None => execution.invocation().map(|invocation| invocation.expires),
         };
         self.queue_for(execution, expires);
     }
 
     pub(super) fn queue_for(&mut self, execution: &mut Execution, expires: Option<Duration>) {
         let now = self.context.now;
-        let last = self
+        let last_queued_at = self
             .tracker
             .open_of(&execution.key.device)
-            .map(|one| one.queued_at)
+            .map(|open| open.queued_at)
             .max();
+
         execution.end_forwarding();
-        execution.queued_at = last.map_or(now, |last| now.max(last + Duration::from_millis(1)));
+        execution.queued_at = last_queued_at.map_or(now, |last_queued_at| {
+            now.max(last_queued_at + Duration::from_millis(1))
+        });
         execution.deadline = expires.map(|expires| now + expires);
         execution.number += 1;
-        (execution.version, execution.started_at) = (0, None);
-        (execution.reason, execution.code, execution.result) = (None, None, None);
+        execution.version = 0;
+        execution.started_at = None;
+        execution.reason = None;
+        execution.code = None;
+        execution.result = None;
         execution.details.clear();
+
         self.defer_behind_other_update(execution);
         self.set_status(execution, Status::Queued);
     }
@@ -316,7 +333,9 @@ impl<'a> Batch<'a> {
     pub(super) fn timeout(&self, execution: &Execution) -> Option<Duration> {
         match self.rollout(&execution.key) {
             Some(rollout) => rollout.definition.timeout,
-            None => execution.invocation().and_then(|one| one.timeout),
+            None => execution
+                .invocation()
+                .and_then(|invocation| invocation.timeout),
         }
     }
 
@@ -325,11 +344,11 @@ impl<'a> Batch<'a> {
         let timeout = self.timeout(execution);
         let is_new = execution.started_at.is_none();
         let started_at = *execution.started_at.get_or_insert(self.context.now);
-        let limit = timeout.map(|timeout| started_at + timeout);
+        let deadline = timeout.map(|timeout| started_at + timeout);
         if is_new && !execution.is_sent_once() {
-            execution.deadline = limit;
+            execution.deadline = deadline;
         }
-        limit
+        deadline
     }
 
     /// Ends an attempt with a server-generated reason.
@@ -346,16 +365,19 @@ impl<'a> Batch<'a> {
     /// Ends an attempt and queues a retry if the rollout allows one. `execution` keeps the ended
     /// attempt.
     pub(super) fn finish(&mut self, execution: &mut Execution, status: Status) {
-        let live = self
+        let live_rollout = self
             .rollout(&execution.key)
-            .filter(|one| one.status.state.is_live());
-        let allowed = live.map(|one| one.definition.retries).unwrap_or_default();
+            .filter(|rollout| rollout.status.state.is_live());
+        let retry_limits = live_rollout
+            .map(|rollout| rollout.definition.retries)
+            .unwrap_or_default();
         let failed = execution.retries.0 + u8::from(status == Status::Failed);
         let timed_out = execution.retries.1 + u8::from(status == Status::TimedOut);
         let is_retried = (failed, timed_out) != execution.retries
-            && failed <= allowed.failed
-            && timed_out <= allowed.timed_out
-            && failed + timed_out <= allowed.total;
+            && failed <= retry_limits.failed
+            && timed_out <= retry_limits.timed_out
+            && failed + timed_out <= retry_limits.total;
+
         self.set_status(execution, status);
         if is_retried {
             let mut next = execution.clone();
@@ -370,6 +392,8 @@ impl<'a> Batch<'a> {
 pub(super) type Attempt = (Option<u64>, u64);
 
 fn attempts(pending: &[&Execution]) -> Vec<Attempt> {
-    let attempts = pending.iter().map(|one| (one.key.rollout(), one.number));
+    let attempts = pending
+        .iter()
+        .map(|execution| (execution.key.rollout(), execution.number));
     attempts.collect()
 }

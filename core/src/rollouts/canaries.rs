@@ -24,9 +24,10 @@ impl Canaries {
                 ..Self::default()
             };
         }
+
         let mut shortfall = 0;
         for (shard, quota) in self.confirmed.drain(..) {
-            let counts = shards.iter().find(|(one, _)| *one == shard);
+            let counts = shards.iter().find(|(id, _)| *id == shard);
             let missing = counts.map_or(0, |(_, counts)| quota.saturating_sub(counts.released()));
             shortfall += missing;
             self.exhausted.extend((missing > 0).then_some(shard));
@@ -39,15 +40,15 @@ impl Canaries {
         &self,
         rollout: &Rollout,
         shards: &[(ShardId, Counts)],
-        more: u32,
+        count: u32,
     ) -> Vec<(ShardId, u64)> {
         if rollout.next_gate().is_none() || matches!(rollout.definition.action, Action::Edit(_)) {
             return Vec::new();
         }
-        let others = shards
+        let eligible = shards
             .iter()
             .filter(|(shard, _)| !self.exhausted.contains(shard));
-        distribute_releases(&others.copied().collect::<Vec<_>>(), more)
+        distribute_releases(&eligible.copied().collect::<Vec<_>>(), count)
     }
 
     /// Notes that the owners have released what they could of these quotas.

@@ -21,6 +21,7 @@ pub(crate) fn check(spec: &Spec<'_>) -> Result<(), InvalidField> {
         "deprecated",
         "annotations",
     ])?;
+
     spec.text_up_to("description", 4 << 10)?;
     spec.flag("deprecated")?;
     spec.object("annotations")?;
@@ -31,37 +32,43 @@ pub(crate) fn check(spec: &Spec<'_>) -> Result<(), InvalidField> {
 pub(crate) fn payload(spec: &Spec<'_>) -> Result<Option<(Bytes, String)>, InvalidField> {
     let encoded = spec.text_up_to("payload_base64", SPEC_BYTES_MAX)?;
     let content_type = spec.text_up_to("content_type", 128)?;
-    let (member, bytes, usual) = match (spec.fields().get("payload"), encoded) {
+
+    let (field, bytes, default_type) = match (spec.fields().get("payload"), encoded) {
         (None, None) => return Ok(None),
         (Some(json), None) => ("payload", json.to_text().into_bytes(), JSON),
         (None, Some(encoded)) => {
-            let wrong =
+            let invalid =
                 |error| spec.error("payload_base64", format!("is not valid base64: {error}"));
-            let bytes = STANDARD.decode(encoded).map_err(wrong)?;
+            let bytes = STANDARD.decode(encoded).map_err(invalid)?;
             ("payload_base64", bytes, "application/octet-stream")
         },
         (Some(_), Some(_)) => {
             return Err(spec.error("payload_base64", "cannot be combined with `payload`"));
         },
     };
+
     if bytes.len() > Command::BYTES_MAX {
         let detail = format!("can have at most {} bytes", Command::BYTES_MAX);
-        return Err(spec.error(member, detail));
+        return Err(spec.error(field, detail));
     }
-    Ok(Some((bytes.into(), content_type.unwrap_or(usual).into())))
+    Ok(Some((
+        bytes.into(),
+        content_type.unwrap_or(default_type).into(),
+    )))
 }
 
 impl Catalog {
     /// Builds a command. The payload is `given`, else that of the stored command, else
     /// `{"command": NAME}`.
-    pub fn command(&self, name: &Name, given: Option<&Json>) -> Command {
+    pub fn command(&self, name: &Name, explicit: Option<&Json>) -> Command {
         let stored = || {
             let stored = self.get(Kind::Command, name)?.fields();
             payload(&Spec::new(&stored)).ok()?
         };
-        let given = given.map(|json| (json.to_text().into(), JSON.to_owned()));
-        let plain = || (format!(r#"{{"command":"{name}"}}"#).into(), JSON.to_owned());
-        let (payload, content_type) = given.or_else(stored).unwrap_or_else(plain);
+        let explicit = explicit.map(|json| (json.to_text().into(), JSON.to_owned()));
+        let fallback = || (format!(r#"{{"command":"{name}"}}"#).into(), JSON.to_owned());
+
+        let (payload, content_type) = explicit.or_else(stored).unwrap_or_else(fallback);
         Command {
             name: name.clone(),
             payload,

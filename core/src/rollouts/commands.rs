@@ -54,6 +54,7 @@ impl ResponseTopic {
         else {
             return None;
         };
+
         Some(Self {
             device: ClientId::parse(device).ok()?,
             base: format!("$aws/commands/{target}/{device}/executions/{id}/response"),
@@ -69,11 +70,12 @@ impl ResponseTopic {
     /// Parses the device's response.
     pub fn read(&self, payload: &Bytes) -> Result<Request, Rejection> {
         let (Some(format), Ok(id)) = (self.format, Name::parse(&self.id)) else {
-            let why = "publish the response to {executionId}/response/json or {executionId}/response/cbor";
-            return Err(Code::InvalidTopic.with_message(why));
+            let message = "publish the response to {executionId}/response/json or {executionId}/response/cbor";
+            return Err(Code::InvalidTopic.with_message(message));
         };
-        let mut body =
-            payload::read(format, payload).map_err(|why| Code::InvalidJson.with_message(why))?;
+
+        let mut body = payload::read(format, payload)
+            .map_err(|message| Code::InvalidJson.with_message(message))?;
         body.retain(|_, value| !value.is_null());
         let (code, reason) = body.get("statusReason").map(reason).transpose()?.unzip();
         Ok(Request::Respond(Response {
@@ -87,7 +89,7 @@ impl ResponseTopic {
 
     /// Builds the `accepted` or `rejected` message for a response.
     pub fn acknowledgement(&self, rejection: Option<&Rejection>, now: Timestamp) -> Message {
-        let (word, body) = match rejection {
+        let (outcome, body) = match rejection {
             None => ("accepted", json!({ "executionId": self.id })),
             Some(Rejection { code, message, .. }) => {
                 let body =
@@ -95,13 +97,14 @@ impl ResponseTopic {
                 ("rejected", body)
             },
         };
+
         let format = self.format.unwrap_or(Format::Json);
         let level = if format == Format::Cbor {
             "cbor"
         } else {
             "json"
         };
-        let topic = format!("{}/{word}/{level}", self.base);
+        let topic = format!("{}/{outcome}/{level}", self.base);
         Message::from_cluster(topic, payload::write(format, &body), Qos::AtLeastOnce, now)
     }
 }
@@ -120,8 +123,8 @@ pub fn subscribed_device(filter: &str) -> Option<ClientId> {
 }
 
 fn is_identifier(text: &str) -> bool {
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
-    (1..=IDENTIFIER_MAX).contains(&text.len()) && text.bytes().all(fits)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+    (1..=IDENTIFIER_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
 fn reason(value: &Value) -> Result<(String, Option<String>), Rejection> {
@@ -139,11 +142,11 @@ fn reason(value: &Value) -> Result<(String, Option<String>), Rejection> {
 
 fn result(value: &Value) -> Result<String, Rejection> {
     let entry = |(name, entry): (&String, &Value)| {
-        let mut said = entry
+        let mut fields = entry
             .as_object()?
             .iter()
             .filter(|(_, value)| !value.is_null());
-        let (kind, value) = said.next().filter(|_| said.next().is_none())?;
+        let (kind, value) = fields.next().filter(|_| fields.next().is_none())?;
         let value = match (kind.as_str(), value) {
             ("s", Value::String(_)) | ("b", Value::Bool(_)) => value.clone(),
             ("bin", Value::String(text)) if STANDARD.decode(text).is_ok() => value.clone(),
@@ -155,9 +158,10 @@ fn result(value: &Value) -> Result<String, Rejection> {
         };
         Some((name.clone(), json!({ kind: value })))
     };
+
     let entries: Option<Map<_, _>> = value
         .as_object()
-        .and_then(|all| all.iter().map(entry).collect());
+        .and_then(|object| object.iter().map(entry).collect());
     let text = entries.map(|entries| Value::Object(entries).to_string());
     text.filter(|text| text.len() <= Command::BYTES_MAX)
         .ok_or_else(|| {
@@ -188,6 +192,7 @@ pub(super) fn check(
             "1 to 64 characters of a-z A-Z 0-9 _ -, and must not begin with `rollout-`",
         ));
     }
+
     if device.as_str().contains(['/', '+', '#']) {
         return Err(invalid("the client id", "free of /, + and #"));
     }
@@ -214,18 +219,18 @@ pub(super) fn id(execution: &Execution) -> String {
 
 /// Parses an execution ID into its source and attempt number.
 pub(super) fn source_of(id: &Name) -> (Source, u64) {
-    let of_rollout = id
+    let parsed = id
         .as_str()
         .strip_prefix(ROLLOUT_ID_PREFIX)
         .and_then(|numbers| {
             let (rollout, number) = numbers.split_once('-')?;
             Some((Source::Rollout(rollout.parse().ok()?), number.parse().ok()?))
         });
-    of_rollout.unwrap_or_else(|| (Source::Command(id.clone()), 1))
+    parsed.unwrap_or_else(|| (Source::Command(id.clone()), 1))
 }
 
 fn target(execution: &Execution) -> &'static str {
-    match execution.invocation().map(|one| one.delivery) {
+    match execution.invocation().map(|invocation| invocation.delivery) {
         Some(Delivery::OnceToClient) => "client",
         Some(Delivery::OnceToThing | Delivery::UntilAnswered) | None => "thing",
     }
@@ -238,8 +243,11 @@ pub(super) fn request(execution: &Execution, command: &Command, now: Timestamp) 
         Some("application/cbor") => "/cbor",
         _ => "",
     };
-    let (target, device, id) = (target(execution), &execution.key.device, id(execution));
+    let target = target(execution);
+    let device = &execution.key.device;
+    let id = id(execution);
     let topic = format!("$aws/commands/{target}s/{device}/executions/{id}/request{format}");
+
     let properties = Properties {
         content_type: Some(command.content_type.clone()),
         ..Properties::default()
@@ -253,13 +261,15 @@ pub(super) fn request(execution: &Execution, command: &Command, now: Timestamp) 
 
 /// Builds the status event of a command, if AWS has a distinct status for it.
 pub(super) fn event(execution: &Execution, command: &Command) -> Option<Message> {
-    let (name, status) = (command.name.as_str(), execution.status.aws_command_status());
+    let name = command.name.as_str();
+    let status = execution.status.aws_command_status();
     if matches!(execution.status, Status::Waiting | Status::Sent)
         || execution.number == 0
         || name.contains('+')
     {
         return None;
     }
+
     let reason = |code| json!({ "reasonCode": code, "reasonDescription": execution.reason });
     let body = json!({
         "eventType": "COMMAND_EXECUTION",
@@ -270,6 +280,7 @@ pub(super) fn event(execution: &Execution, command: &Command) -> Option<Message>
         "targetArn": arn(target(execution), execution.key.device.as_str()),
         "timestamp": execution.updated_at.millis(),
     });
+
     let topic = format!("$aws/events/commandExecution/{name}/{status}");
     Some(Message::from_cluster(
         topic,

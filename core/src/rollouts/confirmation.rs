@@ -86,10 +86,10 @@ impl Batch<'_> {
         };
 
         let reported = update.details.as_ref().and_then(reported_version);
-        if let Some(other) = reported.filter(|_| !firmware.has_version(reported)) {
+        if let Some(other_version) = reported.filter(|_| !firmware.has_version(reported)) {
             execution.reason = Some(format!(
                 "the device reported success, but not the new version: it runs {}",
-                truncate_for_display(other)
+                truncate_for_display(other_version)
             ));
             update.status = Status::Failed;
             return Ok(());
@@ -99,11 +99,11 @@ impl Batch<'_> {
         let is_upgraded = self.context.store.oldest_release() >= Release::V0_4;
         let can_wait = is_upgraded && firmware.component.is_none();
         // A progress report may name only the target version. Release 0.3 accepts that.
-        let earlier = reported_version(&execution.details)
+        let earlier_version = reported_version(&execution.details)
             .filter(|_| !is_upgraded && update.details.is_none());
         let is_confirmed = firmware.trusts_status
             || execution.job_wait() == Some(JobWait::Registry)
-            || firmware.has_version(reported.or(earlier));
+            || firmware.has_version(reported.or(earlier_version));
 
         if self.is_installed(execution)? || (is_confirmed && !can_wait) {
             update.status = Status::Succeeded;
@@ -200,6 +200,7 @@ impl Batch<'_> {
                 && self.checked_firmware(&job.key).is_some()
                 && !self.is_behind_other_update(&job.key)
         });
+
         for mut job in queued.cloned().collect::<Vec<_>>() {
             if self.is_installed(&job)? && !self.is_registry_stale(&job)? {
                 self.succeed_unreported(&mut job)?;

@@ -102,8 +102,8 @@ pub struct Firmware {
 
 impl Firmware {
     pub(super) fn is_below(&self, version: Option<&str>) -> bool {
-        let both = self.version.as_deref().zip(version);
-        both.is_some_and(|(own, other)| version_order::is_downgrade(own, other))
+        let versions = self.version.as_deref().zip(version);
+        versions.is_some_and(|(target, other)| version_order::is_downgrade(target, other))
     }
 
     /// Whether a device that already runs this version must not install the older rollout's.
@@ -112,8 +112,8 @@ impl Firmware {
     }
 
     pub(super) fn has_version(&self, version: Option<&str>) -> bool {
-        let both = self.version.as_deref().zip(version);
-        both.is_some_and(|(own, other)| version_order::is_same(own, other))
+        let versions = self.version.as_deref().zip(version);
+        versions.is_some_and(|(target, other)| version_order::is_same(target, other))
     }
 }
 

@@ -123,6 +123,7 @@ impl<'a> Batch<'a> {
         let Some(record) = self.record_to_check(&execution.key)? else {
             return Ok(());
         };
+
         // The user did not choose to downgrade a device that joins a continuous rollout later.
         let progress = execution
             .key
@@ -162,6 +163,7 @@ impl<'a> Batch<'a> {
             next.before = None;
             next.details.clear();
         }
+
         if let Some(record) = self.record_to_check(&next.key)? {
             self.forget_replaced_device(&mut next, &record);
             if self.find_skip(&next, &record)?.is_some() {
@@ -206,6 +208,7 @@ impl<'a> Batch<'a> {
                 self.skip_job(&mut older, Skip::superseded(execution))?;
             }
         }
+
         skip.map_or(Ok(true), |skip| {
             self.skip_job(execution, skip).map(|()| false)
         })
@@ -219,6 +222,7 @@ impl<'a> Batch<'a> {
     ) -> ReadResult {
         let is_deferred = execution.job_wait().is_some();
         let was_absent = absence(record).is_some() && record.since <= execution.queued_at;
+
         match self.find_skip(execution, record)? {
             // Some agents install without `IN_PROGRESS`, and report the version before the result.
             // A skip would give their place in the stage to another device.
@@ -247,9 +251,12 @@ impl<'a> Batch<'a> {
         if let Some(firmware) = self.firmware(&execution.key)
             && !execution.is_fetched()
         {
-            let limit = now + firmware.confirm_within;
-            if execution.deadline.is_none_or(|deadline| deadline > limit) {
-                execution.deadline = Some(limit);
+            let confirm_deadline = now + firmware.confirm_within;
+            if execution
+                .deadline
+                .is_none_or(|deadline| deadline > confirm_deadline)
+            {
+                execution.deadline = Some(confirm_deadline);
                 self.set_status(execution, Status::Queued);
             }
         }
@@ -260,6 +267,7 @@ impl<'a> Batch<'a> {
         if execution.is_recalled() {
             return Ok(());
         }
+
         if execution.status.is_open() {
             self.mark_obsolete(execution)?;
         }
@@ -290,6 +298,7 @@ impl<'a> Batch<'a> {
         let Some(rollout) = self.rollout(key) else {
             return Ok(None);
         };
+
         if let Some(reason) = rollout
             .files
             .type_mismatch(record.attributes.device_type.as_deref())
@@ -299,6 +308,7 @@ impl<'a> Batch<'a> {
                 reason,
             }));
         }
+
         // A job that was queued first runs first, so it cannot undo the newer one.
         let mut others = self.other_updates(key).into_iter().filter(|other| {
             execution.status != Status::Queued || other.queued_at < execution.queued_at
@@ -314,6 +324,7 @@ impl<'a> Batch<'a> {
         if self.is_behind_other_update(key) {
             return Ok(None);
         }
+
         if !firmware.has_version(Some(running)) {
             for newer in self.context.rollouts.iter() {
                 if self.is_newer(Some(newer), key)
@@ -324,6 +335,7 @@ impl<'a> Batch<'a> {
                 }
             }
         }
+
         // A failed attempt may have changed the version, and a skip would hide that failure.
         // A higher version cannot come from that attempt.
         if execution.retries != (0, 0) && !firmware.is_below(Some(running)) {
@@ -354,9 +366,11 @@ impl<'a> Batch<'a> {
             None | Some("") if firmware.is_below(Some(running)) => {
                 format!("the device runs the newer version {running}: set `force` to downgrade")
             },
-            Some(before) if !before.is_empty() && !version_order::is_same(before, running) => {
+            Some(baseline)
+                if !baseline.is_empty() && !version_order::is_same(baseline, running) =>
+            {
                 format!(
-                    "the device changed from version {before} to {running} after the rollout began"
+                    "the device changed from version {baseline} to {running} after the rollout began"
                 )
             },
             _ => return Ok(None),
@@ -364,7 +378,7 @@ impl<'a> Batch<'a> {
 
         // The newer rollout is the user's later decision, so it continues after an older one.
         let key = &execution.key;
-        let began_at = self.rollout(key).map(|own| own.status.created_at);
+        let began_at = self.rollout(key).map(|rollout| rollout.status.created_at);
         for older in self
             .context
             .rollouts
@@ -389,6 +403,7 @@ impl<'a> Batch<'a> {
         {
             return Ok(None);
         }
+
         Ok(Some(Skip {
             code: VERSION_CHANGED,
             reason,
@@ -400,6 +415,7 @@ impl<'a> Batch<'a> {
         let Some(firmware) = self.firmware(&execution.key) else {
             return Ok(false);
         };
+
         let baseline = execution
             .before
             .as_deref()

@@ -241,8 +241,10 @@ impl Execution {
         if !self.awaits_device() || self.reason.is_some() {
             return;
         }
-        if let Some(why) = absence(record) {
-            (self.code, self.reason) = (Some(ABSENT.to_owned()), Some(why.to_owned()));
+
+        if let Some(reason) = absence(record) {
+            self.code = Some(ABSENT.to_owned());
+            self.reason = Some(reason.to_owned());
         } else if let Some(site) = self.site().filter(|_| self.awaits_site()) {
             self.reason = Some(format!(
                 "waiting for the next exchange with the site `{site}`"
@@ -264,7 +266,7 @@ impl Execution {
 
     pub(super) fn is_sent_once(&self) -> bool {
         self.invocation()
-            .is_some_and(|one| one.delivery != Delivery::UntilAnswered)
+            .is_some_and(|invocation| invocation.delivery != Delivery::UntilAnswered)
     }
 
     pub(super) fn is_job_in(&self, namespace: Option<&Name>) -> bool {
@@ -277,7 +279,9 @@ impl Execution {
             .into_iter()
             .flatten();
         let texts: usize = texts.chain(self.details.values()).map(String::len).sum();
-        let own = |one: &Invocation| one.command.payload.len() + one.annotations.len();
-        size_of::<Self>() + texts + self.invocation().map_or(0, own)
+        let invocation_bytes = |invocation: &Invocation| {
+            invocation.command.payload.len() + invocation.annotations.len()
+        };
+        size_of::<Self>() + texts + self.invocation().map_or(0, invocation_bytes)
     }
 }

@@ -76,9 +76,9 @@ impl Status {
     }
 
     /// Case-insensitive.
-    pub fn parse(word: &str) -> Option<Self> {
-        let mut all = Self::ALL.into_iter();
-        all.find(|status| status.as_str().eq_ignore_ascii_case(word))
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut statuses = Self::ALL.into_iter();
+        statuses.find(|status| status.as_str().eq_ignore_ascii_case(text))
     }
 
     /// Returns the AWS `IoT` Jobs status.
@@ -100,7 +100,7 @@ impl Status {
         match self.aws_job_status() {
             "QUEUED" => "CREATED",
             "CANCELED" | "REMOVED" => "FAILED",
-            same => same,
+            other => other,
         }
     }
 }
@@ -142,17 +142,17 @@ impl Counts {
         statuses.iter().map(|status| self.get(*status)).sum()
     }
 
-    pub(crate) fn add(&mut self, status: Status, step: i64) {
+    pub(crate) fn add(&mut self, status: Status, delta: i64) {
         if let Some(count) = self.0.get_mut(status as usize) {
-            *count = count.saturating_add_signed(step);
+            *count = count.saturating_add_signed(delta);
         }
     }
 }
 
 impl AddAssign for Counts {
     fn add_assign(&mut self, other: Self) {
-        for (count, more) in self.0.iter_mut().zip(other.0) {
-            *count += more;
+        for (count, other_count) in self.0.iter_mut().zip(other.0) {
+            *count += other_count;
         }
     }
 }

@@ -68,7 +68,8 @@ impl JobFiles {
             let pin = pins.get(&name);
             let artifact = catalog
                 .artifact(&name)
-                .filter(|found| pin.is_none_or(|pin| pin.matches(found)));
+                .filter(|artifact| pin.is_none_or(|pin| pin.matches(artifact)));
+
             // A new upload without types must not open the rollout to all devices.
             let current = artifact.iter().map(|artifact| &artifact.device_types);
             let mut lists = current.chain(pin.map(|pin| &pin.device_types));
@@ -77,6 +78,7 @@ impl JobFiles {
             }
             files.artifacts.insert(name, artifact);
         }
+
         files
     }
 
@@ -105,6 +107,7 @@ impl JobFiles {
         if self.has_invalid_placeholder {
             return Some("an abort: the job has an invalid placeholder".to_owned());
         }
+
         self.artifacts.iter().find_map(|(name, artifact)| {
             let cause = match artifact {
                 None => "the artifact of this rollout was deleted or never uploaded",
@@ -126,10 +129,12 @@ impl JobFiles {
             .device_types
             .iter()
             .find(|(_, types)| !contains_type(types, device_type))?;
-        let own =
-            device_type.map_or_else(|| "no type".to_owned(), |own| format!("the type `{own}`"));
+        let actual_type = device_type.map_or_else(
+            || "no type".to_owned(),
+            |actual_type| format!("the type `{actual_type}`"),
+        );
         Some(format!(
-            "the device has {own}, and the artifact `{name}` is only for `{}`",
+            "the device has {actual_type}, and the artifact `{name}` is only for `{}`",
             types.join("`, `")
         ))
     }
@@ -140,6 +145,7 @@ impl JobFiles {
             let escaped = name.replace('\\', "\\\\").replace('"', "\\\"");
             Query::parse(&format!("type:\"{escaped}\"")).ok()
         };
+
         self.device_types
             .values()
             .filter_map(|types| {
@@ -234,6 +240,7 @@ impl Catalog {
         resource: &Resource,
     ) -> Result<(), ChangeError> {
         let artifact = Artifact::from_spec(&resource.fields()).map_err(ChangeError::Invalid)?;
+
         for rollout in self.rollouts_using(name) {
             let pin = rollout.status.artifacts.get(name);
             if rollout.reserves(name) && !pin.is_some_and(|pin| pin.matches(&artifact)) {

@@ -65,7 +65,7 @@ impl Execution {
     pub(super) fn is_confirmed(&self) -> bool {
         self.details
             .get(FORWARDING)
-            .is_some_and(|is| is == CONFIRMED)
+            .is_some_and(|state| state == CONFIRMED)
     }
 }
 
@@ -83,6 +83,7 @@ impl Batch<'_> {
         if execution.is_fetched() {
             return Ok(true);
         }
+
         let site = record.and_then(DeviceRecord::remote_site);
         let is_due = execution.is_command()
             && execution.status == Status::Queued
@@ -90,11 +91,12 @@ impl Batch<'_> {
         if !is_due || site == execution.site() {
             return Ok(execution.site().is_some());
         }
+
         execution.details.clear();
         execution.before = None;
         if let Some(site) = site {
-            if let Err(why) = self.prepare_for_site(execution, record)? {
-                self.end_with(execution, Status::Failed, why);
+            if let Err(reason) = self.prepare_for_site(execution, record)? {
+                self.end_with(execution, Status::Failed, reason);
                 return Ok(true);
             }
             execution.details.insert(SITE.to_owned(), site.to_owned());
@@ -107,19 +109,26 @@ impl Batch<'_> {
     pub(super) fn fetch_for_site(&mut self, device: &ClientId, site: &str) -> Vec<Execution> {
         let open = self.tracker.open_of(device);
         let mut open: Vec<_> = open
-            .filter(|one| {
-                one.is_command() && one.site() == Some(site) && !self.tracker.is_held(one)
+            .filter(|execution| {
+                execution.is_command()
+                    && execution.site() == Some(site)
+                    && !self.tracker.is_held(execution)
             })
             .cloned()
             .collect();
-        open.sort_by_key(|one| one.queued_at);
+        open.sort_by_key(|execution| execution.queued_at);
+
         for execution in &mut open {
             let timeout = self.timeout(execution);
             let extension = timeout.unwrap_or_default() + REPORT_GRACE;
             self.mark_fetched(execution);
-            let left = execution.deadline.map(|at| at.since(self.context.now));
-            let expires = left.map_or(UNLIMITED, |left| left.saturating_sub(extension));
-            let direct = execution.invocation().cloned().or_else(|| {
+
+            let remaining = execution
+                .deadline
+                .map(|deadline| deadline.since(self.context.now));
+            let expires =
+                remaining.map_or(UNLIMITED, |remaining| remaining.saturating_sub(extension));
+            let invocation = execution.invocation().cloned().or_else(|| {
                 Some(Invocation {
                     command: self.command(execution)?,
                     delivery: Delivery::UntilAnswered,
@@ -129,10 +138,14 @@ impl Batch<'_> {
                     annotations: String::new(),
                 })
             });
-            if let Some(direct) = direct {
-                execution.task = Task::Direct(Box::new(Invocation { expires, ..direct }));
+            if let Some(invocation) = invocation {
+                execution.task = Task::Direct(Box::new(Invocation {
+                    expires,
+                    ..invocation
+                }));
             }
         }
+
         open
     }
 
@@ -143,19 +156,22 @@ impl Batch<'_> {
             execution
                 .details
                 .insert(FORWARDING.to_owned(), FETCHED.to_owned());
-            execution.deadline = execution.deadline.map(|at| at + extension);
+            execution.deadline = execution.deadline.map(|deadline| deadline + extension);
             self.set_status(execution, Status::Queued);
         }
     }
 
     /// Adopts the status that a site reports. Ignores a report about another attempt or another site's command.
     pub(super) fn adopt_report(&mut self, site: &str, report: SiteReport) {
-        let open = self.tracker.open.get(&report.key).filter(|one| {
-            one.site() == Some(site) && one.is_fetched() && one.queued_at == report.queued_at
+        let open = self.tracker.open.get(&report.key).filter(|execution| {
+            execution.site() == Some(site)
+                && execution.is_fetched()
+                && execution.queued_at == report.queued_at
         });
         let Some(mut execution) = open.filter(|_| report.is_valid()).cloned() else {
             return;
         };
+
         if execution.is_recalled() {
             if report.status == execution.status {
                 return;
@@ -174,7 +190,9 @@ impl Batch<'_> {
         execution.reason = report
             .reason
             .or_else(|| reason.filter(|_| report.status == Status::Canceled));
-        (execution.code, execution.result) = (report.code, report.result);
+        execution.code = report.code;
+        execution.result = report.result;
+
         // The result of a job holds its final `statusDetails`, which must not replace the forwarding state.
         if execution.is_forwarded_job()
             && let Some(result) = execution.result.take()
@@ -188,11 +206,14 @@ impl Batch<'_> {
         if execution.job_wait().is_some() {
             execution.code = None;
         }
+
         if report.status == Status::InProgress {
-            let limit = self
+            let run_deadline = self
                 .start(&mut execution)
                 .filter(|_| !execution.is_sent_once());
-            execution.deadline = limit.map(|at| at + REPORT_GRACE).or(execution.deadline);
+            execution.deadline = run_deadline
+                .map(|deadline| deadline + REPORT_GRACE)
+                .or(execution.deadline);
         }
         self.finish(&mut execution, report.status);
     }

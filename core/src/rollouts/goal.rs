@@ -60,10 +60,10 @@ struct ActionProgress {
 }
 
 impl ActionProgress {
-    fn failed(why: impl Into<String>) -> Self {
+    fn failed(reason: impl Into<String>) -> Self {
         Self {
             missing: None,
-            confirmed: Err(why.into()),
+            confirmed: Err(reason.into()),
             is_shadow_behind: false,
         }
     }
@@ -96,9 +96,12 @@ impl Batch<'_> {
         let Some(record) = store.record(device)? else {
             return Ok(Err("the device was deleted".to_owned()));
         };
-        let said = &record.attributes;
-        let back =
-            |after: &JsonObject, now: &JsonObject| Json::Object(difference(after, now)).to_text();
+
+        let attributes = &record.attributes;
+        let undo_patch = |after: &JsonObject, current: &JsonObject| {
+            Json::Object(difference(after, current)).to_text()
+        };
+
         Ok(match action {
             Action::Job {
                 firmware: Some(_), ..
@@ -108,22 +111,29 @@ impl Batch<'_> {
             Action::Job { .. } | Action::Command(_) => Ok(None),
             Action::RenewCertificate => Ok(Some(store.certificates(device)?.join(" "))),
             Action::Configuration(name, _) => {
-                let one = self.context.plan.stageable(said, name);
-                one.map(|one| Some(staged::version(said, name, one).to_string()))
+                let configuration = self.context.plan.stageable(attributes, name);
+                configuration.map(|configuration| {
+                    Some(staged::version(attributes, name, configuration).to_string())
+                })
             },
             Action::Shadow(kind, patch) => {
                 let current = effective(&ConfigShadow::from_shadow(&store.shadow(device, kind)?));
-                Ok(Some(back(&apply_merge_patch(&current, patch), &current)))
+                Ok(Some(undo_patch(
+                    &apply_merge_patch(&current, patch),
+                    &current,
+                )))
             },
             Action::Edit(patch) => {
-                let after = said.patched(&bytes(patch)).ok();
+                let after = attributes.patched(&bytes(patch)).ok();
                 Ok(after.map(|mut after| {
                     // A position is replaced as a whole, so the undo patch must contain all of it.
-                    after
-                        .location
-                        .gps
-                        .take_if(|gps| said.location.gps.is_some_and(|was| was != *gps));
-                    back(&as_patch(&after), &as_patch(said))
+                    after.location.gps.take_if(|gps| {
+                        attributes
+                            .location
+                            .gps
+                            .is_some_and(|old_gps| old_gps != *gps)
+                    });
+                    undo_patch(&as_patch(&after), &as_patch(attributes))
                 }))
             },
         })
@@ -140,11 +150,13 @@ impl Batch<'_> {
         let Some(undo) = undo else {
             return Ok(());
         };
+
         let Some(record) = self.context.store.record(device)? else {
             execution.before = None;
             self.end_with(execution, Status::Skipped, "the device was deleted");
             return Ok(());
         };
+
         let is_replaced = execution.predates_device(&record, self.context.now);
         if is_replaced
             || !self.is_in_effect(action, device, &record)?
@@ -158,7 +170,8 @@ impl Batch<'_> {
                 "the value was changed again after the rollout, so the newer value is kept",
             );
         } else {
-            (execution.deadline, execution.is_restored) = (None, false);
+            execution.deadline = None;
+            execution.is_restored = false;
             self.set_status(execution, Status::Reverting);
         }
         Ok(())
@@ -170,16 +183,18 @@ impl Batch<'_> {
         execution: &mut Execution,
         actions: (&Action, &Action),
     ) -> ReadResult<bool> {
-        let (Action::Shadow(kind, patch), Action::Shadow(_, back)) = actions else {
+        let (Action::Shadow(kind, patch), Action::Shadow(_, undo_patch)) = actions else {
             return Ok(false);
         };
-        let held =
+
+        let shadow =
             ConfigShadow::from_shadow(&self.context.store.shadow(&execution.key.device, kind)?);
-        let back = partial_undo(&effective(&held), patch, Some(back));
-        if back.is_empty() {
+        let undo_patch = partial_undo(&effective(&shadow), patch, Some(undo_patch));
+        if undo_patch.is_empty() {
             return Ok(false);
         }
-        execution.before = Some(Json::Object(back).to_text());
+
+        execution.before = Some(Json::Object(undo_patch).to_text());
         execution.reason =
             Some("fields that were changed again keep their newer values".to_owned());
         Ok(true)
@@ -233,11 +248,12 @@ impl Batch<'_> {
         if !self.stop_delivery(execution, record)? {
             return Ok(());
         }
-        if let (Action::Shadow(kind, patch), Action::Shadow(_, back)) = (action, undo) {
+
+        if let (Action::Shadow(kind, patch), Action::Shadow(_, undo_patch)) = (action, undo) {
             let reported =
                 ConfigShadow::from_shadow(&self.context.store.shadow(&execution.key.device, kind)?)
                     .reported;
-            if let Some(field) = kept_field(&reported, patch, back) {
+            if let Some(field) = kept_field(&reported, patch, undo_patch) {
                 self.fail(
                     execution,
                     format!(
@@ -247,6 +263,7 @@ impl Batch<'_> {
                 return Ok(());
             }
         }
+
         execution.before = None;
         self.set_status(execution, Status::Reverted);
         Ok(())
@@ -262,38 +279,43 @@ impl Batch<'_> {
         let rollout = self
             .rollout(&key)
             .filter(|_| !self.tracker.applying.contains_key(&key));
-        let Some(forward) = rollout.map(|rollout| &rollout.definition.action) else {
+        let Some(forward_action) = rollout.map(|rollout| &rollout.definition.action) else {
             return Ok(());
         };
+
         let is_reverting = execution.status == Status::Reverting;
-        let undo = is_reverting.then(|| undo(forward, execution)).flatten();
-        let action = undo.as_ref().unwrap_or(forward);
-        let mut standing = self.action_progress(action, &key.device, record)?;
+        let undo = is_reverting
+            .then(|| undo(forward_action, execution))
+            .flatten();
+        let action = undo.as_ref().unwrap_or(forward_action);
+
+        let mut progress = self.action_progress(action, &key.device, record)?;
         let is_unwritten =
             execution.status == Status::Queued || (is_reverting && !execution.is_restored);
         if let Action::Shadow(kind, patch) = action
             && is_unwritten
-            && standing.confirmed == Ok(false)
+            && progress.confirmed == Ok(false)
         {
             // Rewrite even a stored value: an owner may have crashed between the update and its
             // delta.
-            standing.missing = Some(desired_update(kind, patch));
+            progress.missing = Some(desired_update(kind, patch));
         }
-        match (standing.missing, standing.confirmed) {
+
+        match (progress.missing, progress.confirmed) {
             (Some(effect), _) if is_unwritten => {
                 self.tracker.applying.insert(key.clone(), execution.status);
                 self.changes.effects.push((key, effect));
             },
             _ if execution.withdrawal().is_some() => {
-                if !standing.is_shadow_behind {
+                if !progress.is_shadow_behind {
                     self.finish_withdrawal(execution, record)?;
                 }
             },
             (_, Ok(true)) if is_reverting => {
-                self.end_rollback(execution, record, (forward, action))?;
+                self.end_rollback(execution, record, (forward_action, action))?;
             },
             (_, Ok(true)) => self.set_status(execution, Status::Succeeded),
-            (_, Err(why)) => self.fail(execution, why),
+            (_, Err(reason)) => self.fail(execution, reason),
             (Some(_), Ok(false)) => {
                 self.fail(
                     execution,
@@ -318,12 +340,16 @@ impl Batch<'_> {
         key: &Key,
         outcome: EffectOutcome,
     ) -> Result<(), RowReadError> {
-        let asked_in = self.tracker.applying.remove(key);
+        let status_at_request = self.tracker.applying.remove(key);
         let open = self.tracker.open.get(key);
         // Ignore the result of a forward change once the rollback has started.
-        let Some(mut execution) = open.filter(|one| Some(one.status) == asked_in).cloned() else {
+        let Some(mut execution) = open
+            .filter(|execution| Some(execution.status) == status_at_request)
+            .cloned()
+        else {
             return self.reconcile(key);
         };
+
         match outcome {
             EffectOutcome::Done | EffectOutcome::Refused(_) if execution.is_job_in(None) => {
                 self.finish_recording(&mut execution, &outcome);
@@ -344,7 +370,7 @@ impl Batch<'_> {
                 execution.end_withdrawal();
                 self.set_status(&mut execution, Status::Skipped);
             },
-            EffectOutcome::Refused(why) => self.fail(&mut execution, why),
+            EffectOutcome::Refused(reason) => self.fail(&mut execution, reason),
             EffectOutcome::Unknown => {
                 self.tracker
                     .timers
@@ -352,16 +378,17 @@ impl Batch<'_> {
                 return Ok(());
             },
         }
+
         self.reconcile(key)
     }
 
-    pub(super) fn fail(&mut self, execution: &mut Execution, mut why: String) {
+    pub(super) fn fail(&mut self, execution: &mut Execution, mut reason: String) {
         if execution.status == Status::Reverting {
             execution.before = None;
             execution.end_withdrawal();
-            why = format!("cannot roll back: {why}");
+            reason = format!("cannot roll back: {reason}");
         }
-        self.end_with(execution, Status::Failed, why);
+        self.end_with(execution, Status::Failed, reason);
     }
 
     fn action_progress(
@@ -375,20 +402,21 @@ impl Batch<'_> {
                 self.configuration_progress(name, *version, device, record)?
             },
             Action::Shadow(kind, patch) => {
-                let held = ConfigShadow::from_shadow(&self.context.store.shadow(device, kind)?);
+                let shadow = ConfigShadow::from_shadow(&self.context.store.shadow(device, kind)?);
                 // Deltas omit deleted fields, so the device does not have to confirm them.
                 let values = apply_merge_patch(&JsonObject::default(), patch);
+
                 ActionProgress {
-                    missing: (!is_patch_applied(&held.desired, patch))
+                    missing: (!is_patch_applied(&shadow.desired, patch))
                         .then(|| desired_update(kind, patch)),
-                    confirmed: Ok(is_patch_applied(&held.reported, &values)),
+                    confirmed: Ok(is_patch_applied(&shadow.reported, &values)),
                     is_shadow_behind: false,
                 }
             },
             Action::Edit(patch) => match record.attributes.patched(&bytes(patch)) {
                 Err(error) => ActionProgress::failed(error.to_string()),
-                Ok(after) => ActionProgress {
-                    missing: (after != record.attributes)
+                Ok(patched) => ActionProgress {
+                    missing: (patched != record.attributes)
                         .then(|| Effect::Edit(bytes(patch), record.revision)),
                     confirmed: Ok(true),
                     is_shadow_behind: false,
@@ -408,42 +436,52 @@ impl Batch<'_> {
         device: &ClientId,
         record: &DeviceRecord,
     ) -> ReadResult<ActionProgress> {
-        let (plan, said) = (self.context.plan, &record.attributes);
-        let one = match plan.stageable(said, name) {
-            Ok(one) if one.versions.contains_key(&version) => one,
+        let plan = self.context.plan;
+        let attributes = &record.attributes;
+        let configuration = match plan.stageable(attributes, name) {
+            Ok(configuration) if configuration.versions.contains_key(&version) => configuration,
             Ok(_) => {
                 return Ok(ActionProgress::failed(format!(
                     "`{name}` has no version {version} any more"
                 )));
             },
-            Err(why) => return Ok(ActionProgress::failed(why)),
+            Err(reason) => return Ok(ActionProgress::failed(reason)),
         };
-        if staged::version(said, name, one) != version {
-            let patch = json!({ "attributes": { staged::STAGED_ATTRIBUTE: staged::attribute_with(said, name, one, version) } });
+
+        if staged::version(attributes, name, configuration) != version {
+            let patch = json!({ "attributes": { staged::STAGED_ATTRIBUTE: staged::attribute_with(attributes, name, configuration, version) } });
             return Ok(ActionProgress {
                 missing: Some(Effect::Edit(patch.to_string().into(), record.revision)),
                 confirmed: Ok(false),
                 is_shadow_behind: false,
             });
         }
-        let (wanted, carrier) = match (plan.resolve(said), &plan.delivery().shadow) {
-            (Ok(Some(wanted)), Some(carrier)) => (wanted, ShadowKind::Named(carrier.clone())),
-            (Err(misfit), _) => return Ok(ActionProgress::failed(misfit.to_string())),
+
+        let (desired, shadow_kind) = match (plan.resolve(attributes), &plan.delivery().shadow) {
+            (Ok(Some(desired)), Some(shadow_kind)) => {
+                (desired, ShadowKind::Named(shadow_kind.clone()))
+            },
+            (Err(error), _) => return Ok(ActionProgress::failed(error.to_string())),
             (Ok(_), _) => return Ok(ActionProgress::failed("`configurations.shadow` is off")),
         };
-        let shadow = self.context.store.shadow(device, &carrier)?;
-        let held = ConfigShadow::from_shadow(&shadow);
-        let step = plan_shadow_update(&held, &wanted);
-        let is_shadow_behind = matches!(step, ConfigAction::Update(..));
-        let confirmed = match step {
-            ConfigAction::UpToDate if held.reported_label() == held.label() => Ok(true),
-            ConfigAction::UpToDate => config_failure::reason(&shadow)
-                .map_or(Ok(false), |why| Err(why.chars().take(REASON_MAX).collect())),
+
+        let shadow = self.context.store.shadow(device, &shadow_kind)?;
+        let config_shadow = ConfigShadow::from_shadow(&shadow);
+        let action = plan_shadow_update(&config_shadow, &desired);
+        let is_shadow_behind = matches!(action, ConfigAction::Update(..));
+        let confirmed = match action {
+            ConfigAction::UpToDate if config_shadow.reported_label() == config_shadow.label() => {
+                Ok(true)
+            },
+            ConfigAction::UpToDate => config_failure::reason(&shadow).map_or(Ok(false), |reason| {
+                Err(reason.chars().take(REASON_MAX).collect())
+            }),
             ConfigAction::Update(..) => Ok(false),
             ConfigAction::Unmanaged => {
                 Err("another client created the device's configuration shadow".into())
             },
         };
+
         Ok(ActionProgress {
             missing: None,
             confirmed,

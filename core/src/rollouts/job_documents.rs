@@ -52,8 +52,8 @@ impl ObjectWriter {
         self.raw(name, child.map(Self::end).as_deref())
     }
 
-    fn document(self, document: Option<&str>, form: JobTransport) -> Self {
-        match form {
+    fn document(self, document: Option<&str>, transport: JobTransport) -> Self {
+        match transport {
             JobTransport::Mqtt => self.raw("jobDocument", document),
             JobTransport::Http => self.with("jobDocument", document),
         }
@@ -91,19 +91,19 @@ fn summary(execution: &Execution) -> ObjectWriter {
 }
 
 fn summaries<'a>(executions: impl Iterator<Item = &'a Execution>, status: Status) -> String {
-    let those = executions.filter(|one| one.status == status);
-    let those: Vec<_> = those.map(|one| summary(one).end()).collect();
-    format!("[{}]", those.join(","))
+    let matching = executions.filter(|execution| execution.status == status);
+    let matching: Vec<_> = matching.map(|execution| summary(execution).end()).collect();
+    format!("[{}]", matching.join(","))
 }
 
 fn described(execution: &Execution, now: Timestamp) -> ObjectWriter {
     let deadline = execution
         .deadline
         .filter(|_| execution.status == Status::InProgress);
-    let left = deadline.map(|deadline| deadline.since(now).as_secs());
+    let seconds_left = deadline.map(|deadline| deadline.since(now).as_secs());
     summary(execution)
         .status(execution)
-        .with("approximateSecondsBeforeTimedOut", left)
+        .with("approximateSecondsBeforeTimedOut", seconds_left)
 }
 
 fn state(execution: &Execution) -> ObjectWriter {
@@ -131,40 +131,43 @@ impl ResponseOptions {
     }
 
     /// Builds the body of a successful response.
-    pub fn accepted(&self, reply: &Reply, form: JobTransport, now: Timestamp) -> Bytes {
-        let answer = ObjectWriter::at(now).with("clientToken", &self.token);
+    pub fn accepted(&self, reply: &Reply, transport: JobTransport, now: Timestamp) -> Bytes {
+        let response = ObjectWriter::at(now).with("clientToken", &self.token);
         let document = reply.document.as_deref().filter(|_| self.with_document);
-        let (all, first) = (|| reply.executions.iter(), reply.executions.first());
-        let answer = match self.shape {
-            ResponseShape::Lists => answer
+        let executions = || reply.executions.iter();
+        let first = reply.executions.first();
+
+        let response = match self.shape {
+            ResponseShape::Lists => response
                 .raw(
                     "inProgressJobs",
-                    Some(&summaries(all(), Status::InProgress)),
+                    Some(&summaries(executions(), Status::InProgress)),
                 )
-                .raw("queuedJobs", Some(&summaries(all(), Status::Queued))),
+                .raw("queuedJobs", Some(&summaries(executions(), Status::Queued))),
             ResponseShape::Execution => {
-                let execution =
-                    first.map(|one| described(one, now).with("thingName", one.key.device.as_str()));
-                answer.child(
+                let execution = first.map(|execution| {
+                    described(execution, now).with("thingName", execution.key.device.as_str())
+                });
+                response.child(
                     "execution",
-                    execution.map(|one| one.document(document, form)),
+                    execution.map(|execution| execution.document(document, transport)),
                 )
             },
-            ResponseShape::Updated { with_state } => answer
+            ResponseShape::Updated { with_state } => response
                 .child("executionState", first.filter(|_| with_state).map(state))
-                .document(document, form),
+                .document(document, transport),
         };
-        answer.end().into()
+        response.end().into()
     }
 
     /// Builds the body of an MQTT error response.
     pub fn rejected(&self, rejection: &Rejection, now: Timestamp) -> Bytes {
-        let answer = ObjectWriter::at(now)
+        let response = ObjectWriter::at(now)
             .with("clientToken", &self.token)
             .with("code", rejection.code)
             .with("message", &rejection.message)
             .child("executionState", rejection.execution.as_deref().map(state));
-        answer.end().into()
+        response.end().into()
     }
 }
 
@@ -187,6 +190,7 @@ pub(super) fn notify(
             Some(list.as_str()).filter(|list| *list != "[]"),
         );
     }
+
     let topic = match namespace {
         None => format!("$aws/things/{device}/jobs/notify"),
         Some(namespace) => format!("$aws/things/{device}/jobs/notify-namespace-{namespace}"),
@@ -224,6 +228,7 @@ pub fn event(execution: &Execution) -> Option<Message> {
     if !has_ended || !matches!(execution.task, Task::Job(_)) {
         return None;
     }
+
     let operation = status.aws_job_status().to_lowercase();
     let body = ObjectWriter::at(execution.updated_at)
         .with("eventType", "JOB_EXECUTION")
@@ -235,6 +240,7 @@ pub fn event(execution: &Execution) -> Option<Message> {
         .with("jobId", name)
         .with("thingArn", arn("thing", key.device.as_str()))
         .status(execution);
+
     let topic = format!("$aws/events/jobExecution/{name}/{operation}");
     Some(message(topic, body, execution.updated_at))
 }
@@ -242,9 +248,11 @@ pub fn event(execution: &Execution) -> Option<Message> {
 /// Builds the event for a job that ends now. `rollout` is the state before the end.
 pub fn job_event(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Option<Message> {
     rollout.definition.action.document()?;
+
     let is_aborted = rollout.status.state == State::Aborting;
     let operation = if is_aborted { "canceled" } else { "completed" };
     let is_continuous = rollout.definition.targets.is_continuous;
+
     let body = ObjectWriter::at(now)
         .with("eventType", "JOB")
         .with("eventId", format!("{}-{}", rollout.id(), rollout.revision))
@@ -263,6 +271,7 @@ pub fn job_event(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Option<M
         .with("lastUpdatedAt", now.millis())
         .with("completedAt", now.millis())
         .with("jobProcessDetails", counts.job_process_details());
+
     Some(message(
         format!("$aws/events/job/{}/{operation}", rollout.name),
         body,

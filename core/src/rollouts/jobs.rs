@@ -65,6 +65,7 @@ pub fn from_mqtt(topic: &str, payload: &Bytes) -> Option<(DeviceId, Parsed)> {
     let (device, rest) = topic.strip_prefix("$aws/things/")?.split_once('/')?;
     let mut levels: Vec<_> = rest.strip_prefix("jobs/")?.split('/').collect();
     let device = DeviceId::parse(device).ok()?;
+
     let mut namespace = None;
     if let [_, level, _] = levels.as_slice()
         && let Some(Ok(name)) = level.strip_prefix("namespace-").map(Name::parse)
@@ -72,15 +73,19 @@ pub fn from_mqtt(topic: &str, payload: &Bytes) -> Option<(DeviceId, Parsed)> {
         namespace = Some(name);
         levels.remove(1);
     }
+
     let operation = match levels.as_slice() {
         ["get"] => Operation::Pending,
         ["start-next"] => Operation::StartNext,
         [job, "get"] => Operation::Describe(job),
         [job, "update"] => Operation::Update(job),
         _ => {
-            let (asked, _) = parse(Operation::Pending, None, payload);
-            let why = "the job topics are get, start-next, {jobId}/get and {jobId}/update";
-            return Some((device, (asked, Err(Code::InvalidTopic.with_message(why)))));
+            let (options, _) = parse(Operation::Pending, None, payload);
+            let message = "the job topics are get, start-next, {jobId}/get and {jobId}/update";
+            return Some((
+                device,
+                (options, Err(Code::InvalidTopic.with_message(message))),
+            ));
         },
     };
     Some((device, parse(operation, namespace, payload)))
@@ -90,16 +95,17 @@ pub fn from_mqtt(topic: &str, payload: &Bytes) -> Option<(DeviceId, Parsed)> {
 pub fn parse(operation: Operation<'_>, namespace: Option<Name>, payload: &Bytes) -> Parsed {
     let mut body = match payload::read(Format::Json, payload) {
         Ok(body) => body,
-        Err(why) => {
+        Err(message) => {
             return (
                 ResponseOptions::default(),
-                Err(Code::InvalidJson.with_message(why)),
+                Err(Code::InvalidJson.with_message(message)),
             );
         },
     };
     body.retain(|_, value| !value.is_null());
+
     let flag = |name| body.get(name).map(|flag| *flag == true || *flag == "true");
-    let asked = ResponseOptions {
+    let options = ResponseOptions {
         shape: match operation {
             Operation::Pending => ResponseShape::Lists,
             Operation::StartNext | Operation::Describe(_) => ResponseShape::Execution,
@@ -114,7 +120,7 @@ pub fn parse(operation: Operation<'_>, namespace: Option<Name>, payload: &Bytes)
         with_document: flag("includeJobDocument")
             .unwrap_or(!matches!(operation, Operation::Update(_))),
     };
-    (asked, request(operation, namespace, &body))
+    (options, request(operation, namespace, &body))
 }
 
 type Body = Map<String, Value>;
@@ -124,65 +130,66 @@ fn request(
     namespace: Option<Name>,
     body: &Body,
 ) -> Result<Request, Rejection> {
-    let id = |job| {
-        Name::parse(job)
-            .map_err(|_no_name| invalid("jobId", "1 to 64 characters of a-z A-Z 0-9 _ -"))
+    let parse_id = |job| {
+        Name::parse(job).map_err(|_error| invalid("jobId", "1 to 64 characters of a-z A-Z 0-9 _ -"))
     };
-    let said = || body.get("statusDetails").map(details).transpose();
+    let status_details = || body.get("statusDetails").map(details).transpose();
+
     Ok(match operation {
         Operation::Pending => Request::Pending(namespace),
         Operation::StartNext => Request::StartNext {
             namespace,
-            details: said()?,
+            details: status_details()?,
             step: step(body)?,
         },
         Operation::Describe(job) => Request::Describe {
             namespace,
-            job: (job != NEXT).then(|| id(job)).transpose()?,
+            job: (job != NEXT).then(|| parse_id(job)).transpose()?,
             number: number(body, "executionNumber")?,
         },
         Operation::Update(job) => Request::Update(Update {
             namespace,
-            job: id(job)?,
+            job: parse_id(job)?,
             number: number(body, "executionNumber")?,
             expected_version: number(body, "expectedVersion")?,
             status: status(body, &[])?,
-            details: said()?,
+            details: status_details()?,
             step: step(body)?,
         }),
     })
 }
 
-pub(super) fn invalid(member: &str, must_be: &str) -> Rejection {
-    Code::InvalidRequest.with_message(format!("{member} must be {must_be}"))
+pub(super) fn invalid(field: &str, expected: &str) -> Rejection {
+    Code::InvalidRequest.with_message(format!("{field} must be {expected}"))
 }
 
 /// Parses a status that devices may report. `more` allows additional ones.
-pub(super) fn status(body: &Body, more: &[Status]) -> Result<Status, Rejection> {
-    let usual = [
+pub(super) fn status(body: &Body, extra: &[Status]) -> Result<Status, Rejection> {
+    let common = [
         Status::InProgress,
         Status::Succeeded,
         Status::Failed,
         Status::Rejected,
     ];
-    let allowed = || usual.iter().chain(more).copied();
-    let word = body.get("status").and_then(Value::as_str);
+    let allowed = || common.iter().chain(extra).copied();
+
+    let text = body.get("status").and_then(Value::as_str);
     allowed()
-        .find(|status| Some(status.aws_job_status()) == word)
+        .find(|status| Some(status.aws_job_status()) == text)
         .ok_or_else(|| {
-            let words: Vec<_> = allowed().map(Status::aws_job_status).collect();
-            let code = word.map_or(Code::InvalidRequest, |_| Code::InvalidStateTransition);
-            code.with_message(format!("status must be one of {}", words.join(", ")))
+            let names: Vec<_> = allowed().map(Status::aws_job_status).collect();
+            let code = text.map_or(Code::InvalidRequest, |_| Code::InvalidStateTransition);
+            code.with_message(format!("status must be one of {}", names.join(", ")))
         })
 }
 
 /// Also accepts strings, which the AWS embedded C library sends for numbers.
-fn number(body: &Body, member: &str) -> Result<Option<u64>, Rejection> {
-    let read = body.get(member).map(|value| {
+fn number(body: &Body, field: &str) -> Result<Option<u64>, Rejection> {
+    let parsed = body.get(field).map(|value| {
         let number = value.as_u64().or_else(|| value.as_str()?.parse().ok());
-        number.ok_or_else(|| invalid(member, "a whole number"))
+        number.ok_or_else(|| invalid(field, "a whole number"))
     });
-    read.transpose()
+    parsed.transpose()
 }
 
 fn step(body: &Body) -> Result<StepTimer, Rejection> {
@@ -193,6 +200,7 @@ fn step(body: &Body) -> Result<StepTimer, Rejection> {
     {
         return Ok(StepTimer::Clear);
     }
+
     match number(body, FIELD) {
         Ok(None) => Ok(StepTimer::Keep),
         Ok(Some(minutes @ 1..=MINUTES_MAX)) => Ok(StepTimer::Set(Duration::from_mins(minutes))),
@@ -205,10 +213,11 @@ fn step(body: &Body) -> Result<StepTimer, Rejection> {
 pub fn details(value: &Value) -> Result<Details, Rejection> {
     let pair = |(name, value): (&String, &Value)| {
         let value = value.as_str()?;
-        let fits = (1..=DETAIL_NAME_MAX).contains(&name.len())
+        let is_valid = (1..=DETAIL_NAME_MAX).contains(&name.len())
             && value.chars().count() <= DETAIL_CHARS_MAX;
-        fits.then(|| (name.clone(), value.to_owned()))
+        is_valid.then(|| (name.clone(), value.to_owned()))
     };
+
     let pairs = value.as_object().filter(|pairs| pairs.len() <= DETAILS_MAX);
     let details = pairs.and_then(|pairs| pairs.iter().map(pair).collect());
     details.ok_or_else(|| {

@@ -151,32 +151,36 @@ impl Rollouts {
             publishes_executions: catalog.publishes(EventType::JobExecution),
             ..self.clone()
         };
+
         let has_changed = |kind| !catalog.changed_since(&self.source, kind).is_empty();
         let mut changed = catalog.changed_since(&self.source, Kind::Rollout);
         if has_changed(Kind::Group) || has_changed(Kind::Site) {
-            let retargeted = self.iter().filter(|known| {
-                !known.status.state.has_ended()
-                    && known.selector != known.definition.targets.selector(catalog)
+            let retargeted = self.iter().filter(|rollout| {
+                !rollout.status.state.has_ended()
+                    && rollout.selector != rollout.definition.targets.selector(catalog)
             });
-            changed.extend(retargeted.map(|known| known.name.clone()));
+            changed.extend(retargeted.map(|rollout| rollout.name.clone()));
         }
+
         for artifact in catalog.changed_since(&self.source, Kind::Artifact) {
-            let affected = self.iter().filter(|known| known.files.uses(&artifact));
-            changed.extend(affected.map(|known| known.name.clone()));
+            let affected = self.iter().filter(|rollout| rollout.files.uses(&artifact));
+            changed.extend(affected.map(|rollout| rollout.name.clone()));
         }
         if next.hold != self.hold {
-            changed.extend(self.iter().map(|known| known.name.clone()));
+            changed.extend(self.iter().map(|rollout| rollout.name.clone()));
         }
+
         for name in &changed {
             let rollout = catalog.rollout(name);
-            if let Some(before) = next.ids.set(name, rollout.as_ref().map(Rollout::id)) {
-                next.by_id.set(&before, None);
+            if let Some(old_id) = next.ids.set(name, rollout.as_ref().map(Rollout::id)) {
+                next.by_id.set(&old_id, None);
             }
             if let Some(rollout) = rollout {
                 next.revision = next.revision.max(rollout.revision);
                 next.by_id.set(&rollout.id(), Some(Arc::new(rollout)));
             }
         }
+
         next
     }
 
@@ -184,14 +188,14 @@ impl Rollouts {
     #[must_use]
     pub fn with_availability(&self, availability: &Availability) -> Self {
         let mut next = self.clone();
-        for known in self.iter() {
-            let blocker = known.files.blocker(availability);
-            let lacks_url_key = known.files.has_urls && availability.lacks_url_key;
-            if blocker != known.blocker || lacks_url_key != known.files.lacks_url_key {
-                let mut rollout = Rollout::clone(known);
+        for current in self.iter() {
+            let blocker = current.files.blocker(availability);
+            let lacks_url_key = current.files.has_urls && availability.lacks_url_key;
+            if blocker != current.blocker || lacks_url_key != current.files.lacks_url_key {
+                let mut rollout = Rollout::clone(current);
                 rollout.blocker = blocker;
                 rollout.files.lacks_url_key = lacks_url_key;
-                next.by_id.set(&known.id(), Some(Arc::new(rollout)));
+                next.by_id.set(&current.id(), Some(Arc::new(rollout)));
             }
         }
         next

@@ -58,6 +58,7 @@ impl Obsolete {
         if message.publisher.is_some() || message.topic != self.topic {
             return false;
         }
+
         let field = |pointer: &str| {
             let body: Value = serde_json::from_slice(&message.payload).ok()?;
             body.pointer(pointer).cloned()
@@ -78,7 +79,7 @@ impl Batch<'_> {
     /// Marks the messages that carry the action of an execution as obsolete. A change must be withdrawn from its shadow first.
     pub(super) fn mark_obsolete(&mut self, execution: &Execution) -> ReadResult {
         let device = execution.key.device.clone();
-        let found = match &execution.task {
+        let selector = match &execution.task {
             Task::Change => match self.shadow_of(execution) {
                 Some(shadow) => self.old_deltas(&device, shadow)?,
                 None => None,
@@ -94,7 +95,8 @@ impl Batch<'_> {
                 (request.topic, ObsoleteKind::Command)
             }),
         };
-        if let Some((topic, kind)) = found {
+
+        if let Some((topic, kind)) = selector {
             let obsolete = Obsolete {
                 device,
                 topic,

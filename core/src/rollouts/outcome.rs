@@ -62,12 +62,12 @@ pub(super) fn finish(counts: &Counts) -> RolloutControl {
     if Outcome::from_counts(counts) != Outcome::NoDevices {
         return RolloutOperation::Finish.into();
     }
-    let why = match counts.total() {
+    let reason = match counts.total() {
         0 => "no device matched the targets",
         _ => "the rollout reached no device: all executions were skipped or canceled",
     };
     RolloutControl {
         code: Some(NO_DEVICES.to_owned()),
-        ..RolloutOperation::Finish.with_reason(why)
+        ..RolloutOperation::Finish.with_reason(reason)
     }
 }

@@ -28,33 +28,35 @@ pub(super) const AT_END: [(&str, Cancel); 3] = [
 ];
 
 pub(crate) fn stages(spec: &Spec<'_>) -> Result<Vec<Stage>, InvalidField> {
-    let said = spec.objects("stages", STAGES_MAX)?;
+    let entries = spec.objects("stages", STAGES_MAX)?;
     let mut stages: Vec<Stage> = Vec::new();
-    for (number, stage) in (1..).zip(&said) {
+    for (number, stage) in (1..).zip(&entries) {
         stage.deny_unknown_fields(&fields::STAGE.names())?;
         let size = size(stage)?;
-        if (size == Size::All) != (number == said.len()) {
+        if (size == Size::All) != (number == entries.len()) {
             let detail = "the last stage, and only the last stage, must have the size `100%`";
             return Err(stage.error("size", detail));
         }
-        if stages.iter().any(|before| covers(before.size, size)) {
+        if stages.iter().any(|earlier| covers(earlier.size, size)) {
             let detail = "must be larger, because it includes the devices of earlier stages";
             return Err(stage.error("size", detail));
         }
+
         let gate = stage.object("gate")?.as_ref().map(gate).transpose()?;
         let gate = gate.unwrap_or_default();
         stages.push(Stage { size, gate });
     }
+
     if stages.is_empty() {
         stages.push(Stage::default());
     }
     Ok(stages)
 }
 
-fn covers(before: Size, size: Size) -> bool {
-    match (before, size) {
-        (Size::Devices(before), Size::Devices(size)) => before >= size,
-        (Size::Percent(before), Size::Percent(size)) => before >= size,
+fn covers(earlier: Size, size: Size) -> bool {
+    match (earlier, size) {
+        (Size::Devices(earlier), Size::Devices(size)) => earlier >= size,
+        (Size::Percent(earlier), Size::Percent(size)) => earlier >= size,
         _ => false,
     }
 }
@@ -74,7 +76,8 @@ fn size(stage: &Spec<'_>) -> Result<Size, InvalidField> {
 fn gate(spec: &Spec<'_>) -> Result<Gate, InvalidField> {
     spec.deny_unknown_fields(&fields::GATE.names())?;
     let max_failed = percent(spec, "max_failed")?;
-    let the_others = 100.0 - max_failed.unwrap_or(0.0);
+    let default_min_succeeded = 100.0 - max_failed.unwrap_or(0.0);
+
     let offline = spec.object("offline")?.map(|offline| {
         offline.deny_unknown_fields(&fields::OFFLINE_LIMIT.names())?;
         Ok(OfflineLimit {
@@ -82,12 +85,14 @@ fn gate(spec: &Spec<'_>) -> Result<Gate, InvalidField> {
             max: offline.required("max", percent)?,
         })
     });
+
     let webhook = spec.text("webhook")?;
     if webhook.is_some_and(|url| !url.starts_with("https://") && !url.starts_with("http://")) {
         return Err(spec.error("webhook", "must begin with `https://`"));
     }
+
     Ok(Gate {
-        min_succeeded: percent(spec, "min_succeeded")?.unwrap_or(the_others),
+        min_succeeded: percent(spec, "min_succeeded")?.unwrap_or(default_min_succeeded),
         max_failed: max_failed.unwrap_or(100.0),
         wait: spec.duration("wait")?,
         not_before: spec.timestamp("not_before")?,
@@ -102,26 +107,29 @@ pub(crate) fn rate(spec: &Spec<'_>) -> Result<Option<Rate>, InvalidField> {
     let rate = match spec.fields().get("rate") {
         None => return Ok(Some(Rate::default())),
         Some(Json::Object(_)) => spec.required("rate", Spec::object)?,
-        Some(word) if word.as_str() == Some("unlimited") => return Ok(None),
+        Some(value) if value.as_str() == Some("unlimited") => return Ok(None),
         Some(_) => {
             return Err(spec.error("rate", "must be like `{per_minute: 600}`, or `unlimited`"));
         },
     };
     rate.deny_unknown_fields(&["per_minute", "exponential"])?;
+
     let growth = rate.object("exponential")?.map(|growth| {
         growth.deny_unknown_fields(&["start", "factor", "every", "of"])?;
         let factor = match growth.fields().get("factor") {
             Some(Json::Number(factor)) if (1.1..=5.0).contains(&factor.as_f64()) => factor.as_f64(),
             _ => return Err(growth.error("factor", "must be a number from 1.1 to 5")),
         };
-        let of = growth.choice("of", &[("released", false), ("succeeded", true)])?;
+
+        let by_success = growth.choice("of", &[("released", false), ("succeeded", true)])?;
         Ok(Growth {
             start: growth.required("start", count)?,
             factor,
             every: growth.required("every", count)?.into(),
-            by_success: of.unwrap_or(true),
+            by_success: by_success.unwrap_or(true),
         })
     });
+
     Ok(Some(Rate {
         per_minute: rate.required("per_minute", count)?,
         growth: growth.transpose()?,
@@ -129,8 +137,9 @@ pub(crate) fn rate(spec: &Spec<'_>) -> Result<Option<Rate>, InvalidField> {
 }
 
 pub(crate) fn abort(spec: &Spec<'_>) -> Result<Vec<AbortRule>, InvalidField> {
-    let only = Status::FAILURES.map(|status| (status.as_str(), Failure::Only(status)));
-    let failures = [&[("any", Failure::Any)], &only[..]].concat();
+    let specific = Status::FAILURES.map(|status| (status.as_str(), Failure::Only(status)));
+    let failures = [&[("any", Failure::Any)], &specific[..]].concat();
+
     let rules = spec.objects("abort", RULES_MAX)?;
     let rules = rules.iter().map(|rule| {
         rule.deny_unknown_fields(&fields::ABORT_RULE.names())?;
@@ -144,24 +153,28 @@ pub(crate) fn abort(spec: &Spec<'_>) -> Result<Vec<AbortRule>, InvalidField> {
 }
 
 pub(crate) fn retries(spec: &Spec<'_>) -> Result<Retries, InvalidField> {
-    let times = |spec: &Spec<'_>, member| {
-        let times = spec.integer(member, 0..=RETRIES_MAX);
-        times.map(Option::unwrap_or_default)
+    let retry_count = |spec: &Spec<'_>, field| {
+        let retry_count = spec.integer(field, 0..=RETRIES_MAX);
+        retry_count.map(Option::unwrap_or_default)
     };
-    let Ok(Some(each)) = spec.object("retries") else {
-        let total = times(spec, "retries")?;
+
+    let Ok(Some(limits)) = spec.object("retries") else {
+        let total = retry_count(spec, "retries")?;
         return Ok(Retries {
             failed: total,
             timed_out: total,
             total,
         });
     };
-    each.deny_unknown_fields(&["failed", "timed_out"])?;
-    let (failed, timed_out) = (times(&each, "failed")?, times(&each, "timed_out")?);
+
+    limits.deny_unknown_fields(&["failed", "timed_out"])?;
+    let failed = retry_count(&limits, "failed")?;
+    let timed_out = retry_count(&limits, "timed_out")?;
     let total = failed + timed_out;
     if total > RETRIES_MAX {
         return Err(spec.error("retries", format!("must total at most {RETRIES_MAX}")));
     }
+
     Ok(Retries {
         failed,
         timed_out,
@@ -174,10 +187,13 @@ pub(crate) fn schedule(spec: &Spec<'_>) -> Result<Schedule, InvalidField> {
         return Ok(Schedule::default());
     };
     spec.deny_unknown_fields(&fields::SCHEDULE.names())?;
-    let (start, end) = (spec.timestamp("start")?, spec.timestamp("end")?);
+
+    let start = spec.timestamp("start")?;
+    let end = spec.timestamp("end")?;
     if end.is_some() && end <= start {
         return Err(spec.error("end", "must be after `start`"));
     }
+
     let windows = spec.objects("windows", WINDOWS_MAX)?;
     Ok(Schedule {
         start,
@@ -193,9 +209,12 @@ fn window(spec: &Spec<'_>) -> Result<Window, InvalidField> {
     if spec.fields().get("days").is_some() {
         spec.check_keywords("days", &DAYS)?;
     }
-    let named = spec.list("days", DAYS.len())?;
-    let is_named = |day| named.is_empty() || named.iter().any(|one| one.as_str() == Some(day));
+
+    let day_names = spec.list("days", DAYS.len())?;
+    let is_named =
+        |day| day_names.is_empty() || day_names.iter().any(|name| name.as_str() == Some(day));
     let days = (0..).zip(DAYS).filter(|(_, day)| is_named(*day));
+
     let start = spec.fields().get("start").and_then(|start| {
         let (hour, minute) = start.as_str()?.split_once(':')?;
         let (hour, minute): (u64, u64) = (hour.parse().ok()?, minute.parse().ok()?);
@@ -208,26 +227,26 @@ fn window(spec: &Spec<'_>) -> Result<Window, InvalidField> {
     })
 }
 
-fn count(spec: &Spec<'_>, member: &str) -> Result<Option<u32>, InvalidField> {
-    spec.integer(member, 1..=u32::MAX)
+fn count(spec: &Spec<'_>, field: &str) -> Result<Option<u32>, InvalidField> {
+    spec.integer(field, 1..=u32::MAX)
 }
 
 /// Requires the percent sign, because `0.5` alone is ambiguous.
-fn percent(spec: &Spec<'_>, member: &str) -> Result<Option<f64>, InvalidField> {
-    let read = spec.fields().get(member).map(|value| {
+fn percent(spec: &Spec<'_>, field: &str) -> Result<Option<f64>, InvalidField> {
+    let parsed = spec.fields().get(field).map(|value| {
         let number = value
             .as_str()
             .and_then(|text| text.trim().strip_suffix('%'));
         let number = number.and_then(|number| number.trim().parse().ok());
         let number = number.filter(|number| (0.0..=100.0).contains(number));
-        number.ok_or_else(|| spec.error(member, "must be a percentage from `0%` to `100%`"))
+        number.ok_or_else(|| spec.error(field, "must be a percentage from `0%` to `100%`"))
     });
-    read.transpose()
+    parsed.transpose()
 }
 
-fn positive_percent(spec: &Spec<'_>, member: &str) -> Result<Option<f64>, InvalidField> {
-    match percent(spec, member)? {
-        Some(percent) if percent <= 0.0 => Err(spec.error(member, "must be more than `0%`")),
+fn positive_percent(spec: &Spec<'_>, field: &str) -> Result<Option<f64>, InvalidField> {
+    match percent(spec, field)? {
+        Some(percent) if percent <= 0.0 => Err(spec.error(field, "must be more than `0%`")),
         percent => Ok(percent),
     }
 }

@@ -9,50 +9,52 @@ use crate::{
 pub(super) fn is_patch_applied(section: &JsonObject, patch: &JsonObject) -> bool {
     patch
         .iter()
-        .all(|(name, wanted)| match (section.get(name), wanted) {
+        .all(|(name, expected)| match (section.get(name), expected) {
             (None, Json::Null) => true,
-            (None, Json::Object(wanted)) => is_patch_applied(&JsonObject::default(), wanted),
-            (Some(Json::Object(is)), Json::Object(wanted)) => is_patch_applied(is, wanted),
-            (is, wanted) => is.is_some_and(|is| is_same(is, wanted)),
+            (None, Json::Object(expected)) => is_patch_applied(&JsonObject::default(), expected),
+            (Some(Json::Object(actual)), Json::Object(expected)) => {
+                is_patch_applied(actual, expected)
+            },
+            (actual, expected) => actual.is_some_and(|actual| is_same(actual, expected)),
         })
 }
 
 /// Compares as a shadow's delta does: 17 equals 17.0, also inside lists.
-fn is_same(one: &Json, other: &Json) -> bool {
-    match (one, other) {
-        (Json::Number(one), Json::Number(other)) => one.same_value(other),
-        (Json::Array(one), Json::Array(other)) => {
-            one.len() == other.len()
-                && one
+fn is_same(left: &Json, right: &Json) -> bool {
+    match (left, right) {
+        (Json::Number(left), Json::Number(right)) => left.same_value(right),
+        (Json::Array(left), Json::Array(right)) => {
+            left.len() == right.len()
+                && left
                     .iter()
-                    .zip(other)
-                    .all(|(one, other)| is_same(one, other))
+                    .zip(right)
+                    .all(|(left, right)| is_same(left, right))
         },
-        (Json::Object(one), Json::Object(other)) => {
-            one.len() == other.len()
-                && one
+        (Json::Object(left), Json::Object(right)) => {
+            left.len() == right.len()
+                && left
                     .iter()
-                    .all(|(name, one)| other.get(name).is_some_and(|other| is_same(one, other)))
+                    .all(|(name, left)| right.get(name).is_some_and(|right| is_same(left, right)))
         },
-        _ => one == other,
+        _ => left == right,
     }
 }
 
 /// The effective state of a device: its desired values, and its reported values where none is desired.
-pub(super) fn effective(held: &ConfigShadow) -> JsonObject {
-    apply_merge_patch(&held.reported, &held.desired)
+pub(super) fn effective(shadow: &ConfigShadow) -> JsonObject {
+    apply_merge_patch(&shadow.reported, &shadow.desired)
 }
 
 /// Finds a field that the patch set, that the undo only deletes, and that the device still reports.
 pub(super) fn kept_field(
     reported: &JsonObject,
     patch: &JsonObject,
-    back: &JsonObject,
+    undo: &JsonObject,
 ) -> Option<String> {
-    back.iter().find_map(
-        |(name, back)| match (reported.get(name)?, patch.get(name)?, back) {
-            (Json::Object(reported), Json::Object(patch), Json::Object(back)) => {
-                kept_field(reported, patch, back).map(|inner| format!("{name}.{inner}"))
+    undo.iter().find_map(
+        |(name, undo)| match (reported.get(name)?, patch.get(name)?, undo) {
+            (Json::Object(reported), Json::Object(patch), Json::Object(undo)) => {
+                kept_field(reported, patch, undo).map(|inner| format!("{name}.{inner}"))
             },
             (reported, patch, Json::Null) => is_same(reported, patch).then(|| name.to_string()),
             _ => None,
@@ -64,21 +66,23 @@ pub(super) fn kept_field(
 pub(super) fn partial_undo(
     current: &JsonObject,
     patch: &JsonObject,
-    back: Option<&JsonObject>,
+    full_undo: Option<&JsonObject>,
 ) -> JsonObject {
     let mut undo = JsonObject::default();
-    for (name, wanted) in patch.iter() {
-        let Some(earlier) = back.map_or(Some(&Json::Null), |back| back.get(name)) else {
+    for (name, value) in patch.iter() {
+        let Some(earlier) = full_undo.map_or(Some(&Json::Null), |full_undo| full_undo.get(name))
+        else {
             continue;
         };
+
         let mut field = JsonObject::default();
-        field.insert(name, wanted.clone());
+        field.insert(name, value.clone());
         if is_patch_applied(current, &field) {
             undo.insert(name, earlier.clone());
-        } else if let (Some(Json::Object(current)), Json::Object(wanted)) =
-            (current.get(name), wanted)
+        } else if let (Some(Json::Object(current)), Json::Object(value)) =
+            (current.get(name), value)
         {
-            let inner = partial_undo(current, wanted, earlier.as_object());
+            let inner = partial_undo(current, value, earlier.as_object());
             if !inner.is_empty() {
                 undo.insert(name, Json::Object(inner));
             }

@@ -37,7 +37,9 @@ pub enum Step {
 
 /// Decides the next step of a rollout.
 pub fn next_step(rollout: &Rollout, observed: &Observed, now: Timestamp) -> Step {
-    let (schedule, counts) = (&rollout.definition.schedule, &observed.counts);
+    let schedule = &rollout.definition.schedule;
+    let counts = &observed.counts;
+
     match rollout.status.state {
         State::Draft | State::Aborted | State::RolledBack | State::Done => Step::Idle,
         State::Scheduled => match schedule.start.filter(|start| *start > now) {
@@ -66,17 +68,19 @@ pub fn next_step(rollout: &Rollout, observed: &Observed, now: Timestamp) -> Step
 
 fn live_step(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
     let definition = &rollout.definition;
-    if let Some(why) = definition
+    if let Some(reason) = definition
         .abort
         .iter()
         .find_map(|rule| rule.violation(counts))
     {
-        return Step::Control(RolloutOperation::Abort(Cancel::Queued).with_reason(why));
+        return Step::Control(RolloutOperation::Abort(Cancel::Queued).with_reason(reason));
     }
+
     let waiting = counts.get(Status::Waiting);
     if waiting + counts.open() == 0 && !rollout.is_continuous() {
         return Step::Control(outcome::finish(counts));
     }
+
     if rollout.status.state == State::Paused {
         return Step::Idle;
     }
@@ -92,16 +96,20 @@ fn live_step(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
             open => format!("{} to finish", format_devices(open)),
         });
     }
+
     let targets = waiting + counts.released();
-    let begun = definition.stages.iter().take(rollout.status.stage);
-    let allowed = begun
+    let started_stages = definition.stages.iter().take(rollout.status.stage);
+    let release_limit = started_stages
         .map(|stage| stage.size.device_count(targets))
         .max()
         .unwrap_or(0);
-    match rollout.next_gate().filter(|_| allowed <= counts.released()) {
+    match rollout
+        .next_gate()
+        .filter(|_| release_limit <= counts.released())
+    {
         Some(gate) => gate.step(rollout, counts, now),
         None if definition.schedule.is_open(now) => {
-            Step::Release(allowed.saturating_sub(counts.released()))
+            Step::Release(release_limit.saturating_sub(counts.released()))
         },
         None => Step::Wait("a maintenance window".to_owned()),
     }
@@ -109,69 +117,74 @@ fn live_step(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
 
 impl Gate {
     fn step(&self, rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
-        let (released, failed) = (counts.released(), counts.failures());
-        let needed = Size::Percent(self.min_succeeded).device_count(released);
-        if percent(failed, released) > self.max_failed || released - failed < needed {
-            let allowed = self.max_failed.min(100.0 - self.min_succeeded);
+        let released = counts.released();
+        let failed = counts.failures();
+        let min_successes = Size::Percent(self.min_succeeded).device_count(released);
+        if percent(failed, released) > self.max_failed || released - failed < min_successes {
+            let limit = self.max_failed.min(100.0 - self.min_succeeded);
             let share = format_share(failed, released);
-            let why = format!("{share} failed, and the limit is {}%", rounded(allowed));
-            return Step::Control(pause_at_gate(rollout, &why));
+            let reason = format!("{share} failed, and the limit is {}%", rounded(limit));
+            return Step::Control(pause_at_gate(rollout, &reason));
         }
-        let missing = needed.saturating_sub(counts.get(Status::Succeeded));
+
+        let missing = min_successes.saturating_sub(counts.get(Status::Succeeded));
         if missing > 0 {
             let noun = if missing == 1 { "device" } else { "devices" };
             return Step::Wait(format!("{missing} more {noun} to succeed"));
         }
-        let soaked = match (self.wait, rollout.status.soaking_since) {
+
+        let soak_end = match (self.wait, rollout.status.soaking_since) {
             (Some(_), None) => return Step::Control(RolloutOperation::Soak.into()),
             (Some(wait), Some(since)) => Some(since + wait),
             (None, _) => None,
         };
-        match soaked.max(self.not_before).filter(|until| *until > now) {
+        match soak_end.max(self.not_before).filter(|until| *until > now) {
             Some(until) => Step::Wait(format!("the gate to open at {}", until.rfc3339())),
             None => Step::CheckGate,
         }
     }
 
     /// Returns the reason why the offline limit blocks the gate, if it does.
-    pub fn too_many_offline(&self, offline: u64, all: u64) -> Option<String> {
+    pub fn too_many_offline(&self, offline: u64, total: u64) -> Option<String> {
         let limit = self.offline.as_ref()?;
-        let (query, max) = (&limit.query, limit.max);
-        if all == 0 {
+        let query = &limit.query;
+        let max = limit.max;
+        if total == 0 {
             // A misspelled region must not open the gate.
             return Some(format!("no device matches `{query}`"));
         }
-        let share = format_share(offline, all);
-        (percent(offline, all) > max)
+        let share = format_share(offline, total);
+        (percent(offline, total) > max)
             .then(|| format!("{share} with `{query}` are offline, and the limit is {max}%"))
     }
 
     /// Completes [`Step::CheckGate`]. `objection` is the failure of an external check, if any.
-    pub fn conclude(&self, rollout: &Rollout, objection: Option<&str>) -> RolloutControl {
-        match objection {
-            Some(why) => pause_at_gate(rollout, why),
+    pub fn conclude(&self, rollout: &Rollout, failure: Option<&str>) -> RolloutControl {
+        match failure {
+            Some(reason) => pause_at_gate(rollout, reason),
             None if self.approval => pause_at_gate(rollout, "waiting for manual approval"),
             None => RolloutOperation::Advance.into(),
         }
     }
 }
 
-fn pause_at_gate(rollout: &Rollout, why: &str) -> RolloutControl {
+fn pause_at_gate(rollout: &Rollout, reason: &str) -> RolloutControl {
     let stage = rollout.status.stage + 1;
-    RolloutOperation::Pause.with_reason(format!("the gate of stage {stage}: {why}"))
+    RolloutOperation::Pause.with_reason(format!("the gate of stage {stage}: {reason}"))
 }
 
 impl AbortRule {
     fn violation(&self, counts: &Counts) -> Option<String> {
         let finished = counts.failures() + counts.get(Status::Succeeded);
         let failed = self.failure.count(counts);
-        let how = match self.failure {
+        let status = match self.failure {
             Failure::Only(status) => status,
             Failure::Any => Status::Failed,
         };
+
         (finished >= self.min_finished && percent(failed, finished) >= self.threshold).then(|| {
             format!(
-                "an abort rule matched: {} {how}",
+                "an abort rule matched: {} {status}",
                 format_share(failed, finished)
             )
         })
@@ -198,17 +211,17 @@ impl Size {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "fleets are far below 2^53")]
-fn percent(part: u64, all: u64) -> f64 {
-    (part * 100) as f64 / all.max(1) as f64
+fn percent(part: u64, total: u64) -> f64 {
+    (part * 100) as f64 / total.max(1) as f64
 }
 
 fn rounded(percent: f64) -> f64 {
     (percent * 100.0).round() / 100.0
 }
 
-fn format_share(part: u64, all: u64) -> String {
-    let percent = rounded(percent(part, all));
-    format!("{part} of {} ({percent}%)", format_devices(all))
+fn format_share(part: u64, total: u64) -> String {
+    let percent = rounded(percent(part, total));
+    format!("{part} of {} ({percent}%)", format_devices(total))
 }
 
 fn format_devices(count: u64) -> String {
@@ -222,25 +235,28 @@ fn format_devices(count: u64) -> String {
 ///
 /// Each release goes to the shard with the fewest, so every driver follows the same sequence. A
 /// duplicate request, or a late one from a dead driver, never exceeds the stage.
-pub fn distribute_releases(shards: &[(ShardId, Counts)], more: u32) -> Vec<(ShardId, u64)> {
-    let (mut next, mut exhausted) = (BinaryHeap::new(), Vec::new());
+pub fn distribute_releases(shards: &[(ShardId, Counts)], count: u32) -> Vec<(ShardId, u64)> {
+    let mut heap = BinaryHeap::new();
+    let mut exhausted = Vec::new();
     for (shard, counts) in shards {
         let waiting = counts.get(Status::Waiting);
         if waiting > 0 {
-            next.push(Reverse((counts.released(), *shard, waiting, false)));
+            heap.push(Reverse((counts.released(), *shard, waiting, false)));
         }
     }
-    for _ in 0..more {
-        match next.pop() {
+
+    for _ in 0..count {
+        match heap.pop() {
             Some(Reverse((released, shard, 1, _))) => exhausted.push((shard, released + 1)),
             Some(Reverse((released, shard, waiting, _))) => {
-                next.push(Reverse((released + 1, shard, waiting - 1, true)));
+                heap.push(Reverse((released + 1, shard, waiting - 1, true)));
             },
             None => break,
         }
     }
-    let raised = next.into_iter().filter_map(|Reverse(one)| {
-        let (released, shard, _, is_raised) = one;
+
+    let raised = heap.into_iter().filter_map(|Reverse(entry)| {
+        let (released, shard, _, is_raised) = entry;
         is_raised.then_some((shard, released))
     });
     raised.chain(exhausted).collect()

@@ -83,24 +83,25 @@ impl CatalogFixture {
     }
 
     /// Applies the commands that the driver would issue and describes the result.
-    fn drive(&mut self, with: &[(Is, i64)]) -> String {
+    fn drive(&mut self, status_counts: &[(Is, i64)]) -> String {
         let observed = Observed {
-            counts: counts(with),
+            counts: counts(status_counts),
             is_settled: true,
         };
         loop {
             let rollout = self.rollout();
-            let steer = match next_step(&rollout, &observed, self.now) {
-                Step::Control(steer) => steer,
+            let control = match next_step(&rollout, &observed, self.now) {
+                Step::Control(control) => control,
                 Step::CheckGate => rollout.next_gate().unwrap().conclude(&rollout, None),
-                Step::Release(more) => return format!("release {more}"),
-                Step::Wait(what) => return format!("wait for {what}"),
+                Step::Release(count) => return format!("release {count}"),
+                Step::Wait(condition) => return format!("wait for {condition}"),
                 Step::Idle => {
-                    let why = rollout.status.cause().unwrap().reason.clone();
-                    return format!("{}: {}", rollout.status.state, why.unwrap_or_default());
+                    let reason = rollout.status.cause().unwrap().reason.clone();
+                    return format!("{}: {}", rollout.status.state, reason.unwrap_or_default());
                 },
             };
-            self.change(Kind::Rollout, "r", Verb::Steer(steer)).unwrap();
+            self.change(Kind::Rollout, "r", Verb::Steer(control))
+                .unwrap();
         }
     }
 }
@@ -311,35 +312,46 @@ fn a_rate_rises_with_successes_and_is_kept_over_ten_minutes() {
 
 #[test]
 fn a_rolled_out_version_applies_until_another_is_activated() {
-    let mut defined = CatalogFixture::default();
+    let mut fixture = CatalogFixture::default();
     let mut plan = |active: &str, description: &str| {
         let spec = json!({"active": active, "description": description, "versions": {"v1.0": {"a": 0}, "v1.1": {"a": 1}}});
-        defined
+        fixture
             .change(Kind::Configuration, "c", Verb::Replace(spec.to_string()))
             .unwrap();
         ConfigPlan::new(ConfigDelivery::default())
-            .updated(&resources(&defined.catalog))
+            .updated(&resources(&fixture.catalog))
             .unwrap()
     };
-    let (mut said, first) = (Attributes::default(), plan("v1.0", "a"));
-    let one = first.stageable(&said, &name("c")).unwrap();
-    let entry = staged::attribute_with(&said, &name("c"), one, "v1.1".parse().unwrap());
-    said.free
+
+    let (mut attributes, first) = (Attributes::default(), plan("v1.0", "a"));
+    let configuration = first.stageable(&attributes, &name("c")).unwrap();
+    let entry = staged::attribute_with(
+        &attributes,
+        &name("c"),
+        configuration,
+        "v1.1".parse().unwrap(),
+    );
+    attributes
+        .free
         .insert(staged::STAGED_ATTRIBUTE.to_owned(), entry.unwrap());
-    for (active, runs) in [("v1.0", "v1.1"), ("v1.1", "v1.1"), ("v1.0", "v1.0")] {
+
+    for (active, expected) in [("v1.0", "v1.1"), ("v1.1", "v1.1"), ("v1.0", "v1.0")] {
         assert_eq!(
             plan(active, "b")
-                .resolve(&said)
+                .resolve(&attributes)
                 .unwrap()
                 .unwrap()
                 .version
                 .to_string(),
-            runs
+            expected
         );
     }
-    said.free.insert("config-pin".to_owned(), "v1.0".to_owned());
+
+    attributes
+        .free
+        .insert("config-pin".to_owned(), "v1.0".to_owned());
     assert_eq!(
-        first.stageable(&said, &name("c")).unwrap_err(),
+        first.stageable(&attributes, &name("c")).unwrap_err(),
         "it is pinned to v1.0"
     );
 }

@@ -90,27 +90,30 @@ impl Batch<'_> {
         let desired =
             ConfigShadow::from_shadow(&self.context.store.shadow(client, &ShadowKind::Classic)?)
                 .desired;
-        let order = profile
+
+        let rendered = profile
             .find_command(command.name.as_str())
             .and_then(|rule| {
                 let (device, record) = client.as_device().zip(record).ok_or("it is no device")?;
                 profile.check_addressable(&device, &record)?;
-                let given = rule.check(&parameters(command)?)?;
-                let all = rule.complete(&given, &desired)?;
-                let (id, now) = (request_id(execution), self.context.now);
+                let arguments = rule.check(&parameters(command)?)?;
+                let all_arguments = rule.complete(&arguments, &desired)?;
+
+                let id = request_id(execution);
+                let now = self.context.now;
                 Ok(RenderedCommand {
                     rule,
-                    patch: rule.patch(&given),
+                    patch: rule.patch(&arguments),
                     published: profile.render(
                         rule,
                         (&device, &record.attributes),
-                        &all,
+                        &all_arguments,
                         &id,
                         now,
                     )?,
                 })
             });
-        Ok(order)
+        Ok(rendered)
     }
 
     /// Validates a command that a site will send, and records its topic and payload.
@@ -123,8 +126,9 @@ impl Batch<'_> {
         let Some((profile, command)) = profile.zip(self.command(execution)) else {
             return Ok(Ok(()));
         };
-        let order = self.render_command(&profile, execution, &command)?;
-        Ok(order.map(
+
+        let rendered = self.render_command(&profile, execution, &command)?;
+        Ok(rendered.map(
             |RenderedCommand {
                  rule, published, ..
              }| {
@@ -135,8 +139,12 @@ impl Batch<'_> {
                         .details
                         .insert(DESIRED_STATE.to_owned(), "true".to_owned());
                 } else if !rule.is_queued {
-                    let limit = self.context.now + SITE_WAIT_MAX;
-                    execution.deadline = Some(execution.deadline.map_or(limit, |at| at.min(limit)));
+                    let wait_deadline = self.context.now + SITE_WAIT_MAX;
+                    execution.deadline = Some(
+                        execution
+                            .deadline
+                            .map_or(wait_deadline, |deadline| deadline.min(wait_deadline)),
+                    );
                 }
             },
         ))
@@ -159,8 +167,9 @@ impl Batch<'_> {
         if self.must_wait(execution, &command) {
             return Ok(());
         }
+
         match self.render_command(profile, execution, &command)? {
-            Err(why) => self.end_with(execution, Status::Failed, why),
+            Err(reason) => self.end_with(execution, Status::Failed, reason),
             Ok(RenderedCommand {
                 patch: Some(patch), ..
             }) if !execution.is_restored => {
@@ -168,7 +177,7 @@ impl Batch<'_> {
                 let effect = desired_update(&ShadowKind::Classic, &patch);
                 self.changes.effects.push((key, effect));
             },
-            Ok(order) if order.rule.is_queued && !is_online => {},
+            Ok(rendered) if rendered.rule.is_queued && !is_online => {},
             // An unsolicited message after a reconnect would be mistaken for the response.
             Ok(RenderedCommand {
                 rule, published, ..
@@ -182,7 +191,7 @@ impl Batch<'_> {
                     "the device is offline: nothing was published",
                 );
             },
-            Ok(order) => self.publish(execution, order, is_online),
+            Ok(rendered) => self.publish(execution, rendered, is_online),
         }
         Ok(())
     }
@@ -191,34 +200,41 @@ impl Batch<'_> {
     /// that the earlier one stored.
     fn must_wait(&self, execution: &Execution, command: &Command) -> bool {
         self.tracker.open_of(&execution.key.device).any(|other| {
-            let is_alike = || {
+            let has_same_name = || {
                 self.command(other)
-                    .is_some_and(|one| one.name == command.name)
+                    .is_some_and(|other_command| other_command.name == command.name)
             };
             other.is_command()
                 && other.queued_at < execution.queued_at
-                && (command.is_serial || other.status == Status::Queued && is_alike())
+                && (command.is_serial || other.status == Status::Queued && has_same_name())
         })
     }
 
-    fn publish(&mut self, execution: &mut Execution, order: RenderedCommand<'_>, is_online: bool) {
+    fn publish(
+        &mut self,
+        execution: &mut Execution,
+        rendered: RenderedCommand<'_>,
+        is_online: bool,
+    ) {
         let Published {
             topic,
             payload,
-            answer,
-        } = order.published;
+            answer: response_key,
+        } = rendered.published;
         let now = self.context.now;
-        execution.deadline = Some(now + order.rule.timeout);
+
+        execution.deadline = Some(now + rendered.rule.timeout);
         execution.details.insert(TOPIC.to_owned(), topic.clone());
         execution.before = Some(payload.clone());
         self.changes.messages.push(Message {
             expires_at: execution.deadline,
-            ..Message::from_cluster(topic, payload.into(), order.rule.qos, now)
+            ..Message::from_cluster(topic, payload.into(), rendered.rule.qos, now)
         });
-        if !is_online && order.rule.desired.is_some() {
-            let why = "the device is offline: it is kept as desired state";
-            self.end_with(execution, Status::Succeeded, why);
-        } else if let Some(key) = answer {
+
+        if !is_online && rendered.rule.desired.is_some() {
+            let reason = "the device is offline: it is kept as desired state";
+            self.end_with(execution, Status::Succeeded, reason);
+        } else if let Some(key) = response_key {
             execution.details.insert(AWAITS.to_owned(), key);
             self.set_status(execution, Status::Sent);
         } else if is_online {
@@ -242,20 +258,22 @@ impl Batch<'_> {
         &mut self,
         device: &ClientId,
         id: RequestId,
-        answer: CommandResponse,
+        response: CommandResponse,
     ) -> Option<Execution> {
         let waiting = self.tracker.open_of(device);
-        let waiting = waiting.filter(|one| {
-            one.details
+        let waiting = waiting.filter(|execution| {
+            execution
+                .details
                 .get(AWAITS)
-                .is_some_and(|key| answer.keys.contains(key))
+                .is_some_and(|key| response.keys.contains(key))
         });
-        let waiting = waiting.filter(|one| one.is_command());
-        let mut execution = waiting.min_by_key(|one| one.queued_at)?.clone();
+        let waiting = waiting.filter(|execution| execution.is_command());
+        let mut execution = waiting.min_by_key(|execution| execution.queued_at)?.clone();
+
         execution.request = Some(id);
-        execution.result = Some(json!({ "answer": { "s": answer.payload } }).to_string());
-        match answer.failure {
-            Some(why) => self.end_with(&mut execution, Status::Failed, why),
+        execution.result = Some(json!({ "answer": { "s": response.payload } }).to_string());
+        match response.failure {
+            Some(reason) => self.end_with(&mut execution, Status::Failed, reason),
             None => self.finish(&mut execution, Status::Succeeded),
         }
         Some(execution)
@@ -282,26 +300,27 @@ fn is_known_offline(record: Option<&DeviceRecord>) -> bool {
 /// Parses the payload as parameters. A command without parameters has the payload
 /// `{"command": NAME}`.
 fn parameters(command: &Command) -> Result<JsonObject, String> {
-    let read = str::from_utf8(&command.payload)
+    let parsed = str::from_utf8(&command.payload)
         .ok()
         .filter(|text| text.starts_with('{'));
-    let read = read.and_then(|text| members(text).ok());
-    let mut given = read.ok_or("the payload has to be a JSON object of parameters")?;
-    if given.get("command").and_then(Json::as_str) == Some(command.name.as_str()) {
-        given.remove("command");
+    let parsed = parsed.and_then(|text| members(text).ok());
+    let mut parameters = parsed.ok_or("the payload has to be a JSON object of parameters")?;
+    if parameters.get("command").and_then(Json::as_str) == Some(command.name.as_str()) {
+        parameters.remove("command");
     }
-    Ok(given)
+    Ok(parameters)
 }
 
 /// Returns a deterministic UUID for this attempt.
 fn request_id(execution: &Execution) -> String {
     let id = commands::id(execution);
-    let named = format!(
+    let seed = format!(
         "{}/{id}/{}",
         execution.key.device,
         execution.queued_at.millis()
     );
-    let bits = xxh3_128(named.as_bytes());
+    let bits = xxh3_128(seed.as_bytes());
+
     let prefix = if id.starts_with(RESTORE_ID_PREFIX) {
         RESTORE_ID_PREFIX
     } else {

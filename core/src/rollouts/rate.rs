@@ -61,21 +61,23 @@ pub struct ReleaseLimiter(Option<TokenBucket<Duration>>);
 
 impl ReleaseLimiter {
     /// Returns how many of the `wanted` devices may be released now.
-    pub fn take(&mut self, wanted: u32, per_minute: f64, now: Tick) -> u32 {
+    pub fn take(&mut self, requested: u32, per_minute: f64, now: Tick) -> u32 {
         const BURST: Duration = Duration::from_secs(1);
         // A tick has whole milliseconds, and a device may cost less.
         let now = now - Tick::default();
         let cost = Duration::from_mins(1).div_f64(per_minute.max(1.0));
         // The extra token keeps the fraction that a call leaves, or slow rates would be slower.
         let capacity = BURST + cost;
+
         let bucket = self.0.get_or_insert_with(|| {
             let mut bucket = TokenBucket::full(now);
             bucket.charge(cost.min(BURST), now);
             bucket
         });
         bucket.cancel_overdraft(capacity, now);
-        (0..wanted)
+
+        (0..requested)
             .find(|_| bucket.try_take(cost, capacity, now).is_err())
-            .unwrap_or(wanted)
+            .unwrap_or(requested)
     }
 }

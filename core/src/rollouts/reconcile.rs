@@ -22,36 +22,41 @@ const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
 impl Batch<'_> {
     /// Builds the backlog of each changed rollout, and purges deleted and expired rollouts.
     pub(super) fn sync_rollouts(&mut self) -> ReadResult {
-        let (rollouts, now) = (self.context.rollouts, self.context.now);
+        let rollouts = self.context.rollouts;
+        let now = self.context.now;
         self.tracker.set_hold(rollouts.hold(), now);
         let mut changed = rollouts.changed_since(&self.tracker.followed);
         if !changed.is_empty() {
             self.tracker.followed = rollouts.clone();
             self.tracker.set_blocked(rollouts, &changed, now);
         }
+
         if self
             .tracker
             .swept_at
-            .is_none_or(|at| at > now || now.since(at) >= SWEEP_INTERVAL)
+            .is_none_or(|swept_at| swept_at > now || now.since(swept_at) >= SWEEP_INTERVAL)
         {
             self.tracker.swept_at = Some(now);
             changed.extend(self.tracker.progress.keys());
         }
+
         for id in &changed {
             if let Some(progress) = self.tracker.progress.get(id)
                 && rollouts
                     .get(*id)
-                    .is_none_or(|one| one.is_expired(now) && !progress.is_purged)
+                    .is_none_or(|rollout| rollout.is_expired(now) && !progress.is_purged)
             {
                 self.purge(*id);
             }
         }
+
         for rollout in changed.into_iter().filter_map(|id| rollouts.get(id)) {
-            let (id, state) = (rollout.id(), rollout.status.state);
-            let obeyed = self.tracker.obeyed.get(&id);
+            let id = rollout.id();
+            let state = rollout.status.state;
+            let active = self.tracker.obeyed.get(&id);
             if state.has_ended() || !state.has_started() {
                 self.tracker.obeyed.remove(&id);
-            } else if !obeyed.is_some_and(|obeyed| Arc::ptr_eq(obeyed, rollout)) {
+            } else if !active.is_some_and(|active| Arc::ptr_eq(active, rollout)) {
                 let backlog = self.backlog(rollout)?;
                 self.tracker.backlog.insert(id, backlog);
                 self.tracker.obeyed.insert(id, Arc::clone(rollout));
@@ -66,6 +71,7 @@ impl Batch<'_> {
         self.tracker.waiting.remove(&id);
         self.tracker.backlog.remove(&id);
         self.tracker.obeyed.remove(&id);
+
         for device in self.tracker.unfinished(id) {
             let key = Key::for_rollout(id, device);
             if let Some(open) = self.tracker.open.get(&key).cloned() {
@@ -74,6 +80,7 @@ impl Batch<'_> {
                 self.changes.executions.remove(&key);
             }
         }
+
         self.changes.purged.push(id);
         if self.context.rollouts.get(id).is_some() {
             self.update_progress(id, |progress| progress.is_purged = true);
@@ -85,20 +92,23 @@ impl Batch<'_> {
 
     /// Returns the devices that the rollout's state may affect.
     fn backlog(&self, rollout: &Rollout) -> ReadResult<Vec<ClientId>> {
-        let (store, state) = (self.context.store, rollout.status.state);
+        let store = self.context.store;
+        let state = rollout.status.state;
         if state == State::RollingBack {
             return store.devices_of(rollout.id());
         }
+
         let mut devices = Vec::new();
         // The device types of an artifact can change.
-        let obeyed = self.tracker.obeyed.get(&rollout.id());
-        let has_new_files = obeyed.is_some_and(|obeyed| obeyed.files != rollout.files);
+        let active = self.tracker.obeyed.get(&rollout.id());
+        let has_new_files = active.is_some_and(|active| active.files != rollout.files);
         if state == State::Aborting || rollout.is_continuous() || has_new_files {
             devices = self.tracker.unfinished(rollout.id());
         }
+
         if self.accepts_targets(rollout) {
-            let named = rollout.definition.targets.devices.iter();
-            devices.extend(named.filter(|device| store.owns(device)).cloned());
+            let listed = rollout.definition.targets.devices.iter();
+            devices.extend(listed.filter(|device| store.owns(device)).cloned());
             devices.extend(
                 rollout
                     .selector
@@ -125,11 +135,12 @@ impl Batch<'_> {
             .tracker
             .timers
             .first()
-            .is_some_and(|(at, _)| *at <= self.context.now)
+            .is_some_and(|(due_at, _)| *due_at <= self.context.now)
             && let Some((_, key)) = self.tracker.timers.pop_first()
         {
             self.tracker.mark_due(&key.device, Activity::Shadow);
         }
+
         for _ in 0..RECONCILE_BATCH_SIZE {
             if self.is_full() {
                 break;
@@ -143,26 +154,26 @@ impl Batch<'_> {
     }
 
     fn work_on_backlog(&mut self) -> ReadResult {
-        let Some(mut first) = self.tracker.backlog.first_entry() else {
+        let Some(mut entry) = self.tracker.backlog.first_entry() else {
             return Ok(());
         };
-        let id = *first.key();
-        if let Some(device) = first.get_mut().pop() {
+        let id = *entry.key();
+        if let Some(device) = entry.get_mut().pop() {
             return self.reconcile(&Key::for_rollout(id, device));
         }
-        first.remove();
+        entry.remove();
         self.update_progress(id, |progress| progress.settled = progress.seen);
         Ok(())
     }
 
     /// Releases waiting devices until this shard has released `up_to`, or the batch is full.
-    pub fn release(&mut self, id: u64, up_to: u64) -> Result<(), RowReadError> {
-        self.release_some(id, up_to, false)
+    pub fn release(&mut self, id: u64, limit: u64) -> Result<(), RowReadError> {
+        self.release_some(id, limit, false)
     }
 
     /// Like `release`, but moves absent devices to the end of the queue.
-    pub fn release_present(&mut self, id: u64, up_to: u64) -> Result<(), RowReadError> {
-        self.release_some(id, up_to, true)
+    pub fn release_present(&mut self, id: u64, limit: u64) -> Result<(), RowReadError> {
+        self.release_some(id, limit, true)
     }
 
     /// Dequeues the next waiting device.
@@ -170,10 +181,12 @@ impl Batch<'_> {
         let Some(waiting) = self.tracker.waiting.get_mut(&id) else {
             return Ok(None);
         };
+
         while let Some((is_absent, hash, device)) = waiting.pop_first() {
             if !is_only_present {
                 return Ok(Some(device));
             }
+
             let record = self.context.store.record(&device)?;
             if record.is_none_or(|record| absence(&record).is_none()) {
                 return Ok(Some(device));
@@ -186,38 +199,40 @@ impl Batch<'_> {
         Ok(None)
     }
 
-    fn release_some(&mut self, id: u64, up_to: u64, is_only_present: bool) -> ReadResult {
+    fn release_some(&mut self, id: u64, limit: u64, is_only_present: bool) -> ReadResult {
         let rollout = self
             .context
             .rollouts
             .get(id)
             .filter(|rollout| rollout.blocker.is_none());
-        let Some(rollout) = rollout.filter(|one| one.status.state == State::Running) else {
+        let Some(rollout) = rollout.filter(|entry| entry.status.state == State::Running) else {
             return Ok(());
         };
+
         while !self.is_full()
             && self
                 .tracker
                 .progress
                 .get(&id)
-                .is_some_and(|one| one.counts.released() < up_to)
+                .is_some_and(|entry| entry.counts.released() < limit)
             && let Some(device) = self.next_waiting(id, is_only_present)?
         {
             let mut execution = self
                 .get(&Key::for_rollout(id, device))?
                 .ok_or(RowReadError)?;
             if self.is_replaced_by_other(rollout, &execution)? {
-                let why = "the device was replaced by one that is not a target";
-                self.end_with(&mut execution, Status::Skipped, why);
+                let reason = "the device was replaced by one that is not a target";
+                self.end_with(&mut execution, Status::Skipped, reason);
                 continue;
             }
             if !self.check_release(&mut execution)? {
                 continue;
             }
+
             match self.capture_undo(&rollout.definition.action, &execution.key.device)? {
-                Err(why) => self.end_with(&mut execution, Status::Skipped, why),
-                Ok(before) => {
-                    execution.before = before;
+                Err(reason) => self.end_with(&mut execution, Status::Skipped, reason),
+                Ok(undo) => {
+                    execution.before = undo;
                     self.queue(&mut execution);
                     self.advance(&mut execution)?;
                 },
@@ -228,30 +243,32 @@ impl Batch<'_> {
 
     pub(super) fn reconcile_device(&mut self, device: &ClientId, activity: Activity) -> ReadResult {
         let mut open: Vec<_> = self.tracker.open_of(device).collect();
-        open.sort_by_key(|one| one.queued_at);
-        let mut keys: Vec<_> = open.iter().map(|one| one.key.clone()).collect();
+        open.sort_by_key(|entry| entry.queued_at);
+        let mut keys: Vec<_> = open.iter().map(|entry| entry.key.clone()).collect();
+
         if activity >= Activity::Record {
             let continuous = self
                 .tracker
                 .obeyed
                 .values()
-                .filter(|one| one.is_continuous());
+                .filter(|entry| entry.is_continuous());
             keys.extend(continuous.map(|rollout| Key::for_rollout(rollout.id(), device.clone())));
         }
         keys.iter().try_for_each(|key| self.reconcile(key))
     }
 
     pub(super) fn reconcile(&mut self, key: &Key) -> ReadResult {
-        let mut found = self.get(key)?;
+        let mut existing = self.get(key)?;
         if let Some(rollout) = self.rollout(key) {
             if self.accepts_targets(rollout) {
-                found = self.reconcile_membership(rollout, &key.device, found)?;
+                existing = self.reconcile_membership(rollout, &key.device, existing)?;
             }
-            if let Some(execution) = &mut found {
+            if let Some(execution) = &mut existing {
                 self.apply_rollout_state(rollout, execution)?;
             }
         }
-        match found.filter(|execution| execution.status.is_open()) {
+
+        match existing.filter(|execution| execution.status.is_open()) {
             Some(mut execution) => self.advance(&mut execution),
             None => Ok(()),
         }
@@ -280,27 +297,32 @@ impl Batch<'_> {
         &mut self,
         rollout: &Rollout,
         device: &ClientId,
-        found: Option<Execution>,
+        existing: Option<Execution>,
     ) -> ReadResult<Option<Execution>> {
         let is_target = self.is_target(rollout, device)?;
         let action = &rollout.definition.action;
-        let Some(mut execution) = found else {
+
+        let Some(mut execution) = existing else {
             if !is_target {
                 return Ok(None);
             }
+
             let mut execution = Execution::for_rollout(rollout, device, self.context.now);
-            if let Some(why) = self.skip_reason(action, device)? {
-                (execution.status, execution.reason) = (Status::Skipped, Some(why));
+            if let Some(reason) = self.skip_reason(action, device)? {
+                execution.status = Status::Skipped;
+                execution.reason = Some(reason);
             }
             self.check_new_target(&mut execution)?;
             self.insert(&execution);
             return Ok(Some(execution));
         };
+
         self.restore_baseline(&mut execution)?;
 
         let record = self.context.store.record(device)?;
         let is_replaced = execution.status != Status::Waiting
             && record.is_some_and(|record| execution.predates_device(&record, self.context.now));
+
         if is_target {
             let may_rejoin = is_replaced || execution.status == Status::Skipped;
             if may_rejoin && self.skip_reason(action, device)?.is_none() {
@@ -325,6 +347,7 @@ impl Batch<'_> {
             }
             return self.begin_rollback(&rollout.definition.action, execution);
         }
+
         if rollout
             .status
             .cancel
@@ -337,7 +360,8 @@ impl Batch<'_> {
 
     /// Advances an open execution as far as possible without input from its device.
     pub(super) fn advance(&mut self, execution: &mut Execution) -> ReadResult {
-        let (key, now) = (execution.key.clone(), self.context.now);
+        let key = execution.key.clone();
+        let now = self.context.now;
         let record = self.context.store.record(&key.device)?;
         if record.is_none() && execution.is_fetched() {
             // Only the site knows whether the device has run the command.
@@ -345,12 +369,14 @@ impl Batch<'_> {
         } else if record.is_none() && !execution.is_sent_once() {
             return self.skip_deleted(execution);
         }
+
         if let (Task::Job(_), Some(record)) = (&execution.task, &record) {
             self.review_job(execution, record)?;
             if execution.is_confirming() || !execution.status.is_open() {
                 return Ok(());
             }
         }
+
         let is_held = self.tracker.is_held(execution);
         // A change that is already stored needs no delivery, and its device can still confirm it.
         if let (Task::Change, Some(record)) = (&execution.task, &record)
@@ -358,12 +384,20 @@ impl Batch<'_> {
         {
             self.drive_change(execution, record)?;
         }
+
         if execution.deadline.is_some_and(|deadline| deadline <= now) {
             return self.time_out(execution);
         }
-        if is_held || self.tracker.reminders.get(&key).is_some_and(|at| *at > now) {
+        if is_held
+            || self
+                .tracker
+                .reminders
+                .get(&key)
+                .is_some_and(|remind_at| *remind_at > now)
+        {
             return Ok(());
         }
+
         let is_reminded = self.tracker.reminders.remove(&key).is_some();
         if let (Task::Job(namespace), true) = (&execution.task, is_reminded) {
             let pending = self.tracker.pending(&key.device, namespace.as_ref());
@@ -372,6 +406,7 @@ impl Batch<'_> {
                 self.notify(&key.device, namespace.as_ref(), &[]);
             }
         }
+
         if self.forward(execution, record.as_deref())? {
             return Ok(());
         }
@@ -399,7 +434,7 @@ impl Batch<'_> {
     }
 
     fn time_out(&mut self, execution: &mut Execution) -> ReadResult {
-        let (status, why) = if execution.is_fetched() {
+        let (status, reason) = if execution.is_fetched() {
             (Status::TimedOut, "the site did not report the result")
         } else if execution.is_sent_once() {
             execution.code = Some(NO_RESPONSE.to_owned());
@@ -415,10 +450,11 @@ impl Batch<'_> {
         } else {
             (Status::Expired, "the device did not start in time")
         };
+
         if status == Status::Expired {
-            return self.withdraw(execution, status, Some(why));
+            return self.withdraw(execution, status, Some(reason));
         }
-        self.end_with(execution, status, why);
+        self.end_with(execution, status, reason);
         Ok(())
     }
 
@@ -427,9 +463,10 @@ impl Batch<'_> {
         let Some(command) = self.command(execution) else {
             return;
         };
+
         if execution.status == Status::Queued {
             let is_earlier =
-                |one: &Execution| one.is_command() && one.queued_at < execution.queued_at;
+                |entry: &Execution| entry.is_command() && entry.queued_at < execution.queued_at;
             if command.is_serial && self.tracker.open_of(&execution.key.device).any(is_earlier) {
                 return;
             }
@@ -437,12 +474,13 @@ impl Batch<'_> {
         } else {
             let cancel = self
                 .rollout(&execution.key)
-                .and_then(|one| one.status.cancel);
+                .and_then(|entry| entry.status.cancel);
             let may_repeat = !execution.is_sent_once() && cancel < Some(Cancel::Queued);
             if !(is_reminded && may_repeat && execution.status == Status::Sent) {
                 return;
             }
         }
+
         let request = commands::request(execution, &command, self.context.now);
         self.changes.messages.push(request);
     }

@@ -54,6 +54,7 @@ impl Batch<'_> {
         ) {
             self.finish_installed(device)?;
         }
+
         match self.decide(device, id, request) {
             Ok(reply) => Ok(Ok(reply)),
             Err(ServeError::Rejected(rejection)) => Ok(Err(rejection)),
@@ -105,7 +106,7 @@ impl Batch<'_> {
             },
             Request::Update(update) => Some(self.update(device, id, update)?),
             Request::Respond(response) => Some(self.respond(device, id, response)?),
-            Request::Answer(answer) => self.on_profile_response(device, id, answer),
+            Request::Answer(response) => self.on_profile_response(device, id, response),
             Request::FetchForSite(site) => {
                 return Ok(Reply {
                     executions: self.fetch_for_site(device, &site),
@@ -146,7 +147,10 @@ impl Batch<'_> {
             },
             Request::Delete { source, force } => Some(self.delete(device, source, force)?),
         };
-        let document = execution.as_ref().and_then(|one| self.document(&one.key));
+
+        let document = execution
+            .as_ref()
+            .and_then(|execution| self.document(&execution.key));
         Ok(Reply {
             document: document.map(str::to_owned),
             executions: execution.into_iter().collect(),
@@ -157,8 +161,10 @@ impl Batch<'_> {
         let device = device.clone();
         let key = Key { device, source };
         // The rows of a deleted rollout are there until this batch is committed.
-        let is_gone = key.rollout().is_some() && self.rollout(&key).is_none();
-        self.get(&key)?.filter(|_| !is_gone).ok_or_else(not_found)
+        let is_deleted = key.rollout().is_some() && self.rollout(&key).is_none();
+        self.get(&key)?
+            .filter(|_| !is_deleted)
+            .ok_or_else(not_found)
     }
 
     fn next_job(&self, device: &ClientId, namespace: Option<&Name>) -> Option<Execution> {
@@ -179,10 +185,10 @@ impl Batch<'_> {
     ) -> ServeResult {
         let rollout = self.context.rollouts.named(job).ok_or_else(not_found)?;
         let execution = self.find(device, Source::Rollout(rollout.id()))?;
-        let is_meant = execution.is_job_in(namespace)
+        let is_match = execution.is_job_in(namespace)
             && execution.status != Status::Waiting
             && number.is_none_or(|number| number == execution.number);
-        is_meant.then_some(execution).ok_or_else(not_found)
+        is_match.then_some(execution).ok_or_else(not_found)
     }
 
     fn update(&mut self, device: &ClientId, id: RequestId, mut update: Update) -> ServeResult {
@@ -196,6 +202,7 @@ impl Batch<'_> {
         {
             return Err(not_found());
         }
+
         if execution.accepts_late_result(update.status) {
             execution.code = None;
             execution.reason = None;
@@ -223,12 +230,12 @@ impl Batch<'_> {
     fn lacks_certificate(&self, execution: &Execution) -> Result<bool, RowReadError> {
         let action = self
             .rollout(&execution.key)
-            .map(|one| &one.definition.action);
+            .map(|rollout| &rollout.definition.action);
         let (Some(Action::RenewCertificate), Some(before)) = (action, &execution.before) else {
             return Ok(false);
         };
-        let now = self.context.store.certificates(&execution.key.device)?;
-        Ok(now.iter().all(|id| before.contains(id)))
+        let current = self.context.store.certificates(&execution.key.device)?;
+        Ok(current.iter().all(|id| before.contains(id)))
     }
 
     /// Applies a device's status report.
@@ -241,12 +248,14 @@ impl Batch<'_> {
     ) {
         // The device has come to the cloud, so its site must drop the job.
         execution.end_forwarding();
-        let limit = self.start(execution);
+
+        let deadline = self.start(execution);
         execution.deadline = match step {
             StepTimer::Keep => execution.deadline,
-            StepTimer::Clear => limit,
-            StepTimer::Set(span) => limit.into_iter().chain([self.context.now + span]).min(),
+            StepTimer::Clear => deadline,
+            StepTimer::Set(span) => deadline.into_iter().chain([self.context.now + span]).min(),
         };
+
         if let Some(details) = details {
             execution.details = details;
         }
@@ -254,8 +263,8 @@ impl Batch<'_> {
             self.set_status(execution, status);
         } else {
             // The AWS device agent reports the reason in this field.
-            let said = || execution.details.get("reason").cloned();
-            execution.reason = execution.reason.take().or_else(said);
+            let reported_reason = || execution.details.get("reason").cloned();
+            execution.reason = execution.reason.take().or_else(reported_reason);
             self.finish(execution, status);
         }
     }
@@ -266,6 +275,7 @@ impl Batch<'_> {
         if execution.request == Some(id) {
             return Ok(execution);
         }
+
         if !execution.is_command() || execution.number != number {
             return Err(not_found());
         }
@@ -275,8 +285,10 @@ impl Batch<'_> {
         } else if response.status == Status::InProgress {
             check_open(&execution, Code::InvalidStateTransition)?;
         }
+
         execution.request = Some(id);
-        (execution.code, execution.reason) = (response.code, response.reason);
+        execution.code = response.code;
+        execution.reason = response.reason;
         execution.result = response.result.or(execution.result);
         self.report(&mut execution, response.status, None, StepTimer::Keep);
         Ok(execution)
@@ -284,21 +296,23 @@ impl Batch<'_> {
 
     fn invoke(&mut self, device: &ClientId, id: Name, invocation: Box<Invocation>) -> ServeResult {
         commands::check(device, &id, &invocation)?;
+
         let key = Key {
             device: device.clone(),
             source: Source::Command(id.clone()),
         };
-        if let Some(first) = self.get(&key)? {
-            if first
+        if let Some(existing) = self.get(&key)? {
+            if existing
                 .invocation()
-                .is_some_and(|first| first.command == invocation.command)
+                .is_some_and(|existing| existing.command == invocation.command)
             {
-                return Ok(first);
+                return Ok(existing);
             }
             return Err(Code::DataConflict
                 .with_message(format!("`{id}` is already the ID of another command"))
                 .into());
         }
+
         if invocation.delivery != Delivery::OnceToClient
             && self.context.store.record(device)?.is_none()
         {
@@ -306,6 +320,7 @@ impl Batch<'_> {
                 .with_message(format!("there is no device `{device}`"))
                 .into());
         }
+
         if self
             .tracker
             .open_of(device)
@@ -313,16 +328,17 @@ impl Batch<'_> {
             .count()
             >= COMMANDS_MAX
         {
-            let why = format!("the device has {COMMANDS_MAX} commands that have not finished");
-            return Err(Code::RequestThrottled.with_message(why).into());
+            let message = format!("the device has {COMMANDS_MAX} commands that have not finished");
+            return Err(Code::RequestThrottled.with_message(message).into());
         }
         if self.tracker.command_bytes >= COMMAND_BYTES_MAX {
-            let why = "too many unfinished commands in this device's shard: retry later";
-            return Err(Code::RequestThrottled.with_message(why).into());
+            let message = "too many unfinished commands in this device's shard: retry later";
+            return Err(Code::RequestThrottled.with_message(message).into());
         }
+
         let mut execution = Execution::new(key, id, Task::Direct(invocation), self.context.now);
-        if let Some(why) = self.profile_rejection(&execution)? {
-            return Err(Code::InvalidRequest.with_message(why).into());
+        if let Some(message) = self.profile_rejection(&execution)? {
+            return Err(Code::InvalidRequest.with_message(message).into());
         }
         self.queue(&mut execution);
         self.advance(&mut execution)?;
@@ -339,13 +355,14 @@ impl Batch<'_> {
             check_open(execution, Code::InvalidStateTransition)?;
         }
         if execution.status == Status::InProgress && !force {
-            let why = "the execution is in progress: use force to cancel it";
+            let message = "the execution is in progress: use force to cancel it";
             return Err(rejection_with_execution(
                 execution,
                 Code::InvalidStateTransition,
-                why.into(),
+                message.into(),
             ));
         }
+
         let is_final = execution.withdrawal().is_none() && !execution.is_fetched();
         if let Some(details) = details.filter(|_| is_final) {
             execution.details = details;
@@ -356,16 +373,17 @@ impl Batch<'_> {
     fn delete(&mut self, device: &ClientId, source: Source, force: bool) -> ServeResult {
         let execution = self.find(device, source)?;
         if !force && (execution.status.is_open() || execution.status == Status::Waiting) {
-            let why = format!(
+            let message = format!(
                 "the execution is {}: use force to delete it",
                 execution.status
             );
             return Err(rejection_with_execution(
                 &execution,
                 Code::InvalidStateTransition,
-                why,
+                message,
             ));
         }
+
         self.remove(&execution);
         Ok(execution)
     }
@@ -390,18 +408,18 @@ fn check_open(execution: &Execution, code: Code) -> Result<(), ServeError> {
     if execution.status.is_open() {
         return Ok(());
     }
-    let why = format!("the execution has ended: {}", execution.status);
-    Err(rejection_with_execution(execution, code, why))
+    let message = format!("the execution has ended: {}", execution.status);
+    Err(rejection_with_execution(execution, code, message))
 }
 
 fn check_version(execution: &Execution, expected: Option<u64>) -> Result<(), ServeError> {
     if expected.is_none_or(|expected| expected == execution.version) {
         return Ok(());
     }
-    let why = format!("the execution has version {}", execution.version);
+    let message = format!("the execution has version {}", execution.version);
     Err(rejection_with_execution(
         execution,
         Code::VersionMismatch,
-        why,
+        message,
     ))
 }

@@ -56,12 +56,14 @@ impl SiteCommand {
     /// Converts an execution from the reply to [`Request::FetchForSite`].
     pub fn new(execution: &Execution, now: Timestamp) -> Option<Self> {
         // The time keeps a reused ID from matching an old execution at the site.
-        let (id, millis) = (commands::id(execution), execution.queued_at.millis());
+        let id = commands::id(execution);
+        let millis = execution.queued_at.millis();
         let is_canceled = execution.details.contains_key(CANCEL);
-        let invocation = execution
-            .invocation()
-            .filter(|one| !(execution.is_confirmed() || is_canceled || one.expires.is_zero()));
-        let is_state = execution.details.contains_key(DESIRED_STATE);
+        let invocation = execution.invocation().filter(|invocation| {
+            !(execution.is_confirmed() || is_canceled || invocation.expires.is_zero())
+        });
+        let is_desired_state = execution.details.contains_key(DESIRED_STATE);
+
         Some(Self {
             key: execution.key.clone(),
             queued_at: execution.queued_at,
@@ -69,14 +71,16 @@ impl SiteCommand {
             confirmed: execution.is_confirmed().then_some(execution.status),
             invocation: invocation.cloned().map(Box::new),
             is_canceled,
-            age: is_state.then(|| now.since(execution.queued_at)),
+            age: is_desired_state.then(|| now.since(execution.queued_at)),
         })
     }
 
     /// Approximate size in a message.
     pub fn estimated_bytes(&self) -> usize {
-        let own = |one: &Invocation| one.command.payload.len() + one.annotations.len();
-        size_of::<Self>() + self.invocation.as_deref().map_or(0, own)
+        let invocation_bytes = |invocation: &Invocation| {
+            invocation.command.payload.len() + invocation.annotations.len()
+        };
+        size_of::<Self>() + self.invocation.as_deref().map_or(0, invocation_bytes)
     }
 
     /// The key of the execution at the site.
@@ -96,6 +100,7 @@ impl SiteCommand {
             .strip_prefix(CLOUD_ID_PREFIX)?
             .rsplit_once('-')?;
         let has_time = parts.1.len() == TIME_DIGITS && u64::from_str_radix(parts.1, 16).is_ok();
+
         (has_time && !open.contains(&local.key)).then(|| Request::Cancel {
             source: local.key.source.clone(),
             force: true,
@@ -114,8 +119,8 @@ impl SiteCommand {
 
     /// The request that cancels the site's execution. The cloud has to repeat its decision if the status has changed since.
     pub fn cancellation(&self, local: &Execution) -> Option<Request> {
-        let known = self.confirmed.unwrap_or(Status::Queued);
-        (self.is_canceled && local.status == known).then(|| Request::Cancel {
+        let confirmed_status = self.confirmed.unwrap_or(Status::Queued);
+        (self.is_canceled && local.status == confirmed_status).then(|| Request::Cancel {
             source: local.key.source.clone(),
             force: true,
             expected_version: Some(local.version),
@@ -132,16 +137,20 @@ impl SiteCommand {
     /// The report that skips this command, if a user of the site has sent a later one. As in a shadow, the later write wins.
     ///
     /// `asked_at` is when the site asked for the command. Ages are compared, because the two clocks may differ.
-    pub fn superseded(&self, same_name: &[Execution], asked_at: Timestamp) -> Option<SiteReport> {
+    pub fn superseded(
+        &self,
+        same_name: &[Execution],
+        requested_at: Timestamp,
+    ) -> Option<SiteReport> {
         let age = self.age?;
-        let is_later = |one: &Execution| {
-            let id = one.name.as_str();
+        let is_later = |execution: &Execution| {
+            let id = execution.name.as_str();
             !(id.starts_with(CLOUD_ID_PREFIX) || id.starts_with(RESTORE_ID_PREFIX))
-                && asked_at.since(one.queued_at) <= age
+                && requested_at.since(execution.queued_at) <= age
         };
-        let has_started = same_name.iter().any(|one| one.name == self.id);
-        let why = "a user of the site sent the same command later";
-        (!has_started && same_name.iter().any(is_later)).then(|| self.end(Status::Skipped, why))
+        let has_started = same_name.iter().any(|execution| execution.name == self.id);
+        let reason = "a user of the site sent the same command later";
+        (!has_started && same_name.iter().any(is_later)).then(|| self.end(Status::Skipped, reason))
     }
 
     /// The report about the outcome of [`Self::request`], unless the cloud knows it.
@@ -149,18 +158,19 @@ impl SiteCommand {
         let local = match outcome {
             Ok(local) => local,
             Err(rejection) if self.invocation.is_some() => {
-                let why = format!("the site rejected it: {}", rejection.message);
-                return Some(self.end(Status::Rejected, &why));
+                let reason = format!("the site rejected it: {}", rejection.message);
+                return Some(self.end(Status::Rejected, &reason));
             },
             Err(_) if self.confirmed.is_some() => {
-                let why = "the site has lost the command, so its result is unknown";
-                return Some(self.end(Status::Failed, why));
+                let reason = "the site has lost the command, so its result is unknown";
+                return Some(self.end(Status::Failed, reason));
             },
             Err(_) if self.is_canceled => {
                 return Some(self.end(Status::Canceled, "the site did not receive it"));
             },
             Err(_) => return Some(self.end(Status::Expired, "it reached the site too late")),
         };
+
         (self.confirmed != Some(local.status)).then(|| SiteReport {
             key: self.key.clone(),
             queued_at: self.queued_at,

@@ -56,14 +56,15 @@ impl SiteJob {
     /// Converts an execution that the site has fetched.
     pub fn new(execution: &Execution, rollout: &Rollout, now: Timestamp) -> Self {
         let extension = rollout.definition.timeout.unwrap_or_default() + REPORT_GRACE;
-        let awaited = rollout
+        let blocker = rollout
             .blocker
             .as_deref()
             .or_else(|| rollout.is_held.then_some(super::hold::AWAITED));
+
         Self {
             key: execution.key.clone(),
             mirror: rollout.mirror_name(),
-            obstacle: awaited.map(|awaited| format!("waiting for {awaited}")),
+            obstacle: blocker.map(|blocker| format!("waiting for {blocker}")),
             queued_at: execution.queued_at,
             number: execution.number,
             retries: execution.retries,
@@ -72,7 +73,7 @@ impl SiteJob {
             is_canceled: execution.details.contains_key(CANCEL),
             expires: execution
                 .deadline
-                .map(|at| at.since(now).saturating_sub(extension)),
+                .map(|deadline| deadline.since(now).saturating_sub(extension)),
             before: execution.before.clone(),
         }
     }
@@ -112,6 +113,7 @@ impl SiteJob {
                 }
             },
         };
+
         (self.confirmed != Some(report.status) || self.reason != report.reason).then_some(report)
     }
 
@@ -175,10 +177,9 @@ impl Rollout {
     /// The mirror must not keep the name of a deleted artifact from its next file.
     pub fn needs_mirror(&self, now: Timestamp) -> bool {
         self.status.state != State::Done
-            && self
-                .status
-                .ended_at
-                .is_none_or(|at| now.since(at) < REPORT_GRACE && !self.files.lacks_artifact())
+            && self.status.ended_at.is_none_or(|ended_at| {
+                now.since(ended_at) < REPORT_GRACE && !self.files.lacks_artifact()
+            })
     }
 
     /// Extracts the spec of the mirror from this rollout's stored spec. Gates can hold secrets, and targets name other sites' devices.
@@ -190,6 +191,7 @@ impl Rollout {
             },
             None => json!(stored.get("action")),
         };
+
         let spec = json!({
             "description": format!("Runs the jobs of the cloud's rollout {}", self.name),
             "targets": {"query": "NOT *", "continuous": true},
@@ -214,13 +216,14 @@ pub fn localize_mirror(spec: &str, origin: Option<&str>) -> Result<String, Strin
     if let Some(Value::Object(firmware)) = spec.pointer_mut("/action/firmware")
         && firmware
             .remove("download_origin")
-            .is_some_and(|cloud| cloud.is_string())
+            .is_some_and(|cloud_origin| cloud_origin.is_string())
     {
         match origin {
             Some(origin) => firmware.insert("download_origin".to_owned(), origin.into()),
             None => firmware.remove("url_lifetime"),
         };
     }
+
     if let Some(Value::Object(job)) = spec.pointer_mut("/action/job") {
         job.retain(|_, value| !value.is_null());
     }
@@ -254,6 +257,7 @@ impl Batch<'_> {
                     .expires
                     .map(|expires| execution.queued_at + expires);
             }
+
             execution.end_forwarding();
             execution.is_restored = site.is_some();
             execution
@@ -275,6 +279,7 @@ impl Batch<'_> {
             .cloned()
             .collect();
         jobs.sort_by_key(|job| job.queued_at);
+
         for job in &mut jobs {
             self.mark_fetched(job);
             self.refresh_baseline(job)?;
@@ -298,6 +303,7 @@ impl Batch<'_> {
             }
             return Ok(Some(local));
         }
+
         if !job.may_start() {
             return Ok(None);
         }

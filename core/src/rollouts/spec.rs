@@ -39,9 +39,10 @@ impl Catalog {
 
     /// Parses a stored or proposed rollout resource.
     pub fn rollout_of(&self, name: &Name, resource: &Resource) -> Option<Rollout> {
-        let mut said = resource.fields();
-        let status: Status = serde_json::from_str(&said.remove(STATUS_FIELD)?.to_text()).ok()?;
-        let mut definition = read(self, &Spec::new(&said)).ok()?;
+        let mut fields = resource.fields();
+        let status: Status = serde_json::from_str(&fields.remove(STATUS_FIELD)?.to_text()).ok()?;
+        let mut definition = read(self, &Spec::new(&fields)).ok()?;
+
         if let Action::Job {
             firmware: Some(firmware),
             ..
@@ -74,21 +75,23 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<(), InvalidField> {
 }
 
 pub(crate) fn is_topic_level(name: &Name) -> bool {
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
-    name.as_str().len() <= NAME_BYTES_MAX && name.as_str().bytes().all(fits)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+    name.as_str().len() <= NAME_BYTES_MAX && name.as_str().bytes().all(is_allowed)
 }
 
 fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Definition, InvalidField> {
     spec.deny_unknown_fields(&fields::ROLLOUT.names())?;
     spec.text_up_to("description", 4 << 10)?;
     spec.object("annotations")?;
+
     let targets = targets(&spec.required("targets", Spec::object)?)?;
     let action = action_spec::read(catalog, &spec.required("action", Spec::object)?)?;
     let retries = pacing_spec::retries(spec)?;
     if retries.total > 0 && action.is_reversible() {
         return Err(spec.error("retries", "only jobs and commands can be retried"));
     }
-    let usual = matches!(action, Action::Command(_)).then_some(DEFAULT_COMMAND_EXPIRY);
+
+    let default_expiry = matches!(action, Action::Command(_)).then_some(DEFAULT_COMMAND_EXPIRY);
     Ok(Definition {
         targets,
         action,
@@ -96,7 +99,7 @@ fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Definition, InvalidField> 
         rate: pacing_spec::rate(spec)?,
         abort: pacing_spec::abort(spec)?,
         timeout: spec.duration("timeout")?,
-        expires: spec.duration("expires")?.or(usual),
+        expires: spec.duration("expires")?.or(default_expiry),
         retries,
         schedule: pacing_spec::schedule(spec)?,
         is_draft: spec.flag("draft")?,
@@ -105,22 +108,26 @@ fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Definition, InvalidField> 
 
 fn targets(spec: &Spec<'_>) -> Result<Targets, InvalidField> {
     spec.deny_unknown_fields(&fields::TARGETS.names())?;
+
     let groups = spec.names("groups", GROUPS_MAX)?;
     let groups = groups.iter().map(|name| format!("group:\"{name}\""));
     let groups = groups.filter_map(|text| Query::parse(&text).ok());
     let queries = query(spec, "query")?.into_iter().chain(groups);
+
     let devices = spec.list("devices", DEVICES_MAX)?.iter().enumerate();
-    let devices = devices.map(|(at, id)| {
-        let wrong =
-            |why: String| InvalidField::new(format!("{}/{at}", spec.pointer("devices")), why);
+    let devices = devices.map(|(index, id)| {
+        let invalid = |detail: String| {
+            InvalidField::new(format!("{}/{index}", spec.pointer("devices")), detail)
+        };
         let id = id
             .as_str()
-            .ok_or_else(|| wrong("must be a string".into()))?;
-        let id = DeviceId::parse(id).map_err(|error| wrong(error.to_string()))?;
+            .ok_or_else(|| invalid("must be a string".into()))?;
+        let id = DeviceId::parse(id).map_err(|error| invalid(error.to_string()))?;
         Ok(ClientId::from(id))
     });
+
     let targets = Targets {
-        query: queries.reduce(|all, one| all.or(&one)),
+        query: queries.reduce(|union, next| union.or(&next)),
         devices: devices.collect::<Result<_, InvalidField>>()?,
         is_continuous: spec.flag("continuous")?,
     };
@@ -132,62 +139,71 @@ fn targets(spec: &Spec<'_>) -> Result<Targets, InvalidField> {
 }
 
 /// Copies the submitted action verbatim, because null is significant in a device patch.
-pub(crate) fn preserve_action(kind: Kind, said: &JsonObject, wanted: &mut JsonObject) {
-    if let (Kind::Rollout, Some(action @ Json::Object(_))) = (kind, said.get("action")) {
-        wanted.insert("action", action.clone());
+pub(crate) fn preserve_action(kind: Kind, submitted: &JsonObject, desired: &mut JsonObject) {
+    if let (Kind::Rollout, Some(action @ Json::Object(_))) = (kind, submitted.get("action")) {
+        desired.insert("action", action.clone());
     }
 }
 
 /// Returns the status to store with a spec: a new one, or the current one if the change is allowed.
 pub(crate) fn status(
     catalog: &Catalog,
-    (name, by): (&Name, &str),
-    wanted: &JsonObject,
+    (name, author): (&Name, &str),
+    desired: &JsonObject,
     (revision, now): (u64, Timestamp),
 ) -> Result<Json, ChangeError> {
-    let definition = read(catalog, &Spec::new(wanted)).map_err(ChangeError::Invalid)?;
+    let definition = read(catalog, &Spec::new(desired)).map_err(ChangeError::Invalid)?;
     let stored = catalog.get(Kind::Rollout, name);
     let Some((stored, current)) = stored.zip(catalog.rollout(name)) else {
         if stored.is_none() && catalog.snapshot(Kind::Rollout).len() >= ROLLOUTS_MAX {
-            let (what, max) = ("rollouts".into(), ROLLOUTS_MAX);
-            return Err(ChangeError::Full { what, max });
+            let resource = "rollouts".into();
+            let max = ROLLOUTS_MAX;
+            return Err(ChangeError::Full {
+                what: resource,
+                max,
+            });
         }
         // `umbel ctl diff` has specs without their status.
         if stored.is_none() {
             check_start(catalog, &definition, now).map_err(ChangeError::Invalid)?;
         }
+
         let cloud_created_at =
-            super::site_jobs::cloud_created_at(wanted).filter(|_| by == CLOUD_AUTHOR);
+            super::site_jobs::cloud_created_at(desired).filter(|_| author == CLOUD_AUTHOR);
         return Ok(status_to_json(&Status {
             created_at: cloud_created_at.unwrap_or(now),
             artifacts: files::pin(catalog, &definition.action),
-            ..Status::new(&definition, revision, by, now)
+            ..Status::new(&definition, revision, author, now)
         }));
     };
+
     // The URLs of a mirror follow the node that runs the site's link.
-    if current.status.is_mirror && by == CLOUD_AUTHOR {
+    if current.status.is_mirror && author == CLOUD_AUTHOR {
         return Ok(status_to_json(&current.status));
     }
+
     if current.status.state.has_started() {
-        let is_open = current.is_continuous() && definition.targets.is_continuous;
-        let before = stored.user_spec();
-        for member in ["action", "targets"] {
-            if before.get(member) != wanted.get(member) && !(member == "targets" && is_open) {
+        let is_continuous = current.is_continuous() && definition.targets.is_continuous;
+        let old_spec = stored.user_spec();
+        for field in ["action", "targets"] {
+            if old_spec.get(field) != desired.get(field) && !(field == "targets" && is_continuous) {
                 let detail = "cannot change once the rollout has started: create another rollout";
                 return Err(ChangeError::Invalid(
-                    Spec::new(wanted).error(member, detail),
+                    Spec::new(desired).error(field, detail),
                 ));
             }
         }
         return Ok(status_to_json(&current.status));
     }
+
     check_start(catalog, &definition, now).map_err(ChangeError::Invalid)?;
     let mut status = current.status;
-    if stored.user_spec().get("action") != wanted.get("action") {
+    if stored.user_spec().get("action") != desired.get("action") {
         status.artifacts = files::pin(catalog, &definition.action);
     }
     if status.state == State::Draft && !definition.is_draft {
-        let started = status.apply_control(&definition, &RolloutOperation::Start.into(), by, now);
+        let started =
+            status.apply_control(&definition, &RolloutOperation::Start.into(), author, now);
         status = started.map_err(ChangeError::State)?;
     }
     Ok(status_to_json(&status))
@@ -210,7 +226,8 @@ fn check_start(
     {
         return Err(InvalidField::new("/spec/targets", error.to_string()));
     }
-    let wrong = |detail| {
+
+    let invalid = |detail| {
         let pointer = format!("/spec/action/{}", definition.action.field_name());
         Err(InvalidField::new(pointer, detail))
     };
@@ -218,16 +235,16 @@ fn check_start(
         Action::Configuration(name, version) => {
             let stored = catalog.get(Kind::Configuration, name);
             match stored.and_then(|stored| Configuration::from_resource(stored)) {
-                None => wrong(format!("there is no configuration `{name}`")),
-                Some(one) if one.versions.contains_key(version) => Ok(()),
-                Some(_) => wrong(format!("`{name}` has no version {version}")),
+                None => invalid(format!("there is no configuration `{name}`")),
+                Some(configuration) if configuration.versions.contains_key(version) => Ok(()),
+                Some(_) => invalid(format!("`{name}` has no version {version}")),
             }
         },
         Action::Command(command) if catalog.is_deprecated(&command.name) => {
-            wrong(format!("the command `{}` is deprecated", command.name))
+            invalid(format!("the command `{}` is deprecated", command.name))
         },
-        Action::Job { .. } => files::check_job(catalog, &definition.action).or_else(wrong),
-        Action::Edit(patch) => action_spec::check_record_patch(catalog, patch).or_else(wrong),
+        Action::Job { .. } => files::check_job(catalog, &definition.action).or_else(invalid),
+        Action::Edit(patch) => action_spec::check_record_patch(catalog, patch).or_else(invalid),
         Action::Command(_) | Action::Shadow(..) | Action::RenewCertificate => Ok(()),
     }
 }
@@ -236,17 +253,18 @@ fn check_start(
 pub(crate) fn apply_control(
     catalog: &Catalog,
     (kind, name): (Kind, &Name),
-    by: &str,
-    steer: &RolloutControl,
+    author: &str,
+    control: &RolloutControl,
     now: Timestamp,
 ) -> Result<JsonObject, ChangeError> {
     let stored = catalog.get(kind, name);
-    let found = stored.and_then(|stored| Some((stored, catalog.rollout_of(name, stored)?)));
+    let existing = stored.and_then(|stored| Some((stored, catalog.rollout_of(name, stored)?)));
     let (stored, rollout) =
-        found.ok_or_else(|| ChangeError::NotFound(Kind::Rollout, name.clone()))?;
+        existing.ok_or_else(|| ChangeError::NotFound(Kind::Rollout, name.clone()))?;
+
     let mut status = rollout
         .status
-        .apply_control(&rollout.definition, steer, by, now)
+        .apply_control(&rollout.definition, control, author, now)
         .map_err(ChangeError::State)?;
     if !rollout.status.state.has_ended() {
         // Release 0.3 drops pins, and a job can be older than its artifact.
@@ -255,9 +273,9 @@ pub(crate) fn apply_control(
         }
     }
 
-    let mut wanted = stored.fields();
-    wanted.insert(STATUS_FIELD, status_to_json(&status));
-    Ok(wanted)
+    let mut spec = stored.fields();
+    spec.insert(STATUS_FIELD, status_to_json(&status));
+    Ok(spec)
 }
 
 fn status_to_json(status: &Status) -> Json {

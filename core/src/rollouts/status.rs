@@ -139,9 +139,9 @@ impl RolloutOperation {
 }
 
 impl From<RolloutOperation> for RolloutControl {
-    fn from(order: RolloutOperation) -> Self {
+    fn from(operation: RolloutOperation) -> Self {
         Self {
-            order,
+            order: operation,
             reason: None,
             code: None,
         }
@@ -189,7 +189,7 @@ pub struct Status {
 }
 
 impl Status {
-    pub(crate) fn new(definition: &Definition, id: u64, by: &str, now: Timestamp) -> Self {
+    pub(crate) fn new(definition: &Definition, id: u64, author: &str, now: Timestamp) -> Self {
         let mut status = Self {
             id,
             state: if definition.is_draft {
@@ -204,9 +204,10 @@ impl Status {
             cancel: None,
             history: Vec::new(),
             artifacts: BTreeMap::new(),
-            is_mirror: by == CLOUD_AUTHOR,
+            is_mirror: author == CLOUD_AUTHOR,
         };
-        status.record_transition(&RolloutOperation::Start.into(), by, now);
+
+        status.record_transition(&RolloutOperation::Start.into(), author, now);
         status
     }
 
@@ -214,17 +215,18 @@ impl Status {
     /// that started it.
     pub fn cause(&self) -> Option<&Transition> {
         let is_end = matches!(self.state, State::Aborted | State::RolledBack);
-        let order = self
+        let trigger = self
             .history
             .iter()
             .rev()
             .nth(1)
-            .filter(|before| is_end && before.state.has_started());
-        order.or_else(|| self.history.last())
+            .filter(|previous| is_end && previous.state.has_started());
+        trigger.or_else(|| self.history.last())
     }
 
     pub(super) fn is_expired(&self, now: Timestamp) -> bool {
-        self.ended_at.is_some_and(|at| now.since(at) >= RETENTION)
+        self.ended_at
+            .is_some_and(|ended_at| now.since(ended_at) >= RETENTION)
     }
 
     /// Returns the status after a command, or the reason the command is invalid. A command that is
@@ -232,13 +234,13 @@ impl Status {
     pub(crate) fn apply_control(
         &self,
         definition: &Definition,
-        steer: &RolloutControl,
-        by: &str,
+        control: &RolloutControl,
+        author: &str,
         now: Timestamp,
     ) -> Result<Self, String> {
         let mut next = self.clone();
-        next.state = self.state_after(definition, steer.order, now)?;
-        match steer.order {
+        next.state = self.state_after(definition, control.order, now)?;
+        match control.order {
             RolloutOperation::Advance => (next.stage, next.soaking_since) = (self.stage + 1, None),
             RolloutOperation::Soak => next.soaking_since = Some(now),
             RolloutOperation::Abort(cancel) => next.cancel = self.cancel.max(Some(cancel)),
@@ -248,9 +250,10 @@ impl Status {
             | RolloutOperation::Resume
             | RolloutOperation::Finish => {},
         }
+
         if (next.state, next.stage, next.cancel) != (self.state, self.stage, self.cancel) {
             next.ended_at = next.state.has_ended().then_some(now);
-            next.record_transition(steer, by, now);
+            next.record_transition(control, author, now);
         }
         Ok(next)
     }
@@ -258,13 +261,14 @@ impl Status {
     fn state_after(
         &self,
         definition: &Definition,
-        order: RolloutOperation,
+        operation: RolloutOperation,
         now: Timestamp,
     ) -> Result<State, String> {
         use State::{
             Aborted, Aborting, Done, Draft, Paused, RolledBack, RollingBack, Running, Scheduled,
         };
-        Ok(match (order, self.state) {
+
+        Ok(match (operation, self.state) {
             (RolloutOperation::Start, Draft) => state_on_start(definition, now),
             (RolloutOperation::Advance, Running | Paused)
                 if self.stage >= definition.stages.len() =>
@@ -303,18 +307,19 @@ impl Status {
         })
     }
 
-    fn record_transition(&mut self, steer: &RolloutControl, by: &str, now: Timestamp) {
-        let cut = |text: &String| text.chars().take(REASON_MAX).collect();
+    fn record_transition(&mut self, control: &RolloutControl, author: &str, now: Timestamp) {
+        let truncate = |text: &String| text.chars().take(REASON_MAX).collect();
         if self.history.len() == HISTORY_MAX {
             self.history.remove(0);
         }
+
         self.history.push(Transition {
             at: now,
-            by: by.to_owned(),
+            by: author.to_owned(),
             state: self.state,
             stage: self.stage,
-            reason: steer.reason.as_ref().map(cut),
-            code: steer.code.as_ref().map(cut),
+            reason: control.reason.as_ref().map(truncate),
+            code: control.code.as_ref().map(truncate),
         });
     }
 }

@@ -235,13 +235,13 @@ impl Fixture {
 
     /// Sends a request under `jobs/` and returns the response.
     fn job(&mut self, topic: &str, body: &'static str) -> Value {
-        let (_, (asked, request)) =
+        let (_, (options, request)) =
             jobs::from_mqtt(&format!("$aws/things/d/jobs/{topic}"), &body.into()).unwrap();
-        let answer = match request.and_then(|request| self.request(request)) {
-            Ok(reply) => asked.accepted(&reply, JobTransport::Mqtt, self.defined.now),
-            Err(rejection) => asked.rejected(&rejection, self.defined.now),
+        let response = match request.and_then(|request| self.request(request)) {
+            Ok(reply) => options.accepted(&reply, JobTransport::Mqtt, self.defined.now),
+            Err(rejection) => options.rejected(&rejection, self.defined.now),
         };
-        serde_json::from_slice(&answer).unwrap()
+        serde_json::from_slice(&response).unwrap()
     }
 
     fn invoke(&mut self, id: &str, delivery: Delivery) -> Result<Reply, Rejection> {
@@ -270,7 +270,7 @@ impl Fixture {
         let reply = request.and_then(|request| self.request(request));
         reply
             .map(|reply| reply.executions[0].status)
-            .map_err(|why| why.code)
+            .map_err(|error| error.code)
     }
 
     /// The topics since the last call.
@@ -501,10 +501,11 @@ fn deleting_a_rollout_removes_its_rows_and_notifies_the_device() {
 fn a_new_owner_repeats_only_what_the_device_has_not_answered() {
     let mut world = Fixture::with_rollout(&json!({}));
     world.start("c", &json!({"action": {"command": {"name": "reboot"}}}));
-    let told = world.topics();
-    assert_eq!(told, "notify notify-next rollout-2-1/request/json");
+    let topics = world.topics();
+    assert_eq!(topics, "notify notify-next rollout-2-1/request/json");
     world.fail_over();
-    assert_eq!(world.topics(), told);
+    assert_eq!(world.topics(), topics);
+
     world.job("start-next", "");
     assert_eq!(
         world.respond("rollout-2-1", "IN_PROGRESS"),
@@ -536,6 +537,7 @@ fn a_rollback_that_overtakes_its_change_undoes_it_afterwards() {
     let mut world = Fixture::with_rollout(&json!({"action": {"edit": {"site": "hq"}}}));
     world.defined.control(RolloutOperation::RollBack).unwrap();
     world.advance(MINUTE);
+
     for site in [Some("hq"), None] {
         assert_eq!(
             (world.first().0, world.effects.len()),
@@ -544,9 +546,9 @@ fn a_rollback_that_overtakes_its_change_undoes_it_afterwards() {
         let Some((key, Effect::Edit(patch, _))) = world.effects.pop() else {
             panic!("no edit")
         };
-        let said = &mut world.rows.record.as_mut().unwrap().attributes;
-        *said = said.patched(&patch).unwrap();
-        assert_eq!(said.site.as_deref(), site);
+        let attributes = &mut world.rows.record.as_mut().unwrap().attributes;
+        *attributes = attributes.patched(&patch).unwrap();
+        assert_eq!(attributes.site.as_deref(), site);
         world.commit(|batch| {
             batch
                 .record_effect_outcome(&key, EffectOutcome::Done)

@@ -111,8 +111,14 @@ impl Tracker {
     pub(super) fn set_hold(&mut self, hold: Option<Hold>, now: Timestamp) {
         let ended = std::mem::replace(&mut self.hold, hold).filter(|ended| Some(*ended) != hold);
         let Some(ended) = ended else { return };
-        let freed = self.open.values().filter(|one| ended.covers(one));
-        for key in freed.map(|one| one.key.clone()).collect::<Vec<_>>() {
+        let released = self
+            .open
+            .values()
+            .filter(|execution| ended.covers(execution));
+        for key in released
+            .map(|execution| execution.key.clone())
+            .collect::<Vec<_>>()
+        {
             self.schedule_notification(&key, now);
         }
     }
@@ -189,19 +195,28 @@ impl Tracker {
 
     pub fn on_activity(&mut self, device: &ClientId, activity: Activity, now: Timestamp) {
         if activity >= Activity::Connected {
-            for (rollout, waiting) in self.waiting.iter_mut().filter(|(_, line)| !line.is_empty()) {
+            for (rollout, waiting) in self
+                .waiting
+                .iter_mut()
+                .filter(|(_, queue)| !queue.is_empty())
+            {
                 if waiting.remove(&rank(*rollout, device, true)) {
                     waiting.insert(rank(*rollout, device, false));
                 }
             }
-            let missed = self.open_of(device).filter(|one| {
-                one.is_command()
-                    || (activity == Activity::Reachable && one.status == Status::Queued)
+
+            let missed = self.open_of(device).filter(|execution| {
+                execution.is_command()
+                    || (activity == Activity::Reachable && execution.status == Status::Queued)
             });
-            for key in missed.map(|one| one.key.clone()).collect::<Vec<_>>() {
+            for key in missed
+                .map(|execution| execution.key.clone())
+                .collect::<Vec<_>>()
+            {
                 self.schedule_notification(&key, now + WAKE_DELAY);
             }
         }
+
         let may_join = activity >= Activity::Record && self.has_continuous();
         if may_join || self.open_of(device).next().is_some() {
             self.mark_due(device, activity);
@@ -231,15 +246,15 @@ impl Tracker {
         }
 
         self.last_reminder = latest;
-        for (key, at) in std::mem::take(&mut self.reminders) {
-            self.schedule_notification(&key, at.min(latest));
+        for (key, remind_at) in std::mem::take(&mut self.reminders) {
+            self.schedule_notification(&key, remind_at.min(latest));
         }
     }
 
     /// Returns the time until the next work is due, or `None` if nothing is scheduled.
     pub fn idle_for(&self, now: Timestamp) -> Option<Duration> {
         if self.due.is_empty() && self.backlog.is_empty() {
-            self.timers.first().map(|(at, _)| at.since(now))
+            self.timers.first().map(|(due_at, _)| due_at.since(now))
         } else {
             Some(Duration::ZERO)
         }
@@ -258,17 +273,17 @@ impl Tracker {
 
     pub(super) fn open_of(&self, device: &ClientId) -> impl Iterator<Item = &Execution> + use<'_> {
         let device = device.clone();
-        let from = self.open.range(Key::for_rollout(0, device.clone())..);
-        let from = from.map(|(_, execution)| execution);
-        from.take_while(move |execution| execution.key.device == device)
+        let executions = self.open.range(Key::for_rollout(0, device.clone())..);
+        let executions = executions.map(|(_, execution)| execution);
+        executions.take_while(move |execution| execution.key.device == device)
     }
 
     /// The open jobs of a device: those in progress first, then by age.
     pub(super) fn pending(&self, device: &ClientId, namespace: Option<&Name>) -> Vec<&Execution> {
         let jobs = self.open_of(device);
-        let jobs = jobs.filter(|one| one.is_job_in(namespace) && !self.is_held(one));
+        let jobs = jobs.filter(|job| job.is_job_in(namespace) && !self.is_held(job));
         let mut jobs: Vec<_> = jobs.collect();
-        jobs.sort_by_key(|one| (one.status != Status::InProgress, one.queued_at));
+        jobs.sort_by_key(|job| (job.status != Status::InProgress, job.queued_at));
         jobs
     }
 
@@ -294,7 +309,7 @@ impl Tracker {
         }
         if execution.status.is_open() {
             self.timers
-                .extend(execution.deadline.map(|at| (at, key.clone())));
+                .extend(execution.deadline.map(|deadline| (deadline, key.clone())));
             self.command_bytes += command_bytes(execution);
             self.open.insert(key.clone(), execution.clone());
         }
@@ -308,11 +323,12 @@ impl Tracker {
                 waiting.remove(&rank(rollout, &key.device, is_absent));
             }
         }
+
         self.reminders.remove(key);
         if let Some(execution) = self.open.remove(key) {
             self.command_bytes -= command_bytes(&execution);
-            if let Some(at) = execution.deadline {
-                self.timers.remove(&(at, execution.key));
+            if let Some(deadline) = execution.deadline {
+                self.timers.remove(&(deadline, execution.key));
             }
         }
     }

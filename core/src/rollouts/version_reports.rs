@@ -49,8 +49,12 @@ impl Batch<'_> {
         let Some((rollout, firmware)) = self.rollout(key).zip(self.checked_firmware(key)) else {
             return Ok(false);
         };
+
         let status = &rollout.status;
-        let was_deferred = status.history.iter().any(|step| !step.state.has_started());
+        let was_deferred = status
+            .history
+            .iter()
+            .any(|transition| !transition.state.has_started());
         if !(was_deferred
             && firmware.is_below(running)
             && self.has_reported_since(key, status.created_at)?)
@@ -100,6 +104,7 @@ impl Batch<'_> {
         if !is_reported {
             return Ok(());
         }
+
         for other in self.context.rollouts.iter() {
             let later = Key::for_rollout(other.id(), key.device.clone());
             if self.is_rollback_of(&later, key) && self.get(&later)?.is_some() {
@@ -142,6 +147,7 @@ impl Batch<'_> {
         let Some(installed) = firmware.and_then(|firmware| firmware.version.as_deref()) else {
             return Ok(false);
         };
+
         let record = self.context.store.record(&key.device)?;
         let running = record.as_deref().and_then(running_version);
         let Some(running) = running.filter(|running| {

@@ -33,11 +33,11 @@ const DELETED: &str = "the device was deleted";
 impl Execution {
     /// The status in which the execution ends, if its change is being withdrawn.
     pub(super) fn withdrawal(&self) -> Option<Status> {
-        let marked = self
+        let marker = self
             .details
             .get(ENDS_AS)
             .filter(|_| self.task == Task::Change);
-        Status::parse(marked?)
+        Status::parse(marker?)
     }
 
     /// Ends a withdrawal, and returns the status in which the execution ends.
@@ -61,21 +61,25 @@ impl Batch<'_> {
         &mut self,
         execution: &mut Execution,
         status: Status,
-        why: Option<&str>,
+        reason: Option<&str>,
     ) -> ReadResult {
         if execution.withdrawal().is_some() {
             return Ok(());
         }
-        execution.reason = why.map(str::to_owned).or_else(|| execution.reason.take());
+
+        execution.reason = reason
+            .map(str::to_owned)
+            .or_else(|| execution.reason.take());
         if execution.is_fetched() {
             if !execution.is_command() && !execution.is_recalled() {
                 // Drops the reason for which the site waited.
-                execution.reason = why.map(str::to_owned);
+                execution.reason = reason.map(str::to_owned);
                 self.mark_obsolete(execution)?;
             }
             self.cancel_at_site(execution);
             return Ok(());
         }
+
         let is_stored = execution.task == Task::Change
             && matches!(
                 execution.status,
@@ -85,7 +89,8 @@ impl Batch<'_> {
             execution
                 .details
                 .insert(ENDS_AS.to_owned(), status.as_str().to_owned());
-            (execution.deadline, execution.is_restored) = (None, false);
+            execution.deadline = None;
+            execution.is_restored = false;
             self.set_status(execution, Status::Reverting);
             self.tracker
                 .mark_due(&execution.key.device, super::tracker::Activity::Shadow);
@@ -104,8 +109,8 @@ impl Batch<'_> {
         match &self.rollout(&execution.key)?.definition.action {
             Action::Shadow(kind, _) => Some(kind.clone()),
             Action::Configuration(..) => {
-                let carrier = self.context.plan.delivery().shadow.clone();
-                carrier.map(ShadowKind::Named)
+                let shadow_name = self.context.plan.delivery().shadow.clone();
+                shadow_name.map(ShadowKind::Named)
             },
             Action::Edit(_)
             | Action::Job { .. }
@@ -135,7 +140,8 @@ impl Batch<'_> {
         execution: &mut Execution,
         record: &DeviceRecord,
     ) -> ReadResult<bool> {
-        let (store, now) = (self.context.store, self.context.now);
+        let store = self.context.store;
+        let now = self.context.now;
         let shadow = self.shadow_of(execution);
         let awaits_site = !record.is_local()
             && store.is_unsynced(&execution.key.device, record, shadow.as_ref())?;
@@ -143,17 +149,19 @@ impl Batch<'_> {
             execution.is_restored = true;
             self.set_status(execution, Status::Reverting);
         }
+
         if awaits_site && now.since(execution.updated_at) < SITE_TIMEOUT {
             // Rounded, so that repeated reviews share one timer.
-            let at = (now.millis() / SITE_POLL_MILLIS + 1) * SITE_POLL_MILLIS;
-            let timer = (Timestamp::from_millis(at), execution.key.clone());
+            let poll_millis = (now.millis() / SITE_POLL_MILLIS + 1) * SITE_POLL_MILLIS;
+            let timer = (Timestamp::from_millis(poll_millis), execution.key.clone());
             self.tracker.timers.insert(timer);
             return Ok(false);
         }
+
         self.mark_obsolete(execution)?;
         if awaits_site {
-            let why = "the site did not confirm the earlier value within 24 hours, so the device may get the change";
-            self.fail(execution, why.to_owned());
+            let reason = "the site did not confirm the earlier value within 24 hours, so the device may get the change";
+            self.fail(execution, reason.to_owned());
         }
         Ok(!awaits_site)
     }
@@ -171,15 +179,18 @@ impl Batch<'_> {
                     let skipped = Status::Skipped.as_str().to_owned();
                     execution.details.insert(ENDS_AS.to_owned(), skipped);
                     execution.reason = Some(DELETED.to_owned());
-                    (execution.deadline, execution.is_restored) = (None, false);
+                    execution.deadline = None;
+                    execution.is_restored = false;
                     self.set_status(execution, Status::Reverting);
                 }
+
                 self.tracker.applying.insert(key.clone(), Status::Reverting);
                 self.changes.effects.push((key, effect));
                 return Ok(());
             }
             execution.end_withdrawal();
         }
+
         self.end_with(execution, Status::Skipped, DELETED);
         Ok(())
     }
@@ -188,16 +199,18 @@ impl Batch<'_> {
     fn undo_in_shadow(&self, execution: &Execution) -> ReadResult<Option<Effect>> {
         let action = self
             .rollout(&execution.key)
-            .map(|one| &one.definition.action);
+            .map(|rollout| &rollout.definition.action);
         let (Some(Action::Shadow(kind, patch)), Some(before)) = (action, &execution.before) else {
             return Ok(None);
         };
-        let held =
+
+        let shadow =
             ConfigShadow::from_shadow(&self.context.store.shadow(&execution.key.device, kind)?);
         let is_undone = execution.status == Status::Reverting && execution.is_restored;
-        let is_pending = !is_undone && is_patch_applied(&held.desired, patch);
+        let is_pending = !is_undone && is_patch_applied(&shadow.desired, patch);
+
         // The version keeps the update from recreating a shadow that is being deleted with its device.
-        Ok(held.version.filter(|_| is_pending).map(|version| {
+        Ok(shadow.version.filter(|_| is_pending).map(|version| {
             let update = format!(r#"{{"state":{{"desired":{before}}},"version":{version}}}"#);
             Effect::Shadow(kind.clone(), update.into())
         }))

@@ -25,6 +25,7 @@ pub fn to_spec<'m>(
         .flatten()
         .map(|action| to_action(action, sinks, mapping(action)));
     let error_action = payload.get("errorAction").filter(|action| is_set(action));
+
     Ok(object([
         ("sql", payload["sql"].clone()),
         ("merge_objects", has_unnamed_object(payload).into()),
@@ -49,9 +50,10 @@ pub fn replace_spec(
 ) -> Result<Value, String> {
     let mut next = to_spec(payload, sinks, |action| {
         let original = without_headers(action);
-        let same = actions(current).find(|stored| stored.get("aws") == Some(&original))?;
-        same.get("sink")?.as_str()
+        let existing = actions(current).find(|stored| stored.get("aws") == Some(&original))?;
+        existing.get("sink")?.as_str()
     })?;
+
     if let Some(fields) = next.as_object_mut() {
         if let Some(setting) = current.get("any_device") {
             fields.insert("any_device".to_owned(), setting.clone());
@@ -73,7 +75,7 @@ pub fn actions(spec: &Value) -> impl Iterator<Item = &Value> {
 pub fn split_action(action: &Value) -> Option<(&str, &Value)> {
     let (kind, fields) = action
         .as_object()
-        .filter(|all| all.len() == 1)?
+        .filter(|object| object.len() == 1)?
         .iter()
         .next()?;
     Some((kind.as_str(), fields))
@@ -104,11 +106,15 @@ pub fn may_need_any_device(spec: &Value) -> bool {
     Rule::from_spec(&spec).is_ok_and(|rule| rule.takes_device_from_payload())
 }
 
-fn to_action(action: &Value, sinks: &[NamedSink], mapped: Option<&str>) -> Result<Value, String> {
+fn to_action(
+    action: &Value,
+    sinks: &[NamedSink],
+    mapped_sink: Option<&str>,
+) -> Result<Value, String> {
     let (kind, fields) = split_action(action).ok_or("each action must have exactly one type")?;
     // Tools such as Terraform expect to read back what they wrote.
     let original = ("aws", without_headers(action));
-    let (name, sink) = if let Some(name) = mapped {
+    let (name, sink) = if let Some(name) = mapped_sink {
         named(sinks, name).ok_or_else(|| {
             format!("the sink `{name}` for the action `{kind}` does not exist: create it first")
         })?
@@ -132,6 +138,7 @@ fn to_action(action: &Value, sinks: &[NamedSink], mapped: Option<&str>) -> Resul
             "the sink `{name}` needs a `resource` to receive the action `{kind}`"
         ));
     }
+
     Ok(object([
         ("type", "sink".into()),
         ("sink", name.as_str().into()),
@@ -150,8 +157,8 @@ fn without_headers(action: &Value) -> Value {
     action
 }
 
-fn named<'s>(sinks: &'s [NamedSink], wanted: &str) -> Option<&'s NamedSink> {
-    sinks.iter().find(|(name, _)| name == wanted)
+fn named<'s>(sinks: &'s [NamedSink], sink_name: &str) -> Option<&'s NamedSink> {
+    sinks.iter().find(|(name, _)| name == sink_name)
 }
 
 fn resource(fields: &Value) -> &str {
@@ -168,9 +175,10 @@ fn find_sink<'s>(
         let matching = sinks
             .iter()
             .filter(|(_, spec)| spec["type"] == sink_type && spec[field] == fields[field]);
-        let found = matching.min_by_key(|(_, spec)| spec["format"] != "plain");
-        found.ok_or_else(|| format!("the action `{kind}` needs a {sink_type} sink whose `{field}` is {}: create it first, with `format: plain`", fields[field]))
+        let sink = matching.min_by_key(|(_, spec)| spec["format"] != "plain");
+        sink.ok_or_else(|| format!("the action `{kind}` needs a {sink_type} sink whose `{field}` is {}: create it first, with `format: plain`", fields[field]))
     };
+
     let resource = resource(fields);
     match kind {
         "http" => by_field("webhook", "url"),
@@ -180,6 +188,7 @@ fn find_sink<'s>(
             let [_, _, _, region, _, _, function, ..] = *parts.as_slice() else {
                 return Err("`functionArn` must be the ARN of a function".to_owned());
             };
+
             // `from_spec` writes this account for an action that names a sink.
             let is_placeholder = resource.contains(":us-east-1:000000000000:");
             let by_name = named(sinks, function);
@@ -187,8 +196,11 @@ fn find_sink<'s>(
                 return Ok(sink);
             }
             // Release 0.3 matched only by name.
-            aws_sink(kind, resource, Some(region), sinks)
-                .or_else(|why| by_name.filter(|(_, spec)| spec["type"] != kind).ok_or(why))
+            aws_sink(kind, resource, Some(region), sinks).or_else(|error| {
+                by_name
+                    .filter(|(_, spec)| spec["type"] != kind)
+                    .ok_or(error)
+            })
         },
         _ if !resource.contains("://") => Err(format!(
             "`queueUrl` of the action `{kind}` must be the URL of a queue"
@@ -210,10 +222,11 @@ fn aws_sink<'s>(
     let matching = sinks.iter().filter(|(_, spec)| {
         spec["type"] == kind
             && region.is_none_or(|region| spec["region"] == region)
-            && spec["resource"]
-                .as_str()
-                .is_none_or(|only| only == resource || only == short_name)
+            && spec["resource"].as_str().is_none_or(|sink_resource| {
+                sink_resource == resource || sink_resource == short_name
+            })
     });
+
     matching.min_by_key(|(_, spec)| spec["resource"].is_null()).ok_or_else(|| {
         let region = region.unwrap_or("of the queue");
         format!("the action `{kind}` for {resource} needs a sink of the type `{kind}` with the region {region}: create it first")
@@ -244,6 +257,7 @@ fn check_supported(kind: &str, fields: &Value) -> Result<(), String> {
             ));
         },
     };
+
     if let Some((field, _)) = fields
         .as_object()
         .into_iter()
@@ -263,6 +277,7 @@ pub fn from_spec(spec: &Value) -> Value {
         None => json!({"republish": {"topic": action["topic"], "qos": action["qos"], "roleArn": action.pointer("/aws/republish/roleArn")}}),
     }
     };
+
     json!({
         "sql": spec["sql"],
         "description": spec["description"],

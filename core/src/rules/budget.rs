@@ -132,6 +132,7 @@ impl<'a> Budget<'a> {
         if now.saturating_sub(start) > CPU_TIME_MAX {
             return self.fail(Exceeded::CpuTime);
         }
+
         self.cpu_start.set(Some(start));
         self.work.set(work);
         self.schedule_check();

@@ -8,11 +8,13 @@ pub(super) const PATTERN_BYTES_MAX: usize = 256;
 
 /// Splits a pattern into pairs of a letter and its count. A count of zero marks a literal.
 fn symbols(pattern: &str) -> Option<Vec<(char, usize)>> {
-    let (mut symbols, mut is_quoted) = (Vec::new(), false);
+    let mut symbols = Vec::new();
+    let mut is_quoted = false;
     let mut characters = Some(pattern)
         .filter(|pattern| pattern.len() <= PATTERN_BYTES_MAX)?
         .chars()
         .peekable();
+
     while let Some(character) = characters.next() {
         if character == '\'' && characters.next_if_eq(&'\'').is_none() {
             is_quoted = !is_quoted;
@@ -49,7 +51,8 @@ pub(super) fn format(pattern: &str, millis: i64, zone: &str) -> Option<String> {
         None => Zone::find(zone)?.offset_and_abbreviation(millis.div_euclid(1000))?,
     };
     let utc = OffsetDateTime::from_unix_timestamp_nanos(i128::from(millis) * 1_000_000).ok()?;
-    let at = utc.checked_to_offset(UtcOffset::from_whole_seconds(offset).ok()?)?;
+    let time = utc.checked_to_offset(UtcOffset::from_whole_seconds(offset).ok()?)?;
+
     let parts = symbols(pattern)?.into_iter().map(|(letter, count)| {
         let number = |value: i32| format!("{value:0count$}");
         let name = |name: String| {
@@ -59,24 +62,25 @@ pub(super) fn format(pattern: &str, millis: i64, zone: &str) -> Option<String> {
                 format!("{name:.3}")
             }
         };
+
         Some(match (letter, count) {
             (_, 0) => letter.to_string(),
-            ('G', _) => if at.year() > 0 { "AD" } else { "BC" }.to_owned(),
-            ('y' | 'Y', 2) => number(at.year() % 100),
-            ('y' | 'Y', _) => number(at.year()),
-            ('M', 3..) => name(at.month().to_string()),
-            ('M', _) => number(u8::from(at.month()).into()),
-            ('w', _) => number(at.iso_week().into()),
-            ('D', _) => number(at.ordinal().into()),
-            ('d', _) => number(at.day().into()),
-            ('E', _) => name(at.weekday().to_string()),
-            ('e', _) => number(at.weekday().number_from_monday().into()),
-            ('a', _) => if at.hour() < 12 { "AM" } else { "PM" }.to_owned(),
-            ('H', _) => number(at.hour().into()),
-            ('h', _) => number(((at.hour() + 11) % 12 + 1).into()),
-            ('m', _) => number(at.minute().into()),
-            ('s', _) => number(at.second().into()),
-            ('S', _) => format!("{:0<count$.count$}", format!("{:03}", at.millisecond())),
+            ('G', _) => if time.year() > 0 { "AD" } else { "BC" }.to_owned(),
+            ('y' | 'Y', 2) => number(time.year() % 100),
+            ('y' | 'Y', _) => number(time.year()),
+            ('M', 3..) => name(time.month().to_string()),
+            ('M', _) => number(u8::from(time.month()).into()),
+            ('w', _) => number(time.iso_week().into()),
+            ('D', _) => number(time.ordinal().into()),
+            ('d', _) => number(time.day().into()),
+            ('E', _) => name(time.weekday().to_string()),
+            ('e', _) => number(time.weekday().number_from_monday().into()),
+            ('a', _) => if time.hour() < 12 { "AM" } else { "PM" }.to_owned(),
+            ('H', _) => number(time.hour().into()),
+            ('h', _) => number(((time.hour() + 11) % 12 + 1).into()),
+            ('m', _) => number(time.minute().into()),
+            ('s', _) => number(time.second().into()),
+            ('S', _) => format!("{:0<count$.count$}", format!("{:03}", time.millisecond())),
             ('z', _) => abbreviation.clone(),
             ('Z', 3..) => zone.to_owned(),
             ('Z', _) => format!(
@@ -94,12 +98,21 @@ pub(super) fn format(pattern: &str, millis: i64, zone: &str) -> Option<String> {
 
 /// Returns milliseconds since the Unix epoch.
 pub(super) fn parse(mut text: &str, pattern: &str) -> Option<i64> {
-    let (mut year, mut month, mut day, mut zone) = (None, None, None, "UTC");
-    let (mut hour, mut minute, mut second, mut milli, mut afternoon) = (0_u8, 0, 0, 0, 0);
+    let mut year = None;
+    let mut month = None;
+    let mut day = None;
+    let mut zone = "UTC";
+    let mut hour = 0_u8;
+    let mut minute = 0;
+    let mut second = 0;
+    let mut milli = 0;
+    let mut afternoon = 0;
+
     for (letter, count) in symbols(pattern)? {
         let length = field_length(text, letter, count)?;
         let (part, rest) = text.split_at_checked(length).filter(|_| length > 0)?;
         text = rest;
+
         match (letter, count) {
             (_, 0) | ('E', _) => {},
             ('y' | 'u', _) => {
@@ -129,6 +142,7 @@ pub(super) fn parse(mut text: &str, pattern: &str) -> Option<i64> {
             _ => return None,
         }
     }
+
     let date = Date::from_calendar_date(year?, month?, day?)
         .ok()
         .filter(|_| text.is_empty())?;

@@ -116,6 +116,7 @@ impl<'a> Input<'a> {
                     .unwrap_or_default()
                     .into(),
             });
+
         self.budget.result()?;
         if result
             .as_ref()
@@ -133,10 +134,12 @@ impl<'a> Input<'a> {
     pub(super) fn fill(&self, template: &'a Template) -> Result<(String, LevelSet), String> {
         let mut topic = String::new();
         let mut payload_levels = LevelSet::default();
+
         let filled = template.0.iter().try_for_each(|part| {
             let (value, source) = self.taint.isolate(|| self.evaluate(part, None));
             let text = value?.to_text(&self.budget)?;
             self.budget.allocate(text.len())?;
+
             if source != Source::Fixed {
                 self.budget.charge(8 * topic.len())?;
                 let levels = if source == Source::Topic && text == self.topic() {
@@ -152,6 +155,7 @@ impl<'a> Input<'a> {
             topic.push_str(&text);
             Some(())
         });
+
         self.budget.result()?;
         filled.ok_or("a placeholder of the topic has no value in this message")?;
         Ok((topic, payload_levels))
@@ -170,9 +174,11 @@ impl<'a> Input<'a> {
             Projection::Value(expression) => return self.evaluate(expression, row),
             Projection::Items(items) => items,
         };
+
         self.budget
             .allocate(CONTAINER_BYTES + items.len() * size_of::<Field<'_>>())?;
         let mut fields: Vec<Field<'a>> = Vec::with_capacity(items.len());
+
         for (path, expression) in items {
             let name = path.last().map_or("", String::as_str);
             let Some(value) = self.field_value(name, expression, row) else {
@@ -206,6 +212,7 @@ impl<'a> Input<'a> {
     pub(super) fn merge(&self, fields: &mut Vec<Field<'a>>, object: &Value<'a>) -> Option<()> {
         let added = object.fields().unwrap_or_default();
         self.budget.allocate(copy_bytes(added))?;
+
         if fields.len().min(added.len()) <= 16 {
             self.budget.charge(STEP_COST * fields.len())?;
             fields.retain(|(name, _)| object.get(name, &self.budget).is_none());
@@ -218,6 +225,7 @@ impl<'a> Input<'a> {
             let names: BTreeSet<_> = added.iter().map(|(name, _)| name).collect();
             fields.retain(|(name, _)| !names.contains(name));
         }
+
         fields.extend_from_slice(added);
         Some(())
     }
@@ -241,6 +249,7 @@ impl<'a> Input<'a> {
             };
             object.get(name, &self.budget).cloned()
         });
+
         if !self.taint.is_inherited(name, value.as_ref()?, &self.budget) {
             self.taint.read(source);
         }
@@ -249,6 +258,7 @@ impl<'a> Input<'a> {
 
     fn evaluate(&self, expression: &'a Expression, row: Row<'_, 'a>) -> Option<Value<'a>> {
         self.budget.charge(STEP_COST)?;
+
         let payload = &self.message.payload;
         let value = match expression {
             Expression::Undefined => return None,
@@ -295,6 +305,7 @@ impl<'a> Input<'a> {
                 self.query(select, &self.evaluate(source, row)?)?
             },
         };
+
         self.budget.allocate(value.unshared_bytes())?;
         Some(value)
     }
@@ -333,6 +344,7 @@ impl<'a> Input<'a> {
         // The author fixed the branches, so the choice among them does not taint the result.
         let untainted = |expression| self.taint.isolate(|| self.evaluate(expression, row)).0;
         let subject = untainted(subject)?;
+
         let matches = |value| {
             untainted(value).and_then(|value| value.equals(&subject, &self.budget, 0)) == Some(true)
         };
@@ -367,12 +379,13 @@ fn set<'a>(
     mut value: Value<'a>,
     budget: &Budget<'_>,
 ) -> Option<()> {
-    let (name, below) = path.split_first()?;
+    let (name, rest) = path.split_first()?;
     budget.charge(2 * scan_cost(fields, name))?;
     let old = fields
-        .extract_if(.., |(known, _)| *known == name.as_str())
+        .extract_if(.., |(key, _)| *key == name.as_str())
         .last();
-    if !below.is_empty() {
+
+    if !rest.is_empty() {
         let mut inner = if let Some((_, Value::Object(inner))) = old {
             inner
         } else {
@@ -382,9 +395,10 @@ fn set<'a>(
         if Rc::strong_count(&inner) > 1 {
             budget.allocate(copy_bytes(&inner))?;
         }
-        set(Rc::make_mut(&mut inner), below, value, budget)?;
+        set(Rc::make_mut(&mut inner), rest, value, budget)?;
         value = Value::Object(inner);
     }
+
     fields.push((name.as_str().into(), value));
     Some(())
 }
@@ -407,23 +421,22 @@ pub(super) fn apply<'a>(
         };
         budget.charge(cost).map(|()| number)
     };
+
     Some(match operator {
         Operator::And | Operator::Or => {
-            let (decisive, both) = (
-                matches!(operator, Operator::Or),
-                [left, right].map(|operand| operand?.to_bool()),
-            );
-            Value::Bool(if both.contains(&Some(decisive)) {
+            let decisive = matches!(operator, Operator::Or);
+            let operands = [left, right].map(|operand| operand?.to_bool());
+            Value::Bool(if operands.contains(&Some(decisive)) {
                 decisive
             } else {
-                both[0].and(both[1])?
+                operands[0].and(operands[1])?
             })
         },
-        Operator::Equal(wanted) => Value::Bool(left?.equals(right?, budget, 0)? == wanted),
-        Operator::In(wanted) => {
+        Operator::Equal(expected) => Value::Bool(left?.equals(right?, budget, 0)? == expected),
+        Operator::In(expected) => {
             let left = left.filter(|left| left.fields().is_none())?;
             let mut items = right?.items()?.iter();
-            Value::Bool(items.any(|item| item.equals(left, budget, 0) != Some(false)) == wanted)
+            Value::Bool(items.any(|item| item.equals(left, budget, 0) != Some(false)) == expected)
         },
         Operator::Order(accepts) => Value::Bool(accepts(number(left)?.compare(&number(right)?)?)),
         Operator::Arithmetic(Arithmetic::Add)

@@ -139,7 +139,7 @@ pub(super) const FUNCTIONS: &[(&str, usize, usize, Function)] = &[
 
 /// Finds a function by its lowercase name.
 pub(super) fn find(name: &str, arguments: usize) -> Result<Function, String> {
-    match FUNCTIONS.iter().find(|(known, ..)| *known == name) {
+    match FUNCTIONS.iter().find(|(candidate, ..)| *candidate == name) {
         Some((_, min, max, function)) if (*min..=*max).contains(&arguments) => Ok(*function),
         Some((_, min, max, _)) if min == max => {
             Err(format!("{name}() takes {min} argument(s), not {arguments}"))
@@ -151,8 +151,8 @@ pub(super) fn find(name: &str, arguments: usize) -> Result<Function, String> {
             "{name}() is not supported, because a rule reads only its message and shadows"
         )),
         None => {
-            let hint = nearest(name, FUNCTIONS.iter().map(|(known, ..)| *known))
-                .map(|known| format!("; did you mean {known}()?"));
+            let hint = nearest(name, FUNCTIONS.iter().map(|(candidate, ..)| *candidate))
+                .map(|candidate| format!("; did you mean {candidate}()?"));
             Err(format!(
                 "unknown function {name}(){}",
                 hint.unwrap_or_default()
@@ -277,6 +277,7 @@ fn topic<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
 fn mqtt_property<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
     call.input.taint.read_payload();
     let properties = call.input.message.properties.as_deref()?;
+
     match call.text(0)?.as_ref() {
         "format_indicator" => Some(
             if properties.payload_is_utf8? {
@@ -299,22 +300,29 @@ fn mqtt_property<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
 
 fn user_properties<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
     call.input.taint.read_payload();
-    let all = call.input.message.properties.as_deref()?.user.iter();
-    call.budget()
-        .charge(all.clone().map(|(name, _)| STEP_COST + name.len()).sum())?;
-    let found = if call.arguments.is_empty() {
-        call.budget().allocate(all.len() * 2 * CONTAINER_BYTES)?;
-        Value::array(all.map(|(name, value)| {
+    let properties = call.input.message.properties.as_deref()?.user.iter();
+    call.budget().charge(
+        properties
+            .clone()
+            .map(|(name, _)| STEP_COST + name.len())
+            .sum(),
+    )?;
+
+    let result = if call.arguments.is_empty() {
+        call.budget()
+            .allocate(properties.len() * 2 * CONTAINER_BYTES)?;
+        Value::array(properties.map(|(name, value)| {
             Value::Object(vec![(name.as_str().into(), value.as_str().into())].into())
         }))
     } else {
-        let wanted = call.text(0)?;
+        let key = call.text(0)?;
         Value::array(
-            all.filter(|(name, _)| *name == wanted)
+            properties
+                .filter(|(name, _)| *name == key)
                 .map(|(_, value)| value.as_str().into()),
         )
     };
-    (!found.items()?.is_empty()).then_some(found)
+    (!result.items()?.is_empty()).then_some(result)
 }
 
 fn concat<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
@@ -324,6 +332,7 @@ fn concat<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
         .map(Option::as_ref)
         .collect::<Option<_>>()
         .filter(|_| !call.arguments.is_empty())?;
+
     if values.iter().any(|value| value.items().is_some()) {
         let mut items = Vec::new();
         for value in values {
@@ -334,6 +343,7 @@ fn concat<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
         }
         return Some(Value::Array(items.into()));
     }
+
     let mut text = String::new();
     for value in values {
         let added = value.to_text(call.budget())?;
@@ -352,6 +362,7 @@ fn decode<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
     else {
         return Some(Value::Null);
     };
+
     // The document exists twice, until it is detached from the text.
     let memory = text.bytes().map(|byte| match byte {
         b'[' | b'{' => 8 * CONTAINER_BYTES,
@@ -359,6 +370,7 @@ fn decode<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
         _ => 2,
     });
     call.budget().allocate(memory.sum())?;
+
     let document = Value::parse(text.as_bytes(), WantedFields::ALL).map(|value| value.detached());
     Some(document.unwrap_or_else(|| text.into()))
 }
@@ -421,7 +433,9 @@ fn index_of<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
 }
 
 fn replace<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
-    let (text, old, new) = (call.text(0)?, call.text(1)?, call.text(2)?);
+    let text = call.text(0)?;
+    let old = call.text(1)?;
+    let new = call.text(2)?;
     for _ in text.matches(&*old) {
         call.budget().charge(STEP_COST)?;
         call.budget().allocate(new.len())?;
@@ -435,6 +449,7 @@ fn substring<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
     } else {
         usize::MAX
     };
+
     Some(
         call.text(0)?
             .chars()
@@ -453,6 +468,7 @@ fn parse_time<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
     } else {
         "UTC".into()
     };
+
     let pattern = call.date_pattern(0)?;
     call.budget().charge(24 * zone.len())?;
     // Each `z` can print the zone.

@@ -73,29 +73,31 @@ pub struct Target {
 
 impl Target {
     /// The devices that the topic belongs to, if the payload chose them.
-    pub fn payload_devices(&self, custom: &DownlinkTopics) -> Vec<String> {
+    pub fn payload_devices(&self, downlink_topics: &DownlinkTopics) -> Vec<String> {
         let levels = self.provenance.payload_levels;
         if levels.is_empty() {
             return Vec::new();
         }
+
         let controller = || {
             SensorTopic::parse(&self.topic).and_then(|_| self.topic.split('/').enumerate().nth(1))
         };
         if let Some((index, device)) = device_level(&self.topic).or_else(controller) {
             return Vec::from_iter(levels.contains(index).then(|| device.to_owned()));
         }
-        let chosen = custom
+
+        let devices = downlink_topics
             .devices_of(&self.topic)
             .filter(|(index, _)| levels.contains(*index));
-        chosen.map(|(_, device)| device.to_string()).collect()
+        devices.map(|(_, device)| device.to_string()).collect()
     }
 
     pub fn authorize(
         self,
         publisher: &Publisher<'_>,
-        custom: &DownlinkTopics,
+        downlink_topics: &DownlinkTopics,
     ) -> Result<Self, String> {
-        let devices = self.payload_devices(custom);
+        let devices = self.payload_devices(downlink_topics);
         match devices
             .iter()
             .find(|device| !publisher.may_address(device, &self.topic))
@@ -136,18 +138,21 @@ impl Rule {
             "merge_objects",
         ])?;
         spec.text("description")?;
+
         let sql = spec.required("sql", |spec, field| spec.text_up_to(field, SQL_BYTES_MAX))?;
         let (mut select, filter) =
             parser::statement(sql).map_err(|error| spec.error("sql", error))?;
         if spec.flag("merge_objects")? {
             select.merge_objects();
         }
+
         let actions: Vec<_> = spec
             .objects("actions", ACTIONS_MAX)?
             .iter()
             .map(Action::read)
             .collect::<Result<_, _>>()?;
         let topics = actions.iter().filter_map(|action| action.topic.as_ref());
+
         Ok(Self {
             wanted: WantedFields::of_select(&select)
                 | WantedFields::of_all(topics.flat_map(|topic| &topic.0)),
@@ -192,6 +197,7 @@ impl Rule {
             .actions
             .iter()
             .filter_map(|action| action.topic.as_ref());
+
         !reads_events
             && (self.select.reads_shadow_from_payload
                 || topics.any(|topic| match topic.0.as_slice() {
@@ -234,6 +240,7 @@ impl Action {
                 .filter(|rest| rest.starts_with('$') && !rest.starts_with("${"))
                 .unwrap_or(text)
         });
+
         let action = Self {
             sink,
             resource: spec.text("resource")?.map(|text| text.trim().to_owned()),
@@ -249,6 +256,7 @@ impl Action {
                 Qos::AtMostOnce
             },
         };
+
         if let Some(constant) = topic.filter(|text| !text.contains("${")) {
             action
                 .check_topic(constant, "")
@@ -260,6 +268,7 @@ impl Action {
     fn read_sink(spec: &Spec<'_>) -> Result<Option<Name>, InvalidField> {
         let sink = spec.name("sink")?;
         let resource = spec.text("resource")?;
+
         match spec.required("type", Spec::text)? {
             "republish" if spec.text("topic")?.is_none() => Err(spec.error("topic", "is required")),
             "republish" if sink.is_some() => Err(spec.error("sink", "needs the type `sink`")),
@@ -306,6 +315,7 @@ impl Action {
     /// `source` is the topic of the message, if the template may extend it.
     fn check_topic(&self, topic: &str, source: &str) -> Result<(), String> {
         check_name(topic, &Limits::default()).map_err(|error| error.to_string())?;
+
         // No topic below a shadow's request or response is itself a request.
         let extends_shadow_topic = || {
             topic
@@ -331,6 +341,7 @@ pub(crate) fn needs_0_4(spec: &str) -> Option<&'static str> {
             return Some(field);
         }
     }
+
     let mut topics = parts().filter_map(|part| part.get("topic")?.as_str());
     if topics.any(|topic| topic.contains("${") && topic.to_lowercase().contains("get_thing_shadow"))
     {
@@ -351,11 +362,12 @@ pub(crate) fn check(spec: &Spec<'_>) -> Result<Vec<ResourceRef>, InvalidField> {
         .into_iter()
         .enumerate()
         .map(|(index, action)| (format!("actions/{index}"), action));
-    let all = actions.chain(
+    let all_actions = actions.chain(
         rule.error_action
             .map(|action| ("error_action".to_owned(), action)),
     );
-    Ok(all
+
+    Ok(all_actions
         .filter_map(|(path, action)| {
             Some(ResourceRef {
                 kind: Kind::Sink,

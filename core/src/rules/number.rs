@@ -44,6 +44,7 @@ impl Number<'_> {
         } else {
             Cow::Borrowed(value)
         };
+
         let mut text =
             if value.fractional_digit_count().unsigned_abs() > DIGITS + 6 || value.is_zero() {
                 value.normalized().to_string()
@@ -53,6 +54,7 @@ impl Number<'_> {
         if text.contains('.') && !text.contains(['e', 'E']) {
             text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
         }
+
         if is_integer {
             Self(text.into())
         } else {
@@ -118,6 +120,7 @@ impl Number<'_> {
         } else {
             i64::MAX
         };
+
         self.0.parse().ok().or_else(|| {
             Some(
                 self.exact()?
@@ -152,7 +155,9 @@ impl Number<'_> {
             [b'-', unsigned @ ..] => (-1, unsigned),
             unsigned => (1, unsigned),
         };
-        let (mut digits, mut places) = (0_i64, 0);
+
+        let mut digits = 0_i64;
+        let mut places = 0;
         for (index, byte) in unsigned.iter().enumerate() {
             match byte {
                 b'0'..=b'9' if index < 18 => digits = digits * 10 + i64::from(byte - b'0'),
@@ -165,10 +170,12 @@ impl Number<'_> {
 
     /// Returns the digits of two short numbers, scaled to the same number of places.
     fn aligned(&self, other: &Self) -> Option<(i64, i64, usize)> {
-        let (left, right) = (self.scaled()?, other.scaled()?);
+        let left = self.scaled()?;
+        let right = other.scaled()?;
         let places = left.1.max(right.1);
-        let align =
-            |(digits, own): (i64, usize)| (own..places).try_fold(digits, |n, _| n.checked_mul(10));
+        let align = |(digits, own_places): (i64, usize)| {
+            (own_places..places).try_fold(digits, |n, _| n.checked_mul(10))
+        };
         Some((align(left)?, align(right)?, places))
     }
 
@@ -181,14 +188,18 @@ impl Number<'_> {
                 (left.checked_add(right.checked_mul(sign)?)?, places)
             },
             Arithmetic::Multiply => {
-                let (left, right) = (self.scaled()?, other.scaled()?);
+                let left = self.scaled()?;
+                let right = other.scaled()?;
                 (left.0.checked_mul(right.0)?, left.1 + right.1)
             },
             Arithmetic::Divide | Arithmetic::Remainder => return None,
         };
-        let (mut buffer, mut text) = (itoa::Buffer::new(), String::with_capacity(24));
+
+        let mut buffer = itoa::Buffer::new();
+        let mut text = String::with_capacity(24);
         let unsigned = buffer.format(digits.unsigned_abs());
         let (whole, fraction) = unsigned.split_at(unsigned.len().saturating_sub(places));
+
         if digits < 0 {
             text.push('-');
         }
@@ -209,11 +220,10 @@ impl Number<'_> {
     }
 
     fn calculate_long(&self, operation: Arithmetic, other: &Self) -> Option<Self> {
-        let (left, right, is_integer) = (
-            self.exact()?,
-            other.exact()?,
-            self.is_integer() && other.is_integer(),
-        );
+        let left = self.exact()?;
+        let right = other.exact()?;
+        let is_integer = self.is_integer() && other.is_integer();
+
         let result = match operation {
             Arithmetic::Add => left + right,
             Arithmetic::Subtract => left - right,
@@ -227,6 +237,7 @@ impl Number<'_> {
                 } else {
                     (DIGITS + 1 + right.digits()).cast_signed()
                 };
+
                 let (dividend, scale) = left
                     .with_scale(left.fractional_digit_count() + places)
                     .into_bigint_and_scale();
@@ -234,6 +245,7 @@ impl Number<'_> {
                 BigDecimal::new(dividend / divisor, scale - divisor_scale)
             },
         };
+
         Some(Self::new(&result, is_integer))
     }
 }

@@ -125,18 +125,20 @@ impl<'a> Parser<'a> {
     }
 
     fn filter(&mut self) -> Parsed<Filter> {
-        let at = self.peek();
+        let start = self.peek();
         let text = self.string()?.unwrap_or_else(|| {
             self.take_while(|c| is_word(c) || "/+#$-".contains(c))
                 .to_owned()
         });
+
         if text.is_empty() || text.starts_with("$share/") {
             return Err(self.error(
-                at,
+                start,
                 "expected a topic filter such as 'sensors/+', in straight quotes",
             ));
         }
-        Filter::parse(&text, &Limits::default()).map_err(|error| self.error(at, &error.to_string()))
+        Filter::parse(&text, &Limits::default())
+            .map_err(|error| self.error(start, &error.to_string()))
     }
 
     fn finish_select(&mut self, projection: Projection) -> Parsed<Select> {
@@ -165,22 +167,32 @@ impl<'a> Parser<'a> {
             }
         }
         self.rest = start;
+
         let mut items = Vec::new();
         while items.is_empty() || self.eat(",") {
-            let (at, expression, mut path) = (self.peek(), self.expression(0)?, Vec::new());
+            let item_start = self.peek();
+            let expression = self.expression(0)?;
+            let mut path = Vec::new();
             while path.len() < DEPTH_MAX && self.eat(if path.is_empty() { "as" } else { "." }) {
                 path.push(self.name()?);
             }
+
             if let ([], Expression::Field(_, name)) = (path.as_slice(), &expression) {
                 path.push(name.clone());
             }
             if path.is_empty() && !matches!(expression, Expression::Row) && !self.eat(".*") {
-                path.push(at.strip_suffix(self.after_token).unwrap_or(at).to_owned());
+                path.push(
+                    item_start
+                        .strip_suffix(self.after_token)
+                        .unwrap_or(item_start)
+                        .to_owned(),
+                );
             } else if self.eat(".*") {
                 path.clear();
             }
             items.push((path, expression));
         }
+
         Ok(match items.as_slice() {
             [(path, Expression::Row)] if path.is_empty() => Projection::Value(Expression::Row),
             _ => Projection::Items(items),
@@ -204,6 +216,7 @@ impl<'a> Parser<'a> {
         self.descend()?;
         let first = self.operand()?;
         let first = self.fields(first)?;
+
         let mut rest = Vec::new();
         while let Some((_, precedence, operator)) = OPERATORS
             .into_iter()
@@ -219,6 +232,7 @@ impl<'a> Parser<'a> {
             };
             rest.push((operator, right));
         }
+
         self.depth = depth;
         Ok(if rest.is_empty() {
             first
@@ -239,6 +253,7 @@ impl<'a> Parser<'a> {
     fn candidates(&mut self) -> Parsed<Expression> {
         let depth = self.depth;
         self.descend()?;
+
         let is_query = Parser { ..*self }.eat("select");
         let is_lookup = ["get", "get_or_default"]
             .into_iter()
@@ -248,6 +263,7 @@ impl<'a> Parser<'a> {
         } else {
             self.list(")", |parser| parser.expression(0))?
         };
+
         // As in release 0.3, a single value from the payload must be an array.
         let is_array = matches!(
             items.as_slice(),
@@ -257,6 +273,7 @@ impl<'a> Parser<'a> {
                 | Expression::Query(..)]
         ) || is_lookup && items.len() == 1;
         self.needs_0_4 |= !is_array;
+
         let candidates = match <[_; 1]>::try_from(items) {
             Ok([item]) if is_array => self.fields(item)?,
             Ok([item]) => Expression::Call(functions::LIST, vec![self.fields(item)?], None),
@@ -278,14 +295,15 @@ impl<'a> Parser<'a> {
     }
 
     fn operand(&mut self) -> Parsed<Expression> {
-        let at = self.peek();
+        let start = self.peek();
         if let Some(text) = self.string()? {
             return Ok(Expression::Text(text));
         }
-        if at.starts_with(|c: char| c.is_ascii_digit()) {
+        if start.starts_with(|c: char| c.is_ascii_digit()) {
             return self.number();
         }
-        let starts = [
+
+        let first_tokens = [
             "*",
             "-",
             "[",
@@ -299,38 +317,40 @@ impl<'a> Parser<'a> {
             "true",
             "false",
         ];
-        Ok(match starts.into_iter().find(|token| self.eat(token)) {
-            Some("*") => Expression::Row,
-            Some("-") => Expression::Chain(
-                Expression::Number(Number("0".into())).into(),
-                vec![(
-                    Operator::Arithmetic(Arithmetic::Subtract),
-                    self.expression(UNARY)?,
-                )],
-            ),
-            Some("[") => Expression::Array(self.list("]", |parser| parser.expression(0))?),
-            Some("{") => Expression::Object(self.list("}", |parser| {
-                let name = parser.name()?;
-                parser.expect(":")?;
-                Ok((name, parser.expression(0)?))
-            })?),
-            Some("(") => self.parenthesized()?,
-            Some("not") => {
-                Expression::Call(functions::NOT, vec![self.expression(COMPARISON)?], None)
+        Ok(
+            match first_tokens.into_iter().find(|token| self.eat(token)) {
+                Some("*") => Expression::Row,
+                Some("-") => Expression::Chain(
+                    Expression::Number(Number("0".into())).into(),
+                    vec![(
+                        Operator::Arithmetic(Arithmetic::Subtract),
+                        self.expression(UNARY)?,
+                    )],
+                ),
+                Some("[") => Expression::Array(self.list("]", |parser| parser.expression(0))?),
+                Some("{") => Expression::Object(self.list("}", |parser| {
+                    let name = parser.name()?;
+                    parser.expect(":")?;
+                    Ok((name, parser.expression(0)?))
+                })?),
+                Some("(") => self.parenthesized()?,
+                Some("not") => {
+                    Expression::Call(functions::NOT, vec![self.expression(COMPARISON)?], None)
+                },
+                Some("exists") => {
+                    Expression::Call(functions::EXISTS, vec![self.expression(UNARY)?], None)
+                },
+                Some("case") => self.case()?,
+                Some("null") => Expression::Null,
+                Some("undefined") => Expression::Undefined,
+                Some(word) => Expression::Bool(word == "true"),
+                None => self.field_or_call()?,
             },
-            Some("exists") => {
-                Expression::Call(functions::EXISTS, vec![self.expression(UNARY)?], None)
-            },
-            Some("case") => self.case()?,
-            Some("null") => Expression::Null,
-            Some("undefined") => Expression::Undefined,
-            Some(word) => Expression::Bool(word == "true"),
-            None => self.field_or_call()?,
-        })
+        )
     }
 
     fn number(&mut self) -> Parsed<Expression> {
-        let at = self.peek();
+        let start = self.peek();
         let mut previous = ' ';
         let digits = self.take_while(|c| {
             matches!(
@@ -340,7 +360,7 @@ impl<'a> Parser<'a> {
         });
         Number::parse(digits)
             .map(Expression::Number)
-            .ok_or_else(|| self.error(at, "this is not a valid number"))
+            .ok_or_else(|| self.error(start, "this is not a valid number"))
     }
 
     fn parenthesized(&mut self) -> Parsed<Expression> {
@@ -362,12 +382,14 @@ impl<'a> Parser<'a> {
             let subject = self.expression(0)?;
             self.expect("WHEN").map(|()| subject)?
         };
+
         let mut branches = Vec::new();
         while branches.is_empty() || self.eat("when") {
             let value = self.expression(0)?;
             self.expect("THEN")?;
             branches.push((value, self.expression(0)?));
         }
+
         let otherwise = if self.eat("else") {
             self.expression(0)?
         } else {
@@ -380,10 +402,10 @@ impl<'a> Parser<'a> {
     fn cast(&mut self) -> Parsed<Expression> {
         let value = self.expression(0)?;
         self.expect("AS")?;
-        let at = self.peek();
+        let start = self.peek();
         let cast = functions::cast(&self.name()?.to_lowercase()).ok_or_else(|| {
             self.error(
-                at,
+                start,
                 "the type must be String, Int, Decimal, Double or Boolean",
             )
         })?;
@@ -391,10 +413,10 @@ impl<'a> Parser<'a> {
             .map(|()| Expression::Call(cast, vec![value], None))
     }
 
-    fn shadow(&mut self, at: &str, mut arguments: Vec<Expression>) -> Parsed<Expression> {
+    fn shadow(&mut self, start: &str, mut arguments: Vec<Expression>) -> Parsed<Expression> {
         if !(1..=3).contains(&arguments.len()) {
             return Err(self.error(
-                at,
+                start,
                 "get_thing_shadow() takes (thing), (thing, role) or (thing, shadow, role)",
             ));
         }
@@ -402,11 +424,12 @@ impl<'a> Parser<'a> {
             && !role.is_empty()
             && !role.starts_with("arn:")
         {
-            let why = format!(
+            let message = format!(
                 "`{role}` is not the ARN of a role: for a named shadow, write get_thing_shadow(thing, '{role}', '')"
             );
-            return Err(self.error(at, &why));
+            return Err(self.error(start, &message));
         }
+
         // The last argument is an IAM role, which has no meaning here.
         if arguments.len() > 1 {
             arguments.pop();
@@ -418,24 +441,28 @@ impl<'a> Parser<'a> {
     }
 
     fn field_or_call(&mut self) -> Parsed<Expression> {
-        let (at, word) = (self.peek(), self.take_while(is_word));
+        let start = self.peek();
+        let word = self.take_while(is_word);
         let name = word.to_lowercase();
         if word.is_empty() || RESERVED.contains(&name.as_str()) {
-            self.rest = at;
+            self.rest = start;
             return Err(self.expected("an expression"));
         }
+
         if !self.eat("(") {
             return Ok(Expression::Field(Expression::Row.into(), word.to_owned()));
         }
         if name == "cast" {
             return self.cast();
         }
+
         let mut arguments = self.list(")", |parser| parser.expression(0))?;
         if name == "get_thing_shadow" {
-            return self.shadow(at, arguments);
+            return self.shadow(start, arguments);
         }
-        let function =
-            functions::find(&name, arguments.len()).map_err(|why| self.error(at, &why))?;
+
+        let function = functions::find(&name, arguments.len())
+            .map_err(|message| self.error(start, &message))?;
         let regex = match (name.as_str(), arguments.as_mut_slice()) {
             ("encode", [row @ Expression::Row, _]) => {
                 *row = Expression::Payload;
@@ -449,13 +476,14 @@ impl<'a> Parser<'a> {
             (_, [_, Expression::Text(pattern), ..]) => {
                 let regex =
                     Regex::new(pattern, REGEX_SIZE_MAX - self.regex_size).map_err(|error| {
-                        self.error(at, &format!("invalid regular expression: {error}"))
+                        self.error(start, &format!("invalid regular expression: {error}"))
                     })?;
                 self.regex_size += regex.size();
                 Some(Box::new(regex))
             },
-            _ => return Err(self.error(at, "the regular expression must be a string literal")),
+            _ => return Err(self.error(start, "the regular expression must be a string literal")),
         };
+
         Ok(Expression::Call(function, arguments, regex))
     }
 }

@@ -19,10 +19,10 @@ type Read<T> = Option<(T, usize)>;
 
 impl<'a> Value<'a> {
     /// The result may omit top-level fields that are not `wanted`.
-    pub(super) fn parse(bytes: &'a [u8], wanted: WantedFields) -> Option<Self> {
+    pub(super) fn parse(bytes: &'a [u8], wanted_fields: WantedFields) -> Option<Self> {
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
         let reader = Reader(str::from_utf8(bytes).ok()?);
-        let (value, end) = reader.value(0, 0, wanted)?;
+        let (value, end) = reader.value(0, 0, wanted_fields)?;
         reader.token(end).is_none().then_some(value)
     }
 }
@@ -35,58 +35,59 @@ struct Reader<'a>(&'a str);
     reason = "a call costs as much as reading a scalar"
 )]
 impl<'a> Reader<'a> {
-    fn byte(self, at: usize) -> Option<u8> {
-        self.0.as_bytes().get(at).copied()
+    fn byte(self, offset: usize) -> Option<u8> {
+        self.0.as_bytes().get(offset).copied()
     }
 
     /// Skips whitespace, and returns the next byte with its own position.
     #[inline(always)]
-    fn token(self, mut at: usize) -> Read<u8> {
+    fn token(self, mut offset: usize) -> Read<u8> {
         loop {
-            let byte = self.byte(at)?;
+            let byte = self.byte(offset)?;
             // The first comparison decides for compact JSON.
             if byte > b' ' || !matches!(byte, b' ' | b'\t' | b'\n' | b'\r') {
-                return Some((byte, at));
+                return Some((byte, offset));
             }
-            at += 1;
+            offset += 1;
         }
     }
 
     #[inline(always)]
-    fn after(self, expected: u8, at: usize) -> Option<usize> {
-        let (byte, at) = self.token(at)?;
-        (byte == expected).then_some(at + 1)
+    fn after(self, expected: u8, offset: usize) -> Option<usize> {
+        let (byte, offset) = self.token(offset)?;
+        (byte == expected).then_some(offset + 1)
     }
 
-    fn value(self, at: usize, depth: usize, wanted: WantedFields) -> Read<Value<'a>> {
-        let (_, at) = self.token(at)?;
-        Some(match self.0.as_bytes().get(at..)? {
+    fn value(self, offset: usize, depth: usize, wanted_fields: WantedFields) -> Read<Value<'a>> {
+        let (_, offset) = self.token(offset)?;
+
+        Some(match self.0.as_bytes().get(offset..)? {
             [b'{', ..] => {
                 let mut fields = Vec::new();
-                let end = self.list(at, b'}', depth, |at| {
-                    self.field(at, depth + 1, wanted, &mut fields)
+                let end = self.list(offset, b'}', depth, |offset| {
+                    self.field(offset, depth + 1, wanted_fields, &mut fields)
                 })?;
                 (Value::Object(fields.into()), end)
             },
             [b'[', ..] => {
                 let mut items = Vec::new();
-                let end = self.list(at, b']', depth, |at| {
-                    let (item, end) = self.value(at, depth + 1, WantedFields::ALL)?;
+                let end = self.list(offset, b']', depth, |offset| {
+                    let (item, end) = self.value(offset, depth + 1, WantedFields::ALL)?;
                     items.push(item);
                     Some(end)
                 })?;
                 (Value::Array(items.into()), end)
             },
             [b'"', ..] => {
-                let (text, end) = self.string(at + 1)?;
+                let (text, end) = self.string(offset + 1)?;
                 (Value::Text(text), end)
             },
-            [b'n', b'u', b'l', b'l', ..] => (Value::Null, at + 4),
-            [b't', b'r', b'u', b'e', ..] => (Value::Bool(true), at + 4),
-            [b'f', b'a', b'l', b's', b'e', ..] => (Value::Bool(false), at + 5),
+            [b'n', b'u', b'l', b'l', ..] => (Value::Null, offset + 4),
+            [b't', b'r', b'u', b'e', ..] => (Value::Bool(true), offset + 4),
+            [b'f', b'a', b'l', b's', b'e', ..] => (Value::Bool(false), offset + 5),
             _ => {
-                let end = self.number(at)?;
-                (Value::Number(Number(self.0.get(at..end)?.into())), end)
+                let end = self.number(offset)?;
+                (Value::Number(Number(self.0.get(offset..end)?.into())), end)
             },
         })
     }
@@ -95,22 +96,23 @@ impl<'a> Reader<'a> {
     #[inline(always)]
     fn list(
         self,
-        mut at: usize,
+        mut offset: usize,
         end: u8,
         depth: usize,
-        mut item: impl FnMut(usize) -> Option<usize>,
+        mut read_item: impl FnMut(usize) -> Option<usize>,
     ) -> Option<usize> {
-        if let Some(at) = self.after(end, at + 1) {
-            return Some(at);
+        if let Some(offset) = self.after(end, offset + 1) {
+            return Some(offset);
         }
         if depth >= DEPTH_MAX {
             return None;
         }
+
         loop {
             let separator;
-            (separator, at) = self.token(item(at + 1)?)?;
+            (separator, offset) = self.token(read_item(offset + 1)?)?;
             if separator != b',' {
-                return (separator == end).then_some(at + 1);
+                return (separator == end).then_some(offset + 1);
             }
         }
     }
@@ -118,30 +120,33 @@ impl<'a> Reader<'a> {
     #[inline(always)]
     fn field(
         self,
-        at: usize,
+        offset: usize,
         depth: usize,
-        wanted: WantedFields,
+        wanted_fields: WantedFields,
         fields: &mut Vec<Field<'a>>,
     ) -> Option<usize> {
-        let start = self.after(b'"', at)?;
+        let start = self.after(b'"', offset)?;
         if let Some(name) = self.plain_string(start)
-            && !wanted.contains(name)
+            && !wanted_fields.contains(name)
         {
             return self.skip(self.after(b':', start + name.len() + 1)?, depth);
         }
-        let (name, at) = self.string(start)?;
-        let (value, end) = self.value(self.after(b':', at)?, depth, WantedFields::ALL)?;
+
+        let (name, offset) = self.string(start)?;
+        let (value, end) = self.value(self.after(b':', offset)?, depth, WantedFields::ALL)?;
         fields.push((name, value));
         Some(end)
     }
 
     /// Validates a value without keeping it.
     #[inline(always)]
-    fn skip(self, at: usize, depth: usize) -> Option<usize> {
-        match self.token(at)? {
-            (b'"', at) if let Some(text) = self.plain_string(at + 1) => Some(at + text.len() + 2),
-            (b'-' | b'0'..=b'9', at) => self.number(at),
-            _ => Some(self.value(at, depth, WantedFields::NONE)?.1),
+    fn skip(self, offset: usize, depth: usize) -> Option<usize> {
+        match self.token(offset)? {
+            (b'"', offset) if let Some(text) = self.plain_string(offset + 1) => {
+                Some(offset + text.len() + 2)
+            },
+            (b'-' | b'0'..=b'9', offset) => self.number(offset),
+            _ => Some(self.value(offset, depth, WantedFields::NONE)?.1),
         }
     }
 
@@ -170,30 +175,31 @@ impl<'a> Reader<'a> {
     }
 
     #[inline(always)]
-    fn number(self, mut at: usize) -> Option<usize> {
-        at += usize::from(self.byte(at)? == b'-');
-        at = if self.byte(at)? == b'0' {
-            at + 1
+    fn number(self, mut offset: usize) -> Option<usize> {
+        offset += usize::from(self.byte(offset)? == b'-');
+        offset = if self.byte(offset)? == b'0' {
+            offset + 1
         } else {
-            self.digits(at)?
+            self.digits(offset)?
         };
-        if self.byte(at) == Some(b'.') {
-            at = self.digits(at + 1)?;
+
+        if self.byte(offset) == Some(b'.') {
+            offset = self.digits(offset + 1)?;
         }
-        if matches!(self.byte(at), Some(b'e' | b'E')) {
-            at += usize::from(matches!(self.byte(at + 1)?, b'+' | b'-'));
-            at = self.digits(at + 1)?;
+        if matches!(self.byte(offset), Some(b'e' | b'E')) {
+            offset += usize::from(matches!(self.byte(offset + 1)?, b'+' | b'-'));
+            offset = self.digits(offset + 1)?;
         }
-        Some(at)
+        Some(offset)
     }
 
     #[inline(always)]
     fn digits(self, start: usize) -> Option<usize> {
-        let mut at = start;
-        while self.byte(at).is_some_and(|byte| byte.is_ascii_digit()) {
-            at += 1;
+        let mut offset = start;
+        while self.byte(offset).is_some_and(|byte| byte.is_ascii_digit()) {
+            offset += 1;
         }
-        (at > start).then_some(at)
+        (offset > start).then_some(offset)
     }
 }
 
@@ -201,19 +207,21 @@ impl<'a> Reader<'a> {
 #[expect(clippy::inline_always, reason = "most strings are short")]
 #[inline(always)]
 fn plain_bytes(bytes: &[u8]) -> usize {
-    let all = |byte| u64::from_le_bytes([byte; 8]);
+    let splat = |byte| u64::from_le_bytes([byte; 8]);
     // Sets the high bit of the first byte that is below `limit`.
-    let below = |word: u64, limit| word.wrapping_sub(all(limit)) & !word & all(0x80);
+    let below = |word: u64, limit| word.wrapping_sub(splat(limit)) & !word & splat(0x80);
+
     let mut rest = bytes;
     while let Some((word, next)) = rest.split_first_chunk() {
         let word = u64::from_le_bytes(*word);
         // Flipping one bit puts the quote directly after the control characters.
-        let found = below(word ^ all(2), b'!') | below(word ^ all(b'\\'), 1);
-        if found != 0 {
-            return bytes.len() - rest.len() + found.trailing_zeros() as usize / 8;
+        let mask = below(word ^ splat(2), b'!') | below(word ^ splat(b'\\'), 1);
+        if mask != 0 {
+            return bytes.len() - rest.len() + mask.trailing_zeros() as usize / 8;
         }
         rest = next;
     }
+
     bytes.len() - rest.len()
         + rest
             .iter()

@@ -69,6 +69,7 @@ fn costly_expressions() -> impl Strategy<Value = String> {
         "regexp_substr(@1, '((.)*.{0,200})*!')",
         "regexp_replace(@1, '.*!|.', @2)",
     ];
+
     leaves.prop_recursive(3, 16, 2, move |inner| {
         let form = (select(forms.clone()), inner.clone(), inner.clone())
             .prop_map(|(form, first, second)| form.replace("@1", &first).replace("@2", &second));

@@ -78,9 +78,9 @@ impl<'a> Input<'a> {
             },
         };
 
-        let known = self.shadows.known;
-        let Some(document) = known.and_then(|all| all.get(&key)) else {
-            if known.is_some_and(|all| all.len() >= SHADOWS_MAX) {
+        let loaded = self.shadows.known;
+        let Some(document) = loaded.and_then(|shadows| shadows.get(&key)) else {
+            if loaded.is_some_and(|shadows| shadows.len() >= SHADOWS_MAX) {
                 return self.budget.fail(Exceeded::Shadows);
             }
             self.shadows.missing.replace(Some(key));

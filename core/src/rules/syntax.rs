@@ -59,6 +59,7 @@ impl Select {
         let Projection::Items(items) = &mut self.projection else {
             return false;
         };
+
         let mut has_merged = false;
         for (path, expression) in items {
             // Without an alias, the name is the text of the expression.

@@ -66,7 +66,7 @@ impl<'a> Value<'a> {
         // Names often differ only in a number at their end.
         self.fields()?
             .iter()
-            .rfind(|(known, _)| known.as_bytes().last() == name.as_bytes().last() && known == name)
+            .rfind(|(key, _)| key.as_bytes().last() == name.as_bytes().last() && key == name)
             .map(|(_, value)| value)
     }
 
@@ -129,6 +129,7 @@ impl<'a> Value<'a> {
                 .filter(|byte| matches!(byte, ..b' ' | b'"' | b'\\'));
             Some(2 + text.len() + 5 * escapes.count())
         };
+
         match self {
             Self::Null | Self::Bool(_) => Some(5),
             Self::Number(number) => Some(number.0.len()),
@@ -162,6 +163,7 @@ impl<'a> Value<'a> {
     /// Returns `None` if the budget is exceeded.
     pub(super) fn equals(&self, other: &Self, budget: &Budget<'_>, depth: usize) -> Option<bool> {
         budget.visit(depth)?;
+
         Some(match (self, other) {
             (Self::Null, Self::Null) => true,
             (Self::Bool(left), Self::Bool(right)) => left == right,
@@ -245,11 +247,13 @@ fn objects_equal<'a>(
     if left.len() > right.len() {
         return objects_equal(right, left, budget, depth);
     }
+
     let mut unmatched = BTreeMap::new();
     for (name, value) in left {
         budget.charge(lookup_cost(name))?;
         unmatched.insert(name, Some(value));
     }
+
     for (name, value) in right.iter().rev() {
         budget.charge(lookup_cost(name))?;
         let Some(entry) = unmatched.get_mut(name) else {
@@ -261,6 +265,7 @@ fn objects_equal<'a>(
             return Some(false);
         }
     }
+
     Some(unmatched.values().all(Option::is_none))
 }
 

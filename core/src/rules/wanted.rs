@@ -33,8 +33,8 @@ impl WantedFields {
     }
 
     pub(super) fn of_all<'a>(expressions: impl IntoIterator<Item = &'a Expression>) -> Self {
-        let each = expressions.into_iter().map(Self::of);
-        each.fold(Self::NONE, Self::bitor)
+        let sets = expressions.into_iter().map(Self::of);
+        sets.fold(Self::NONE, Self::bitor)
     }
 
     fn of(expression: &Expression) -> Self {

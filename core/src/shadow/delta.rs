@@ -13,17 +13,19 @@ pub fn delta(desired: &Object, reported: Option<&Object>) -> Option<Object> {
     let Some(reported) = reported else {
         return (!desired.is_empty()).then(|| desired.clone());
     };
-    let members: Vec<Member> = desired
+    let fields: Vec<Member> = desired
         .iter()
-        .filter_map(|(key, want)| Some((Arc::clone(key), difference(want, reported.get(key))?)))
+        .filter_map(|(key, value)| Some((Arc::clone(key), difference(value, reported.get(key))?)))
         .collect();
-    (!members.is_empty()).then(|| Object::from_sorted(members))
+    (!fields.is_empty()).then(|| Object::from_sorted(fields))
 }
 
-fn difference(want: &Node, have: Option<&Node>) -> Option<Node> {
-    match (want, have) {
-        (Node::Object(want), Some(Node::Object(have))) => delta(want, Some(have)).map(Node::Object),
-        (want, Some(have)) if want.same_value(have) => None,
-        (want, _) => Some(want.clone()),
+fn difference(desired: &Node, reported: Option<&Node>) -> Option<Node> {
+    match (desired, reported) {
+        (Node::Object(desired), Some(Node::Object(reported))) => {
+            delta(desired, Some(reported)).map(Node::Object)
+        },
+        (desired, Some(reported)) if desired.same_value(reported) => None,
+        (desired, _) => Some(desired.clone()),
     }
 }

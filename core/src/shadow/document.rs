@@ -82,17 +82,23 @@ impl Document {
         super::delta(self.desired.as_ref()?.tree(), reported)
     }
 
-    fn patched(&self, update: &Update, limits: &Limits, at: u64) -> Result<Self, ShadowError> {
+    fn patched(
+        &self,
+        update: &Update,
+        limits: &Limits,
+        timestamp: u64,
+    ) -> Result<Self, ShadowError> {
         let section = |current: &Option<Section>, patch| -> Result<Option<Section>, ShadowError> {
             Ok(match patch {
                 SectionPatch::Keep => current.clone(),
                 SectionPatch::Drop => None,
-                SectionPatch::Merge(members) => {
-                    let patch = Patch::check(members, limits.depth)?;
-                    Section::new(merge(current.as_ref().map(Section::tree), patch, at))
+                SectionPatch::Merge(fields) => {
+                    let patch = Patch::check(fields, limits.depth)?;
+                    Section::new(merge(current.as_ref().map(Section::tree), patch, timestamp))
                 },
             })
         };
+
         Ok(Self {
             desired: section(&self.desired, update.desired())?,
             reported: section(&self.reported, update.reported())?,
@@ -117,9 +123,9 @@ pub struct Shadow {
 impl Shadow {
     /// A nonexistent shadow whose first version will exceed `counts_from`. After a restore, devices
     /// may have seen versions up to that one.
-    pub fn with_version_floor(counts_from: u64) -> Self {
+    pub fn with_version_floor(version_floor: u64) -> Self {
         Self {
-            counts_from,
+            counts_from: version_floor,
             ..Self::default()
         }
     }
@@ -164,11 +170,12 @@ impl Shadow {
         now: Timestamp,
         limits: &Limits,
     ) -> Result<Self, ShadowError> {
-        let counted = if self.is_expired_tombstone(now) {
+        let current_version = if self.is_expired_tombstone(now) {
             0
         } else {
             self.version
         };
+
         // Validate the patch first, so that a malformed request is reported as such regardless of
         // its version.
         let empty = Document::default();
@@ -177,13 +184,18 @@ impl Shadow {
                 .as_ref()
                 .unwrap_or(&empty)
                 .patched(update, limits, now.seconds())?;
-        if update.version().is_some_and(|expected| expected != counted) {
+
+        if update
+            .version()
+            .is_some_and(|expected| expected != current_version)
+        {
             return Err(ShadowError::version_conflict());
         }
         if document.bytes() > limits.document_bytes {
             return Err(ShadowError::too_large());
         }
-        let version = counted.max(self.counts_from).saturating_add(1);
+
+        let version = current_version.max(self.counts_from).saturating_add(1);
         Ok(Self {
             version,
             updated_at: now,
@@ -220,13 +232,14 @@ impl Shadow {
 
     pub fn to_stored(&self) -> StoredShadow {
         let section = |section: &Section| {
-            let mut stamps = Vec::new();
-            section.tree.collect_timestamps(&mut stamps);
+            let mut timestamps = Vec::new();
+            section.tree.collect_timestamps(&mut timestamps);
             StoredSection {
                 state: section.json.as_ref().to_owned(),
-                stamps,
+                stamps: timestamps,
             }
         };
+
         StoredShadow {
             version: self.version,
             updated_at: self.updated_at,
@@ -252,6 +265,7 @@ impl Shadow {
                 reported: section(&document.reported)?,
             }),
         };
+
         Ok(Self {
             version: stored.version,
             updated_at: stored.updated_at,
@@ -300,12 +314,13 @@ impl StoredSection {
             wide_numbers: true,
             repeated_keys: false,
         };
-        let Json::Object(members) = json::read(self.state.as_bytes(), &limits)? else {
+        let Json::Object(fields) = json::read(self.state.as_bytes(), &limits)? else {
             return Err(StoredShadowError::NotAnObject);
         };
-        let mut stamps = self.stamps.iter().copied();
-        let tree = Object::restore(&members, &mut stamps)?;
-        if stamps.next().is_some() {
+
+        let mut timestamps = self.stamps.iter().copied();
+        let tree = Object::restore(&fields, &mut timestamps)?;
+        if timestamps.next().is_some() {
             return Err(StoredShadowError::Stamps);
         }
         Ok(Section::new(tree))

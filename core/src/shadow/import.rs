@@ -28,6 +28,7 @@ pub(super) fn imported(
 ) -> Result<Option<Shadow>, ShadowError> {
     let root = json::read(payload, &limits.json)?;
     let next = replacement(current, &root, now, limits)?;
+
     let is_newer = integer(field(Some(&root), "version")) > Some(current.version());
     let is_equal = current.exists()
         && current.desired().map(Section::json) == next.desired().map(Section::json)
@@ -56,6 +57,7 @@ fn replacement(
         .filter(|version| *version > 0)
         .ok_or_else(ShadowError::invalid_version)?;
     let state = field(Some(root), "state").ok_or_else(ShadowError::missing_state)?;
+
     let sections: JsonObject = ["desired", "reported"]
         .into_iter()
         .filter_map(|name| Some((name.into(), field(Some(state), name)?.clone())))
@@ -76,6 +78,7 @@ fn replacement(
             );
         }
     }
+
     current
         .replaced_with(document, version, now)
         .map_err(|_invalid| ShadowError::missing_state())
@@ -84,28 +87,28 @@ fn replacement(
 fn copy_timestamps(
     value: &Json,
     metadata: Option<&Json>,
-    stamps: &mut std::slice::IterMut<'_, u64>,
+    timestamps: &mut std::slice::IterMut<'_, u64>,
 ) {
     match value {
         Json::Object(fields) => {
             for (name, value) in fields.iter() {
-                copy_timestamps(value, field(metadata, name), stamps);
+                copy_timestamps(value, field(metadata, name), timestamps);
             }
         },
         Json::Array(items) => {
             for (index, item) in items.iter().enumerate() {
                 copy_timestamps(
                     item,
-                    metadata.and_then(|all| all.one_or_more().get(index)),
-                    stamps,
+                    metadata.and_then(|list| list.one_or_more().get(index)),
+                    timestamps,
                 );
             }
         },
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) => {
-            if let (Some(stamp), Some(original)) =
-                (stamps.next(), integer(field(metadata, "timestamp")))
+            if let (Some(timestamp), Some(original)) =
+                (timestamps.next(), integer(field(metadata, "timestamp")))
             {
-                *stamp = original;
+                *timestamp = original;
             }
         },
     }

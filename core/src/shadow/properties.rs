@@ -28,9 +28,9 @@ fn tree(leaf: BoxedStrategy<Value>) -> BoxedStrategy<Value> {
     leaf.prop_recursive(3, 24, 4, |inner| {
         let array = prop::collection::vec(without_null(), 0..3).prop_map(Value::from);
         let object = prop::collection::btree_map(prop::sample::select(&KEYS[..]), inner, 0..4);
-        let object = object.prop_map(|members| {
+        let object = object.prop_map(|fields| {
             Value::Object(
-                members
+                fields
                     .into_iter()
                     .map(|(key, value)| (key.to_owned(), value))
                     .collect(),
@@ -45,9 +45,9 @@ fn without_null() -> BoxedStrategy<Value> {
     scalar()
         .prop_recursive(2, 8, 3, |inner| {
             let object = prop::collection::btree_map(prop::sample::select(&KEYS[..]), inner, 0..3);
-            object.prop_map(|members| {
+            object.prop_map(|fields| {
                 Value::Object(
-                    members
+                    fields
                         .into_iter()
                         .map(|(key, value)| (key.to_owned(), value))
                         .collect(),
@@ -61,8 +61,8 @@ fn without_null() -> BoxedStrategy<Value> {
 fn patch() -> impl Strategy<Value = Map<String, Value>> {
     let leaf = prop_oneof![4 => scalar(), 1 => Just(Value::Null)].boxed();
     prop::collection::btree_map(prop::sample::select(&KEYS[..]), tree(leaf), 0..5).prop_map(
-        |members| {
-            members
+        |fields| {
+            fields
                 .into_iter()
                 .map(|(key, value)| (key.to_owned(), value))
                 .collect()
@@ -70,18 +70,18 @@ fn patch() -> impl Strategy<Value = Map<String, Value>> {
     )
 }
 
-fn patched(section: Option<&Object>, patch: &Map<String, Value>, at: u64) -> Object {
+fn patched(section: Option<&Object>, patch: &Map<String, Value>, timestamp: u64) -> Object {
     let text = serde_json::to_string(patch).unwrap();
     let Ok(Json::Object(patch)) = json::read(text.as_bytes(), &JsonLimits::default()) else {
         panic!("not an object: {text}")
     };
-    merge(section, Patch::check(&patch, 8).unwrap(), at)
+    merge(section, Patch::check(&patch, 8).unwrap(), timestamp)
 }
 
 fn section(patches: &[Map<String, Value>]) -> Object {
     let mut section = patched(None, &Map::new(), 0);
-    for (at, patch) in (1..).zip(patches) {
-        section = patched(Some(&section), patch, at);
+    for (timestamp, patch) in (1..).zip(patches) {
+        section = patched(Some(&section), patch, timestamp);
     }
     section
 }
@@ -351,10 +351,10 @@ proptest! {
 /// floor.
 #[test]
 fn a_new_shadow_starts_above_the_version_floor() {
-    let unmade = Shadow::with_version_floor(1_000);
-    assert!(!unmade.exists() && unmade.version() == 0);
+    let empty = Shadow::with_version_floor(1_000);
+    assert!(!empty.exists() && empty.version() == 0);
     let body = json!({"state": {"reported": {"on": true}}, "version": 0}).to_string();
-    let first = handle_request(&unmade, &request(Verb::Update, body), 1)
+    let first = handle_request(&empty, &request(Verb::Update, body), 1)
         .next
         .unwrap();
     assert_eq!(first.version(), 1_001);

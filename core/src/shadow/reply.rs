@@ -138,41 +138,45 @@ pub(super) fn encode_update_accepted(
     has_metadata: bool,
 ) -> Bytes {
     let mut body = BodyWriter::with_capacity(1024);
-    let at = now.seconds();
+    let timestamp = now.seconds();
+
     match update.state() {
         None => {
             body.key("state").push_str("null");
             if has_metadata {
-                write_timestamp(body.key("metadata"), at);
+                write_timestamp(body.key("metadata"), timestamp);
             }
         },
         Some(state) => {
             write_fields(body.key("state"), state.iter(), write_value);
             if has_metadata {
-                write_patch_metadata(body.key("metadata"), state, at);
+                write_patch_metadata(body.key("metadata"), state, timestamp);
             }
         },
     }
+
     body.number("version", version);
-    body.number("timestamp", at);
+    body.number("timestamp", timestamp);
     body.finish(token)
 }
 
-fn write_patch_metadata(out: &mut String, members: &JsonObject, at: u64) {
-    write_fields(out, members.iter(), |out, value| {
-        write_value_metadata(out, value, at);
+fn write_patch_metadata(out: &mut String, fields: &JsonObject, timestamp: u64) {
+    write_fields(out, fields.iter(), |out, value| {
+        write_value_metadata(out, value, timestamp);
     });
 }
 
-fn write_value_metadata(out: &mut String, value: &Json, at: u64) {
+fn write_value_metadata(out: &mut String, value: &Json, timestamp: u64) {
     match value {
-        Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) => write_timestamp(out, at),
+        Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) => {
+            write_timestamp(out, timestamp)
+        },
         Json::Array(items) => {
             write_list(out, items.iter(), |out, item| {
-                write_value_metadata(out, item, at);
+                write_value_metadata(out, item, timestamp);
             });
         },
-        Json::Object(members) => write_patch_metadata(out, members, at),
+        Json::Object(fields) => write_patch_metadata(out, fields, timestamp),
     }
 }
 
@@ -207,6 +211,7 @@ pub(super) fn encode_documents(
         .map(estimate_size)
         .sum();
     let mut body = BodyWriter::with_capacity(bytes);
+
     for (name, shadow) in [("previous", previous), ("current", current)] {
         let Some(document) = shadow.document() else {
             body.key(name).push_str("null");
@@ -220,6 +225,7 @@ pub(super) fn encode_documents(
             body.number("version", shadow.version());
         });
     }
+
     body.number("timestamp", now.seconds());
     body.finish(token)
 }
@@ -243,6 +249,7 @@ pub(super) fn encode_rejection(
     if error.code != 404 {
         body.number("timestamp", now.seconds());
     }
+
     Rejection {
         body: body.finish(token),
         error,

@@ -116,9 +116,9 @@ impl Update {
     /// Converts `desired` from a whole state to the patch that leads there from `current`.
     pub(super) fn replace_desired(&mut self, current: &JsonObject) {
         if let Some(state) = &mut self.state
-            && let Some(Json::Object(wanted)) = state.get("desired")
+            && let Some(Json::Object(desired)) = state.get("desired")
         {
-            let patch = json::difference(current, wanted);
+            let patch = json::difference(current, desired);
             state.insert("desired", Json::Object(patch));
         }
     }
@@ -143,7 +143,7 @@ impl Update {
     fn section(&self, name: &str) -> SectionPatch<'_> {
         match self.state.as_ref().map(|state| state.get(name)) {
             None | Some(Some(Json::Null)) => SectionPatch::Drop,
-            Some(Some(Json::Object(members))) => SectionPatch::Merge(members),
+            Some(Some(Json::Object(fields))) => SectionPatch::Merge(fields),
             Some(_) => SectionPatch::Keep,
         }
     }
@@ -171,6 +171,7 @@ pub(super) fn parse_update(
         },
         Err(error) => return (salvage_token(payload), Err(error.into())),
     };
+
     match take_token(&mut root) {
         Ok(token) => (token, check_update(root)),
         Err(error) => (None, Err(error)),
@@ -185,6 +186,7 @@ fn check_update(mut root: JsonObject) -> Result<Update, ShadowError> {
         Some(Json::Object(state)) => Some(state),
         Some(_) => return Err(ShadowError::not_an_object("State")),
     };
+
     for (key, value) in state.iter().flat_map(JsonObject::iter) {
         let node = match key.as_ref() {
             "desired" => "Desired",
@@ -195,6 +197,7 @@ fn check_update(mut root: JsonObject) -> Result<Update, ShadowError> {
             return Err(ShadowError::not_an_object(node));
         }
     }
+
     Ok(Update { version, state })
 }
 
@@ -248,6 +251,7 @@ pub(super) fn salvage_token(payload: &[u8]) -> Option<Arc<str>> {
         #[serde(rename = "clientToken")]
         token: Option<String>,
     }
+
     let payload = payload
         .strip_prefix("\u{feff}".as_bytes())
         .unwrap_or(payload);

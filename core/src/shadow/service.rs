@@ -46,18 +46,19 @@ pub fn handle(
     now: Timestamp,
     limits: &Limits,
 ) -> Outcome {
-    let call = RequestContext {
+    let context = RequestContext {
         device,
         current,
         request,
         now,
         limits,
     };
+
     match request.verb {
-        Verb::Get => call.get(),
-        Verb::Update if request.origin == Origin::Import => call.import(),
-        Verb::Update => call.update(),
-        Verb::Delete => call.delete(),
+        Verb::Get => context.get(),
+        Verb::Update if request.origin == Origin::Import => context.import(),
+        Verb::Update => context.update(),
+        Verb::Delete => context.delete(),
     }
 }
 
@@ -71,21 +72,22 @@ pub fn handle_retry(
     device: &DeviceId,
     current: &Shadow,
     request: &Request,
-    (version, at): (u64, Timestamp),
+    (version, applied_at): (u64, Timestamp),
     limits: &Limits,
 ) -> Outcome {
-    let call = RequestContext {
+    let context = RequestContext {
         device,
         current,
         request,
-        now: at,
+        now: applied_at,
         limits,
     };
+
     match request.verb {
-        Verb::Get => call.get(),
-        Verb::Update if request.origin == Origin::Import => call.import(),
-        Verb::Update => call.replay_update(version),
-        Verb::Delete => call.replay_delete(version),
+        Verb::Get => context.get(),
+        Verb::Update if request.origin == Origin::Import => context.import(),
+        Verb::Update => context.replay_update(version),
+        Verb::Delete => context.replay_delete(version),
     }
 }
 
@@ -99,29 +101,34 @@ pub(crate) fn replace_shadow(
 ) -> Outcome {
     let state = |shadow: &Shadow| -> JsonObject {
         let sections = shadow.document().into_iter();
-        let sections =
-            sections.flat_map(|one| [("desired", &one.desired), ("reported", &one.reported)]);
-        let read = sections.filter_map(|(name, section)| {
-            let members = members(section.as_ref()?.json()).ok()?;
-            Some((name.into(), Json::Object(members)))
+        let sections = sections.flat_map(|document| {
+            [
+                ("desired", &document.desired),
+                ("reported", &document.reported),
+            ]
         });
-        read.collect()
+        let parsed = sections.filter_map(|(name, section)| {
+            let fields = members(section.as_ref()?.json()).ok()?;
+            Some((name.into(), Json::Object(fields)))
+        });
+        parsed.collect()
     };
     let update = Update::from_state(difference(&state(current), &state(&next)));
+
     let request = &Request {
         shadow: kind.clone(),
         verb: Verb::Update,
         payload: Bytes::new(),
         origin: Origin::Http,
     };
-    let call = RequestContext {
+    let context = RequestContext {
         device,
         current,
         request,
         now,
         limits,
     };
-    call.updated(&update, next, None)
+    context.updated(&update, next, None)
 }
 
 /// Builds the response for a request rejected outside this module (throttling, authorization,
@@ -160,6 +167,7 @@ fn build_message(
     // `to_string` would grow its buffer three times.
     let mut name = String::with_capacity(device.as_str().len() + 40);
     write!(name, "{topic}").expect("writing to a String cannot fail");
+
     let mut message = Message::from_cluster(name, body.clone(), Qos::AtLeastOnce, now);
     message.is_logged = request.origin == Origin::Import;
     if let Origin::Rule { cause, .. } = &request.origin {
@@ -186,6 +194,7 @@ impl RequestContext<'_> {
         let Some(document) = self.current.document() else {
             return self.not_found(token.as_deref());
         };
+
         let body = reply::encode_get_accepted(
             self.current,
             document,
@@ -199,6 +208,7 @@ impl RequestContext<'_> {
         } else {
             Vec::new()
         };
+
         Outcome {
             next: None,
             reply: Reply::Accepted(body),
@@ -209,7 +219,7 @@ impl RequestContext<'_> {
     fn update(self) -> Outcome {
         let (token, update) = parse_update(&self.request.payload, self.limits);
         let token = token.as_deref();
-        let decided = update.and_then(|mut update| {
+        let result = update.and_then(|mut update| {
             if self.request.origin.restored_version().is_some() {
                 update.replace_desired(
                     &self
@@ -222,7 +232,8 @@ impl RequestContext<'_> {
             let next = self.current.updated(&update, self.now, self.limits)?;
             Ok((update, next))
         });
-        match decided {
+
+        match result {
             Ok((update, next)) => self.updated(&update, next, token),
             Err(error) => self.rejected(error, token),
         }
@@ -259,6 +270,7 @@ impl RequestContext<'_> {
             token,
             self.publishes_metadata(),
         );
+
         let mut messages = Vec::with_capacity(3);
         if let Some(delta) = next.document().and_then(super::Document::delta) {
             let body =
@@ -267,6 +279,7 @@ impl RequestContext<'_> {
         }
         messages.push(self.message(Operation::UpdateDocuments, &documents));
         messages.push(accepted);
+
         Outcome {
             next: Some(next),
             reply,
@@ -279,6 +292,7 @@ impl RequestContext<'_> {
             Ok(token) => token,
             Err(error) => return self.rejected(error, None),
         };
+
         if !self.current.exists() {
             return self.not_found(token.as_deref());
         }
@@ -286,6 +300,7 @@ impl RequestContext<'_> {
         if version.is_some_and(|version| version != self.current.version()) {
             return self.rejected(ShadowError::version_conflict(), token.as_deref());
         }
+
         let body =
             reply::encode_delete_accepted(self.current.version(), self.now, token.as_deref());
         Outcome {
@@ -302,6 +317,7 @@ impl RequestContext<'_> {
             Ok(update) => update,
             Err(error) => return self.rejected(error, token),
         };
+
         let (reply, accepted) = self.accepted(&update, version, token);
         let mut messages = Vec::with_capacity(3);
         if let Some(document) = self.current.document() {
@@ -315,6 +331,7 @@ impl RequestContext<'_> {
                 );
                 messages.push(self.message(Operation::UpdateDelta, &body));
             }
+
             let documents = reply::encode_documents(
                 &Shadow::default(),
                 self.current,
@@ -325,6 +342,7 @@ impl RequestContext<'_> {
             messages.push(self.message(Operation::UpdateDocuments, &documents));
         }
         messages.push(accepted);
+
         Outcome {
             next: None,
             reply,

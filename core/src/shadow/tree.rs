@@ -36,17 +36,17 @@ pub enum Scalar {
 
 impl Object {
     /// `members` must be sorted by key and have no duplicates.
-    pub(super) fn from_sorted(members: Vec<Member>) -> Self {
-        debug_assert!(members.is_sorted_by(|(left, _), (right, _)| left < right));
-        Self(members.into())
+    pub(super) fn from_sorted(fields: Vec<Member>) -> Self {
+        debug_assert!(fields.is_sorted_by(|(left, _), (right, _)| left < right));
+        Self(fields.into())
     }
 
     pub fn get(&self, key: &str) -> Option<&Node> {
-        let at = self
+        let index = self
             .0
             .binary_search_by(|(other, _)| other.as_ref().cmp(key))
             .ok()?;
-        self.0.get(at).map(|(_, node)| node)
+        self.0.get(index).map(|(_, node)| node)
     }
 
     /// Iterates over the fields in key order.
@@ -76,14 +76,14 @@ impl Object {
 
     /// Rebuilds the tree from a stored state and its timestamps.
     pub(super) fn restore(
-        members: &JsonObject,
-        stamps: &mut impl Iterator<Item = u64>,
+        fields: &JsonObject,
+        timestamps: &mut impl Iterator<Item = u64>,
     ) -> Result<Self, StoredShadowError> {
-        let members: Result<_, StoredShadowError> = members
+        let fields: Result<_, StoredShadowError> = fields
             .iter()
-            .map(|(key, value)| Ok((Arc::clone(key), Node::restore(value, stamps)?)))
+            .map(|(key, value)| Ok((Arc::clone(key), Node::restore(value, timestamps)?)))
             .collect();
-        Ok(Self(members?))
+        Ok(Self(fields?))
     }
 }
 
@@ -102,7 +102,7 @@ impl Node {
 
     fn write_metadata(&self, out: &mut String) {
         match self {
-            Self::Leaf(_, at) => write_timestamp(out, *at),
+            Self::Leaf(_, timestamp) => write_timestamp(out, *timestamp),
             Self::Array(items) => {
                 json::write_list(out, items.iter(), |out, item| item.write_metadata(out));
             },
@@ -112,7 +112,7 @@ impl Node {
 
     pub(crate) fn collect_timestamps(&self, out: &mut Vec<u64>) {
         match self {
-            Self::Leaf(_, at) => out.push(*at),
+            Self::Leaf(_, timestamp) => out.push(*timestamp),
             Self::Array(items) => items.iter().for_each(|item| item.collect_timestamps(out)),
             Self::Object(object) => object.collect_timestamps(out),
         }
@@ -120,23 +120,25 @@ impl Node {
 
     fn restore(
         value: &Json,
-        stamps: &mut impl Iterator<Item = u64>,
+        timestamps: &mut impl Iterator<Item = u64>,
     ) -> Result<Self, StoredShadowError> {
         Ok(match value {
             Json::Null => return Err(StoredShadowError::Null),
-            Json::Bool(flag) => Self::Leaf(Scalar::Bool(*flag), next_timestamp(stamps)?),
+            Json::Bool(flag) => Self::Leaf(Scalar::Bool(*flag), next_timestamp(timestamps)?),
             Json::Number(number) => {
-                Self::Leaf(Scalar::Number(number.clone()), next_timestamp(stamps)?)
+                Self::Leaf(Scalar::Number(number.clone()), next_timestamp(timestamps)?)
             },
-            Json::Text(text) => Self::Leaf(Scalar::Text(Arc::clone(text)), next_timestamp(stamps)?),
+            Json::Text(text) => {
+                Self::Leaf(Scalar::Text(Arc::clone(text)), next_timestamp(timestamps)?)
+            },
             Json::Array(items) => {
                 let items: Result<Vec<_>, _> = items
                     .iter()
-                    .map(|item| Self::restore(item, stamps))
+                    .map(|item| Self::restore(item, timestamps))
                     .collect();
                 Self::Array(items?.into())
             },
-            Json::Object(members) => Self::Object(Object::restore(members, stamps)?),
+            Json::Object(fields) => Self::Object(Object::restore(fields, timestamps)?),
         })
     }
 
@@ -175,12 +177,12 @@ impl Scalar {
 }
 
 /// Appends the metadata of one value.
-pub(super) fn write_timestamp(out: &mut String, at: u64) {
+pub(super) fn write_timestamp(out: &mut String, timestamp: u64) {
     out.push_str("{\"timestamp\":");
-    json::write_u64(out, at);
+    json::write_u64(out, timestamp);
     out.push('}');
 }
 
-fn next_timestamp(stamps: &mut impl Iterator<Item = u64>) -> Result<u64, StoredShadowError> {
-    stamps.next().ok_or(StoredShadowError::Stamps)
+fn next_timestamp(timestamps: &mut impl Iterator<Item = u64>) -> Result<u64, StoredShadowError> {
+    timestamps.next().ok_or(StoredShadowError::Stamps)
 }

@@ -127,22 +127,22 @@ impl Cluster {
 
     fn deliver(&mut self, message: (u32, Qos)) -> SearchOutcome {
         let mut search = MemberSearch::default();
-        let (mut verdict, mut asked) = (SearchOutcome::Undecided, 0);
+        let (mut outcome, mut offers) = (SearchOutcome::Undecided, 0);
         for _ in 0..3 {
             self.turn += 1;
             search.begin(&self.places(), self.turn);
             while let Some(step) = search.next_step() {
-                asked += 1;
-                assert!(asked < 50, "a search ends");
-                let answer = self.offer(message, step.0, step.1);
-                search.record_result(step.1, answer);
+                offers += 1;
+                assert!(offers < 50, "a search ends");
+                let result = self.offer(message, step.0, step.1);
+                search.record_result(step.1, result);
             }
-            verdict = search.outcome();
-            if !matches!(verdict, SearchOutcome::Full | SearchOutcome::Undecided) {
+            outcome = search.outcome();
+            if !matches!(outcome, SearchOutcome::Full | SearchOutcome::Undecided) {
                 break;
             }
         }
-        verdict
+        outcome
     }
 
     fn end_session(&mut self, member: u8) {
@@ -313,7 +313,7 @@ fn messages_are_spread_evenly_over_connected_members() {
 
 #[test]
 fn a_member_with_a_full_window_is_tried_last() {
-    let places = [
+    let placements = [
         MemberPlacement {
             at: 'a',
             connected: 1,
@@ -324,18 +324,19 @@ fn a_member_with_a_full_window_is_tried_last() {
         },
     ];
     let mut search = MemberSearch::default();
-    search.begin(&places, 0);
-    let mut asked = Vec::new();
+    search.begin(&placements, 0);
+
+    let mut offers = Vec::new();
     while let Some(step) = search.next_step() {
-        asked.push(step.1);
-        let answer = if step.1 == Free {
+        offers.push(step.1);
+        let result = if step.1 == Free {
             OfferResult::NoMember
         } else {
             OfferResult::Full
         };
-        search.record_result(step.1, answer);
+        search.record_result(step.1, result);
     }
-    assert_eq!(asked, [Free, Free, Offline, Offline]);
+    assert_eq!(offers, [Free, Free, Offline, Offline]);
     assert_eq!(search.outcome(), SearchOutcome::Full);
 }
 

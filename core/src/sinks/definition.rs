@@ -22,22 +22,24 @@ pub struct Sink {
 
 impl Sink {
     /// Whether the sink receives a stream's reports. Either one can reference the other.
-    pub fn accepts_stream(&self, stream: &str, is_named_by_it: bool) -> bool {
+    pub fn accepts_stream(&self, stream: &str, is_named_by_stream: bool) -> bool {
         let takes_reports = match &self.target {
             Target::Kafka(kafka) => kafka.format != Format::F2Raw,
             Target::Postgres(_) => true,
             Target::Webhook(webhook) => webhook.aws().is_none(),
             Target::Mqtt(_) => false,
         };
-        let names = |named: &String| named == stream || named == "*";
-        let is_of_controllers = match &self.target {
+
+        let matches_stream = |name: &String| name == stream || name == "*";
+        let is_f2 = match &self.target {
             Target::Kafka(kafka) => kafka.format == Format::F2Processed,
             Target::Postgres(postgres) => postgres.ids.is_some(),
             Target::Webhook(_) | Target::Mqtt(_) => false,
         };
-        let is_usual =
-            is_of_controllers && self.streams.is_empty() && stream == crate::streams::F2_SENSORS;
-        takes_reports && (is_named_by_it || is_usual || self.streams.iter().any(names))
+        let is_default = is_f2 && self.streams.is_empty() && stream == crate::streams::F2_SENSORS;
+
+        takes_reports
+            && (is_named_by_stream || is_default || self.streams.iter().any(matches_stream))
     }
 
     /// Whether the sink receives messages published to `topic`.

@@ -8,19 +8,20 @@ use crate::topic::Filter;
 /// A broker may send one copy of a message for each subscription, or one for all of them. On one
 /// connection, a second copy therefore looks like a message that was published twice.
 pub fn subscription_groups(mappings: &[Mapping]) -> Vec<Vec<Filter>> {
-    let mut all: Vec<_> = mappings.iter().map(|mapping| &mapping.filter).collect();
-    all.sort_by_key(|&filter| filter.as_str());
-    all.dedup();
+    let mut filters: Vec<_> = mappings.iter().map(|mapping| &mapping.filter).collect();
+    filters.sort_by_key(|&filter| filter.as_str());
+    filters.dedup();
 
     let mut groups: Vec<Vec<Filter>> = Vec::new();
-    for &filter in &all {
+    for &filter in &filters {
         let text = filter.as_str();
-        if all
+        if filters
             .iter()
             .any(|other| other.as_str() != text && covers(other.as_str(), text))
         {
             continue;
         }
+
         let disjoint = groups
             .iter_mut()
             .find(|group| !group.iter().any(|other| overlap(other.as_str(), text)));
@@ -38,6 +39,7 @@ pub fn covers(wide: &str, narrow: &str) -> bool {
     if wide.starts_with('$') != narrow.starts_with('$') {
         return false;
     }
+
     let mut narrow = narrow.split('/');
     for level in wide.split('/') {
         match (level, narrow.next()) {
@@ -55,6 +57,7 @@ pub fn overlap(mapped: &str, filter: &str) -> bool {
     if mapped.starts_with('$') != filter.starts_with('$') {
         return false;
     }
+
     let mut others = filter.split('/');
     for level in mapped.split('/') {
         let Some(other) = others.next() else {
@@ -67,6 +70,7 @@ pub fn overlap(mapped: &str, filter: &str) -> bool {
             return is_match;
         }
     }
+
     others.next().is_none_or(|other| other == "#")
 }
 

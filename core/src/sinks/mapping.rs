@@ -20,13 +20,15 @@ impl Mapping {
     /// The result may start with `$` only if the mapping contains that `$` literally, so that a
     /// wildcard match cannot become a shadow request.
     pub fn apply(mappings: &[Self], topic: &str) -> Option<String> {
-        let mapping = mappings.iter().find(|one| one.filter.matches(topic))?;
+        let mapping = mappings
+            .iter()
+            .find(|mapping| mapping.filter.matches(topic))?;
         let mapped = mapping.rename(topic)?;
-        let is_spelt = || {
+        let is_explicit = || {
             let pattern = mapping.rename(mapping.filter.pattern());
             pattern.is_some_and(|pattern| pattern.starts_with('$'))
         };
-        let is_allowed = !mapped.starts_with('$') || is_spelt();
+        let is_allowed = !mapped.starts_with('$') || is_explicit();
         (is_allowed && check_name(&mapped, &Limits::default()).is_ok()).then_some(mapped)
     }
 

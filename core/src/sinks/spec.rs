@@ -76,9 +76,10 @@ impl Catalog {
 
 /// Rejects the fields that the sink's type does not have, and returns the parser of that type.
 fn target_parser(spec: &Spec<'_>) -> Result<TargetParser, InvalidField> {
-    let mut known = SINK.names();
-    known.sort_unstable();
-    spec.deny_unknown_fields(&known)?;
+    let mut fields = SINK.names();
+    fields.sort_unstable();
+    spec.deny_unknown_fields(&fields)?;
+
     let parser = spec.choice("type", &TYPES)?.ok_or_else(|| {
         let types = keywords(&TYPES).join(", ");
         spec.error("type", format!("is required: one of {types}"))
@@ -86,8 +87,8 @@ fn target_parser(spec: &Spec<'_>) -> Result<TargetParser, InvalidField> {
 
     let common = SINK.common_names();
     let specific = SINK.specific_names(spec);
-    known.retain(|name| !common.contains(name) && !specific.contains(name));
-    if let Some(name) = known.iter().find(|name| spec.fields().get(name).is_some()) {
+    fields.retain(|name| !common.contains(name) && !specific.contains(name));
+    if let Some(name) = fields.iter().find(|name| spec.fields().get(name).is_some()) {
         let detail = format!(
             "does not apply to a sink of this type, whose fields are {}",
             specific.join(", ")
@@ -99,8 +100,8 @@ fn target_parser(spec: &Spec<'_>) -> Result<TargetParser, InvalidField> {
 
 pub(crate) fn read(spec: &Spec<'_>) -> Result<Sink, InvalidField> {
     let parser = target_parser(spec)?;
-    let complete = SINK.complete(spec)?;
-    let spec = &spec.with(&complete);
+    let with_defaults = SINK.complete(spec)?;
+    let spec = &spec.with(&with_defaults);
 
     let (target, has_tls) = parser(spec)?;
     Ok(Sink {
@@ -122,20 +123,21 @@ pub(crate) fn read(spec: &Spec<'_>) -> Result<Sink, InvalidField> {
 /// Parses a string or a list of strings with `read`.
 fn parse_one_or_many<T>(
     spec: &Spec<'_>,
-    member: &str,
-    read: impl Fn(&str) -> Result<T, String>,
+    field: &str,
+    parse: impl Fn(&str) -> Result<T, String>,
 ) -> Result<Vec<T>, InvalidField> {
-    if let Some(Json::Text(one)) = spec.fields().get(member) {
-        let one = read(one).map_err(|detail| spec.error(member, detail))?;
-        return Ok(vec![one]);
+    if let Some(Json::Text(value)) = spec.fields().get(field) {
+        let value = parse(value).map_err(|detail| spec.error(field, detail))?;
+        return Ok(vec![value]);
     }
-    let items = spec.list(member, LIST_MAX)?.iter().enumerate();
+
+    let items = spec.list(field, LIST_MAX)?.iter().enumerate();
     items
-        .map(|(at, item)| {
+        .map(|(index, item)| {
             let text = item.as_str().ok_or_else(|| "must be a string".to_owned());
-            let wrong =
-                |detail| InvalidField::new(format!("{}/{at}", spec.pointer(member)), detail);
-            text.and_then(&read).map_err(wrong)
+            let invalid =
+                |detail| InvalidField::new(format!("{}/{index}", spec.pointer(field)), detail);
+            text.and_then(&parse).map_err(invalid)
         })
         .collect()
 }
@@ -151,28 +153,30 @@ fn filter(text: &str) -> Result<Filter, String> {
 }
 
 fn topics(spec: &Spec<'_>, target: &Target) -> Result<Vec<Filter>, InvalidField> {
-    let said = parse_one_or_many(spec, "topics", filter)?;
+    let filters = parse_one_or_many(spec, "topics", filter)?;
     match target {
         Target::Kafka(kafka) if kafka.format == Format::F2Raw => {
             if spec.fields().get("streams").is_some() {
                 let detail = "the format `f2-raw` carries messages, not reports: set `topics`";
                 return Err(spec.error("streams", detail));
             }
-            let usual = F2_TOPICS.iter().filter_map(|text| filter(text).ok());
-            Ok(if said.is_empty() {
-                usual.collect()
+
+            let defaults = F2_TOPICS.iter().filter_map(|text| filter(text).ok());
+            Ok(if filters.is_empty() {
+                defaults.collect()
             } else {
-                said
+                filters
             })
         },
-        Target::Kafka(kafka) if kafka.format == Format::F2Processed && !said.is_empty() => {
+        Target::Kafka(kafka) if kafka.format == Format::F2Processed && !filters.is_empty() => {
             let detail = "the format `f2-processed` carries reports, not messages: set `streams`";
             Err(spec.error("topics", detail))
         },
-        Target::Mqtt(Bridge { outbound, .. }) => {
-            Ok(outbound.iter().map(|one| one.filter.clone()).collect())
-        },
-        Target::Kafka(_) | Target::Postgres(_) | Target::Webhook(_) => Ok(said),
+        Target::Mqtt(Bridge { outbound, .. }) => Ok(outbound
+            .iter()
+            .map(|mapping| mapping.filter.clone())
+            .collect()),
+        Target::Kafka(_) | Target::Postgres(_) | Target::Webhook(_) => Ok(filters),
     }
 }
 
@@ -180,10 +184,10 @@ fn spool(spec: &Spec<'_>) -> Result<SpoolLimits, InvalidField> {
     let empty = JsonObject::default();
     let spool = spec.object("spool")?.unwrap_or_else(|| spec.with(&empty));
     spool.deny_unknown_fields(&SPOOL.names())?;
-    let complete = SPOOL.complete(&spool)?;
-    let spool = spool.with(&complete);
+    let with_defaults = SPOOL.complete(&spool)?;
+    let spool = spool.with(&with_defaults);
 
-    let size = complete.get("size").and_then(Json::as_str);
+    let size = with_defaults.get("size").and_then(Json::as_str);
     let bytes_max = size
         .and_then(|size| parse_quantity(size, &SIZES))
         .filter(|bytes| (SPOOL_BYTES_MIN..=SPOOL_BYTES_MAX).contains(bytes))
@@ -191,36 +195,39 @@ fn spool(spec: &Spec<'_>) -> Result<SpoolLimits, InvalidField> {
     let when_full = spool.required("when_full", |spool, name| {
         spool.choice(name, &OVERFLOW_POLICIES)
     })?;
+
     Ok(SpoolLimits {
         bytes_max,
         when_full,
     })
 }
 
-fn tls(spec: &Spec<'_>, is_on: bool) -> Result<Option<Tls>, InvalidField> {
-    let (ca, certificate) = (pem(spec, "ca")?, pem(spec, "certificate")?);
+fn tls(spec: &Spec<'_>, has_tls: bool) -> Result<Option<Tls>, InvalidField> {
+    let ca = pem(spec, "ca")?;
+    let certificate = pem(spec, "certificate")?;
     let identity = match (certificate, spec.secret("key")?) {
         (Some(certificate), Some(key)) => Some((certificate, SecretText::new(key))),
         (Some(_), None) => return Err(spec.error("key", "is required with `certificate`")),
         (None, Some(_)) => return Err(spec.error("certificate", "is required with `key`")),
         (None, None) => None,
     };
-    if !is_on && (ca.is_some() || identity.is_some()) {
-        let member = if ca.is_some() { "ca" } else { "certificate" };
-        return Err(spec.error(member, "has no effect: this sink does not use TLS"));
+
+    if !has_tls && (ca.is_some() || identity.is_some()) {
+        let field = if ca.is_some() { "ca" } else { "certificate" };
+        return Err(spec.error(field, "has no effect: this sink does not use TLS"));
     }
-    Ok(is_on.then_some(Tls { ca, identity }))
+    Ok(has_tls.then_some(Tls { ca, identity }))
 }
 
-fn pem(spec: &Spec<'_>, member: &str) -> Result<Option<String>, InvalidField> {
-    match spec.text_up_to(member, PEM_BYTES_MAX)? {
+fn pem(spec: &Spec<'_>, field: &str) -> Result<Option<String>, InvalidField> {
+    match spec.text_up_to(field, PEM_BYTES_MAX)? {
         Some(text) if text.contains("PRIVATE KEY") => {
             let detail = "must not contain a private key; put the key in `key`";
-            Err(spec.error(member, detail))
+            Err(spec.error(field, detail))
         },
         Some(text) if !text.contains("-----BEGIN CERTIFICATE-----") => {
             let detail = "must be the text of a certificate (`-----BEGIN CERTIFICATE-----`), not a file name";
-            Err(spec.error(member, detail))
+            Err(spec.error(field, detail))
         },
         text => Ok(text.map(|text| text.trim_start_matches('\u{feff}').to_owned())),
     }

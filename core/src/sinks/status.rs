@@ -63,16 +63,18 @@ impl Status {
     /// Merges the status of another node.
     pub fn add(&mut self, other: Self) {
         // Prefer the error of a failing node, since it explains the aggregated state.
-        let rank = |one: &Self| {
-            let at = one.last_error.as_ref().map(|error| error.at);
-            (one.state == State::Failing, at)
+        let rank = |status: &Self| {
+            let error_at = status.last_error.as_ref().map(|error| error.at);
+            (status.state == State::Failing, error_at)
         };
         if rank(&other) > rank(self) {
             self.last_error = other.last_error;
         }
+
         self.state = self.state.max(other.state);
         self.lag = self.lag.max(other.lag);
         self.last_drop_at = self.last_drop_at.max(other.last_drop_at);
+
         self.waiting += other.waiting;
         self.waiting_bytes += other.waiting_bytes;
         self.spool_bytes_max += other.spool_bytes_max;

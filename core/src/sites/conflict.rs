@@ -80,11 +80,12 @@ pub struct Conflict {
 
 impl Conflict {
     /// Creates a log entry. List entries are biometric data, so only their fingerprint is logged.
-    pub fn new(item: &SyncItem, mut clash: FieldConflict, now: Timestamp) -> Self {
-        if clash.kept.at >= FINAL_TIMESTAMP && clash.why == ConflictReason::Later {
-            clash.why = ConflictReason::Revoked;
+    pub fn new(item: &SyncItem, mut conflict: FieldConflict, now: Timestamp) -> Self {
+        if conflict.kept.at >= FINAL_TIMESTAMP && conflict.why == ConflictReason::Later {
+            conflict.why = ConflictReason::Revoked;
         }
-        for side in [&mut clash.kept, &mut clash.lost] {
+
+        for side in [&mut conflict.kept, &mut conflict.lost] {
             if side.at >= FINAL_TIMESTAMP {
                 side.at = now;
             }
@@ -96,10 +97,11 @@ impl Conflict {
                 }
             });
         }
+
         Self {
             at: now,
             item: item.clone(),
-            clash,
+            clash: conflict,
         }
     }
 
@@ -117,26 +119,31 @@ impl Conflict {
     /// Approximate serialized size in bytes.
     pub fn estimated_size(&self) -> usize {
         let FieldConflict {
-            member, kept, lost, ..
+            member: field,
+            kept,
+            lost,
+            ..
         } = &self.clash;
         let values = kept.value.iter().chain(&lost.value);
-        64 + member.len() + values.map(String::len).sum::<usize>()
+        64 + field.len() + values.map(String::len).sum::<usize>()
     }
 
     /// Describes for users which write won and why.
     pub fn explanation(&self) -> String {
         let FieldConflict { kept, lost, .. } = &self.clash;
-        let (winner, loser) = (kept.end.as_str(), lost.end.as_str());
-        let lead = kept.at.since(lost.at).as_secs_f64();
+        let winner = kept.end.as_str();
+        let loser = lost.end.as_str();
+        let lead_secs = kept.at.since(lost.at).as_secs_f64();
+
         match self.clash.why {
-            ConflictReason::Later if lead < 0.1 => format!(
+            ConflictReason::Later if lead_secs < 0.1 => format!(
                 "neither end had seen the other's change, both were made at about the same time, and the {winner}'s counts as later"
             ),
             ConflictReason::Later => format!(
-                "neither end had seen the other's change, and the {winner}'s was {lead:.1} s later"
+                "neither end had seen the other's change, and the {winner}'s was {lead_secs:.1} s later"
             ),
             ConflictReason::Shape => format!(
-                "one end wrote a value where the other wrote an object, and the {winner}'s change was {lead:.1} s later"
+                "one end wrote a value where the other wrote an object, and the {winner}'s change was {lead_secs:.1} s later"
             ),
             ConflictReason::TooLarge => format!(
                 "the combined changes of both ends exceed the {winner}'s limits"

@@ -26,23 +26,23 @@ pub(crate) fn field(value: &impl Serialize, at: Option<Timestamp>) -> Field {
     Field { text, at }
 }
 
-fn read<T: DeserializeOwned>(content: &Content, member: &str) -> Option<T> {
-    serde_json::from_str(&content.get(member)?.text).ok()
+fn read<T: DeserializeOwned>(content: &Content, path: &str) -> Option<T> {
+    serde_json::from_str(&content.get(path)?.text).ok()
 }
 
 /// Compares fields and values, ignoring timestamps.
-pub fn has_same_values(one: Option<&Content>, other: Option<&Content>) -> bool {
-    let (Some(one), Some(other)) = (one, other) else {
-        return one == other;
+pub fn has_same_values(left: Option<&Content>, right: Option<&Content>) -> bool {
+    let (Some(left), Some(right)) = (left, right) else {
+        return left == right;
     };
-    let mut pairs = one.iter().zip(other);
-    one.len() == other.len()
-        && pairs.all(|(one, other)| (one.0, &one.1.text) == (other.0, &other.1.text))
+    let mut pairs = left.iter().zip(right);
+    left.len() == right.len()
+        && pairs.all(|(left, right)| (left.0, &left.1.text) == (right.0, &right.1.text))
 }
 
 /// Whether `content` describes a revoked certificate.
 pub fn is_revoked(content: &Content) -> bool {
-    read::<String>(content, STATUS).is_some_and(|word| word == Status::Revoked.as_str())
+    read::<String>(content, STATUS).is_some_and(|status| status == Status::Revoked.as_str())
 }
 
 /// Encodes an item that is a single value.
@@ -57,24 +57,25 @@ pub fn decode_value<T: DeserializeOwned>(content: &Content) -> Option<T> {
 
 /// Encodes a device's presence. Returns `None` if the site has never seen the device.
 pub fn encode_presence(record: &DeviceRecord) -> Option<Content> {
-    let seen = SitePresence {
+    let presence = SitePresence {
         presence: record.presence,
         reason: record.reason,
         since: record.since,
         last_at: record.last_seen,
     };
-    (record.presence != Presence::Never).then(|| encode_value(&seen, None))
+    (record.presence != Presence::Never).then(|| encode_value(&presence, None))
 }
 
 /// Encodes a certificate's status and PEM. The other fields are derived from the PEM or local to
 /// one side.
 pub fn encode_certificate(certificate: &Certificate) -> Content {
-    let at = if certificate.status == Status::Revoked {
+    let timestamp = if certificate.status == Status::Revoked {
         FINAL_TIMESTAMP
     } else {
         certificate.changed_at
     };
-    let status = field(&certificate.status.as_str(), Some(at));
+
+    let status = field(&certificate.status.as_str(), Some(timestamp));
     let mut content = Content::from([(STATUS.to_owned(), status)]);
     if !certificate.pem.is_empty() {
         // Normalize the line endings of user-supplied PEM.

@@ -43,12 +43,12 @@ impl SyncSchedule {
 
     /// The longest time between two exchanges.
     pub fn interval(self) -> Duration {
-        let longest = if self.is_live {
+        let max = if self.is_live {
             Self::LONG_POLL_TIMEOUT
         } else {
             Self::INTERVAL_MAX
         };
-        self.every.min(longest)
+        self.every.min(max)
     }
 
     fn silence_timeout(self) -> Duration {
@@ -238,11 +238,11 @@ impl Link {
     }
 
     /// Whether `shown` is the digest of the joined site's secret.
-    pub fn verify_secret(&self, shown: &Digest) -> bool {
+    pub fn verify_secret(&self, secret: &Digest) -> bool {
         let Role::Cloud { credential, .. } = &self.role else {
             return false;
         };
-        self.is_joined() && credential.as_ref() == Some(shown)
+        self.is_joined() && credential.as_ref() == Some(secret)
     }
 
     /// Accepts a join, replacing any site that joined before. Returns whether the token was valid.
@@ -257,8 +257,11 @@ impl Link {
         if invitation.digest != *token || now >= invitation.expires_at || self.left_at.is_some() {
             return false;
         }
+
         *credential = Some(secret);
-        (self.joined_at, self.number, self.last_exchange) = (now, 0, None);
+        self.joined_at = now;
+        self.number = 0;
+        self.last_exchange = None;
         self.start_full_resync(now);
         true
     }
@@ -266,37 +269,41 @@ impl Link {
     /// Records that the cloud has applied a batch. Starts a full resync if either side has
     /// regressed, as happens when it is restored from a backup or its data directory is rolled
     /// back.
-    pub fn record_batch(&mut self, greeting: &BatchHeader, restores: u64, now: Timestamp) {
-        let restores = (greeting.restores, restores);
+    pub fn record_batch(&mut self, header: &BatchHeader, restores: u64, now: Timestamp) {
+        let restores = (header.restores, restores);
+
         // The site is one behind if the last response was lost.
-        let is_in_step = (self.number.saturating_sub(1)..=self.number).contains(&greeting.number);
-        if !is_in_step || (self.number > 0 && restores != self.restores) {
+        let is_in_sequence = (self.number.saturating_sub(1)..=self.number).contains(&header.number);
+        if !is_in_sequence || (self.number > 0 && restores != self.restores) {
             self.start_full_resync(now);
         }
         if let (0, Role::Cloud { invitation, .. }) = (self.number, &mut self.role) {
             *invitation = None;
         }
-        self.number = greeting.number.saturating_add(1);
-        (self.restores, self.pace) = (restores, greeting.pace);
-        self.record_peer_status(greeting.waiting, greeting.now, now);
-        if let Some(error) = &greeting.last_error {
+
+        self.number = header.number.saturating_add(1);
+        self.restores = restores;
+        self.pace = header.pace;
+        self.record_peer_status(header.waiting, header.now, now);
+        if let Some(error) = &header.last_error {
             self.record_error(&error.message, error.at);
         }
-        if greeting.waiting == 0 {
+        if header.waiting == 0 {
             self.last_exchange = Some(now);
         }
     }
 
     /// Records the peer's backlog and clock offset.
-    pub fn record_peer_status(&mut self, waiting: u64, their_time: Timestamp, now: Timestamp) {
-        let offset = i128::from(their_time.millis()) - i128::from(now.millis());
+    pub fn record_peer_status(&mut self, pending: u64, peer_time: Timestamp, now: Timestamp) {
+        let offset = i128::from(peer_time.millis()) - i128::from(now.millis());
         self.clock_offset_ms = i64::try_from(offset).unwrap_or(i64::MAX);
-        self.to_receive = waiting;
+        self.to_receive = pending;
     }
 
     /// Site only: records a finished exchange. `requested` is the request count at its start.
     pub fn record_exchange(&mut self, failure: Option<&str>, requested: u64, now: Timestamp) {
-        (self.served, self.is_failing) = (requested, failure.is_some());
+        self.served = requested;
+        self.is_failing = failure.is_some();
         match failure {
             Some(message) => self.record_error(message, now),
             None => self.last_exchange = Some(now),

@@ -33,155 +33,181 @@ pub struct ReconcileResult {
 
 /// Merges the peer's replica of an item into the local one.
 pub fn reconcile(
-    mine: &Replica,
-    theirs: &Replica,
-    terms: &MergeConstraints<'_>,
+    local: &Replica,
+    remote: &Replica,
+    constraints: &MergeConstraints<'_>,
 ) -> ReconcileResult {
-    let mut merged = if mine.exists && theirs.exists {
-        merge_fields(mine, theirs)
+    let mut merged = if local.exists && remote.exists {
+        merge_fields(local, remote)
     } else {
-        merge_whole(mine, theirs)
+        merge_whole(local, remote)
     };
+
     if let Some(mut content) = merged.replica.content() {
-        let before = mine.content().unwrap_or_default();
+        let before = local.content().unwrap_or_default();
         merged.resolve_shape_conflicts(&mut content);
-        let refused = changed_fields(&before, &content).into_iter();
-        let refused = refused.map(|(path, text)| (path, Some(text)));
+
+        let rejected = changed_fields(&before, &content).into_iter();
+        let rejected = rejected.map(|(path, text)| (path, Some(text)));
         let removed = before.keys().filter(|path| !content.contains_key(*path));
-        let refused: Vec<_> = refused
+        let rejected: Vec<_> = rejected
             .chain(removed.map(|path| (path.clone(), None)))
-            .filter(|(path, text)| !(terms.admits)(path, text.as_deref()))
+            .filter(|(path, text)| !(constraints.admits)(path, text.as_deref()))
             .map(|(path, _)| path)
             .collect();
         merged.revert(
             &mut content,
             &before,
-            refused,
-            (terms, ConflictReason::Refused),
+            rejected,
+            (constraints, ConflictReason::Refused),
         );
-        let excess = excess_fields(&before, &content, terms.fits).into_iter();
+
+        let excess = excess_fields(&before, &content, constraints.fits).into_iter();
         let excess = excess.map(|(path, _)| path);
         merged.revert(
             &mut content,
             &before,
             excess,
-            (terms, ConflictReason::TooLarge),
+            (constraints, ConflictReason::TooLarge),
         );
-        let content = Some(&content).filter(|content| (terms.fits)(content));
-        merged.replica.observe(content, terms.end, terms.now);
+
+        let content = Some(&content).filter(|content| (constraints.fits)(content));
+        merged
+            .replica
+            .observe(content, constraints.end, constraints.now);
     }
+
     merged
 }
 
 /// Handles, in the cloud, a site's write to a device that has moved to another site. The item stays
 /// deleted for the old site.
-pub fn reconcile_moved(mine: &Replica, theirs: &Replica, now: Timestamp) -> ReconcileResult {
-    let mut replica = merge_whole(mine, theirs).replica;
+pub fn reconcile_moved(local: &Replica, remote: &Replica, now: Timestamp) -> ReconcileResult {
+    let mut replica = merge_whole(local, remote).replica;
     if replica.exists {
         replica.delete(SyncSide::Cloud, now);
     }
-    let is_lost = theirs.exists && !mine.seen.dominates(theirs.seen);
-    let clashes = whole_item_conflict(&replica, theirs, ConflictReason::Moved).filter(|_| is_lost);
-    let clashes = clashes.into_iter().collect();
-    ReconcileResult { replica, clashes }
+    let is_lost = remote.exists && !local.seen.dominates(remote.seen);
+    let conflicts =
+        whole_item_conflict(&replica, remote, ConflictReason::Moved).filter(|_| is_lost);
+    let conflicts = conflicts.into_iter().collect();
+    ReconcileResult {
+        replica,
+        clashes: conflicts,
+    }
 }
 
 /// Merges replicas of which one is deleted. The later of the deletion and the other's last write
 /// wins for the whole item.
-fn merge_whole(mine: &Replica, theirs: &Replica) -> ReconcileResult {
-    let (winner, loser) = if (theirs.head, theirs.exists) > (mine.head, mine.exists) {
-        (theirs, mine)
+fn merge_whole(local: &Replica, remote: &Replica) -> ReconcileResult {
+    let (winner, loser) = if (remote.head, remote.exists) > (local.head, local.exists) {
+        (remote, local)
     } else {
-        (mine, theirs)
+        (local, remote)
     };
-    let is_known = if loser.exists {
+
+    let has_seen_loser = if loser.exists {
         winner.seen.dominates(loser.seen)
     } else {
         !winner.exists || winner.has_seen(loser)
     };
-    let clashes = whole_item_conflict(winner, loser, ConflictReason::Later).filter(|_| !is_known);
+    let conflicts =
+        whole_item_conflict(winner, loser, ConflictReason::Later).filter(|_| !has_seen_loser);
+
     ReconcileResult {
         replica: Replica {
-            seen: mine.seen.join(theirs.seen),
+            seen: local.seen.join(remote.seen),
             ..winner.clone()
         },
-        clashes: clashes.into_iter().collect(),
+        clashes: conflicts.into_iter().collect(),
     }
 }
 
 fn whole_item_conflict(
     winner: &Replica,
     loser: &Replica,
-    why: ConflictReason,
+    reason: ConflictReason,
 ) -> Option<FieldConflict> {
     Some(FieldConflict {
         member: String::new(),
-        why,
+        why: reason,
         kept: winner.to_write()?,
         lost: loser.to_write()?,
     })
 }
 
-fn merge_fields(mine: &Replica, theirs: &Replica) -> ReconcileResult {
-    let paths: BTreeSet<_> = mine.members.keys().chain(theirs.members.keys()).collect();
-    let (mut members, mut clashes) = (BTreeMap::new(), Vec::new());
+fn merge_fields(local: &Replica, remote: &Replica) -> ReconcileResult {
+    let paths: BTreeSet<_> = local.members.keys().chain(remote.members.keys()).collect();
+    let mut fields = BTreeMap::new();
+    let mut conflicts = Vec::new();
+
     for path in paths {
-        let kept = match (mine.members.get(path), theirs.members.get(path)) {
-            (Some(one), Some(other)) => {
-                let (kept, of, lost) = if (other.stamp, &other.value) > (one.stamp, &one.value) {
-                    (other, theirs, one)
+        let winner = match (local.members.get(path), remote.members.get(path)) {
+            (Some(local_value), Some(remote_value)) => {
+                let (winner, winner_replica, loser) = if (remote_value.stamp, &remote_value.value)
+                    > (local_value.stamp, &local_value.value)
+                {
+                    (remote_value, remote, local_value)
                 } else {
-                    (one, mine, other)
+                    (local_value, local, remote_value)
                 };
-                if kept.value != lost.value && !of.seen.contains(lost.stamp) {
-                    clashes.push(field_conflict(
+                if winner.value != loser.value && !winner_replica.seen.contains(loser.stamp) {
+                    conflicts.push(field_conflict(
                         path,
                         ConflictReason::Later,
-                        kept.to_write(),
-                        lost,
+                        winner.to_write(),
+                        loser,
                     ));
                 }
-                Some(kept)
+                Some(winner)
             },
-            (Some(one), None) => Some(one).filter(|one| !theirs.has_removed(one.stamp)),
-            (None, other) => other.filter(|other| !mine.has_removed(other.stamp)),
+            (Some(local_value), None) => {
+                Some(local_value).filter(|local_value| !remote.has_removed(local_value.stamp))
+            },
+            (None, remote_value) => {
+                remote_value.filter(|remote_value| !local.has_removed(remote_value.stamp))
+            },
         };
-        members.extend(kept.map(|kept| (path.clone(), kept.clone())));
+        fields.extend(winner.map(|winner| (path.clone(), winner.clone())));
     }
+
     let mut replica = Replica {
-        seen: mine.seen.join(theirs.seen),
-        head: mine.head.max(theirs.head),
+        seen: local.seen.join(remote.seen),
+        head: local.head.max(remote.head),
         exists: true,
-        horizon: mine.horizon.max(theirs.horizon),
-        members,
+        horizon: local.horizon.max(remote.horizon),
+        members: fields,
     };
     replica.prune();
-    ReconcileResult { replica, clashes }
+    ReconcileResult {
+        replica,
+        clashes: conflicts,
+    }
 }
 
 fn field_conflict(
     path: &str,
-    why: ConflictReason,
-    kept: ConflictingWrite,
-    lost: &StampedValue,
+    reason: ConflictReason,
+    winner: ConflictingWrite,
+    loser: &StampedValue,
 ) -> FieldConflict {
     FieldConflict {
         member: path.to_owned(),
-        why,
-        kept,
-        lost: lost.to_write(),
+        why: reason,
+        kept: winner,
+        lost: loser.to_write(),
     }
 }
 
 /// Returns the changed fields, oldest first.
 fn changed_fields(before: &Content, content: &Content) -> Vec<(String, String)> {
-    let all = content.iter();
-    let mut news: Vec<_> = all
-        .filter(|(path, field)| before.get(*path).is_none_or(|was| was.text != field.text))
+    let fields = content.iter();
+    let mut changes: Vec<_> = fields
+        .filter(|(path, field)| before.get(*path).is_none_or(|old| old.text != field.text))
         .collect();
-    news.sort_by_key(|(_, field)| field.at);
-    let owned = news.into_iter();
-    owned
+    changes.sort_by_key(|(_, field)| field.at);
+    let sorted = changes.into_iter();
+    sorted
         .map(|(path, field)| (path.clone(), field.text.clone()))
         .collect()
 }
@@ -190,32 +216,35 @@ fn changed_fields(before: &Content, content: &Content) -> Vec<(String, String)> 
 fn excess_fields(
     before: &Content,
     content: &Content,
-    fits: &dyn Fn(&Content) -> bool,
+    is_valid: &dyn Fn(&Content) -> bool,
 ) -> Vec<(String, String)> {
-    if fits(content) {
+    if is_valid(content) {
         return Vec::new();
     }
-    let mut news = changed_fields(before, content);
-    let (mut too_few, mut enough) = (0, news.len());
+
+    let mut changes = changed_fields(before, content);
+    let mut too_few = 0;
+    let mut enough = changes.len();
     while too_few + 1 < enough {
-        let tried = too_few.midpoint(enough);
-        let mut rest = content.clone();
-        for (path, _) in news.iter().take(tried) {
-            restore_field(&mut rest, before, path);
+        let middle = too_few.midpoint(enough);
+        let mut candidate = content.clone();
+        for (path, _) in changes.iter().take(middle) {
+            restore_field(&mut candidate, before, path);
         }
-        if fits(&rest) {
-            enough = tried;
+        if is_valid(&candidate) {
+            enough = middle;
         } else {
-            too_few = tried;
+            too_few = middle;
         }
     }
-    news.truncate(enough);
-    news
+
+    changes.truncate(enough);
+    changes
 }
 
 fn restore_field(content: &mut Content, before: &Content, path: &str) {
     match before.get(path) {
-        Some(was) => content.insert(path.to_owned(), was.clone()),
+        Some(old) => content.insert(path.to_owned(), old.clone()),
         None => content.remove(path),
     };
 }
@@ -224,30 +253,32 @@ impl ReconcileResult {
     /// Resolves paths where one side wrote a leaf value and the other an object. The later write
     /// wins.
     fn resolve_shape_conflicts(&mut self, content: &mut Content) {
-        let members = &self.replica.members;
-        for (path, parent) in members {
+        let fields = &self.replica.members;
+        for (path, parent) in fields {
             let prefix = format!("{path}/");
-            let below = members.range(prefix.clone()..);
-            let below = below.take_while(|(other, _)| other.starts_with(&prefix));
-            let below: Vec<_> = below
+            let children = fields.range(prefix.clone()..);
+            let children = children.take_while(|(other, _)| other.starts_with(&prefix));
+            let children: Vec<_> = children
                 .filter(|(other, _)| content.contains_key(*other))
                 .collect();
-            let latest = below.iter().max_by_key(|(_, child)| child.stamp);
+            let latest = children.iter().max_by_key(|(_, child)| child.stamp);
             let Some((_, latest)) = latest.filter(|_| content.contains_key(path)) else {
                 continue;
             };
+
             if parent.value.as_deref() == Some("{}") {
                 content.remove(path);
             } else if latest.stamp > parent.stamp {
                 content.remove(path);
-                let lost = field_conflict(path, ConflictReason::Shape, latest.to_write(), parent);
-                self.clashes.push(lost);
+                let conflict =
+                    field_conflict(path, ConflictReason::Shape, latest.to_write(), parent);
+                self.clashes.push(conflict);
             } else {
-                for (path, child) in below {
+                for (path, child) in children {
                     content.remove(path);
-                    let lost =
+                    let conflict =
                         field_conflict(path, ConflictReason::Shape, parent.to_write(), child);
-                    self.clashes.push(lost);
+                    self.clashes.push(conflict);
                 }
             }
         }
@@ -258,29 +289,32 @@ impl ReconcileResult {
         &mut self,
         content: &mut Content,
         before: &Content,
-        members: impl IntoIterator<Item = String>,
-        (terms, why): (&MergeConstraints<'_>, ConflictReason),
+        paths: impl IntoIterator<Item = String>,
+        (constraints, reason): (&MergeConstraints<'_>, ConflictReason),
     ) {
-        for path in members {
+        for path in paths {
             restore_field(content, before, &path);
-            let kept = ConflictingWrite {
-                end: terms.end,
-                at: terms.now,
-                value: before.get(&path).map(|was| was.text.clone()),
+            let winner = ConflictingWrite {
+                end: constraints.end,
+                at: constraints.now,
+                value: before.get(&path).map(|old| old.text.clone()),
             };
+
             // The local value is restored, so it no longer counts as lost.
-            self.clashes.retain(|clash| clash.member != path);
+            self.clashes.retain(|conflict| conflict.member != path);
+
             // A removal older than the horizon has no tombstone.
             let removal = StampedValue {
                 value: None,
                 stamp: Stamp {
                     at: self.replica.horizon,
-                    end: terms.end.other(),
+                    end: constraints.end.other(),
                     counter: 0,
                 },
             };
-            let lost = self.replica.members.get(&path).unwrap_or(&removal);
-            self.clashes.push(field_conflict(&path, why, kept, lost));
+            let loser = self.replica.members.get(&path).unwrap_or(&removal);
+            self.clashes
+                .push(field_conflict(&path, reason, winner, loser));
         }
     }
 }
@@ -306,14 +340,15 @@ impl Replica {
     pub fn to_write(&self) -> Option<ConflictingWrite> {
         let value = self.content().map(|content| {
             let mut text = String::from("{");
-            for (number, (path, field)) in content.iter().enumerate() {
-                text.push_str(if number == 0 { "" } else { "," });
+            for (index, (path, field)) in content.iter().enumerate() {
+                text.push_str(if index == 0 { "" } else { "," });
                 write_string(&mut text, path);
                 text.push(':');
                 text.push_str(&field.text);
             }
             text + "}"
         });
+
         let Stamp { at, end, .. } = self.head?;
         Some(ConflictingWrite { end, at, value })
     }

@@ -83,10 +83,10 @@ pub enum SyncItem {
 
 impl SyncItem {
     /// Whether `end` may change the item.
-    pub fn is_writable_by(&self, end: SyncSide) -> bool {
+    pub fn is_writable_by(&self, side: SyncSide) -> bool {
         match self {
-            Self::Presence(_) => end == SyncSide::Site,
-            Self::Certificate(None, _) => end == SyncSide::Cloud,
+            Self::Presence(_) => side == SyncSide::Site,
+            Self::Certificate(None, _) => side == SyncSide::Cloud,
             Self::Resource(..) => false,
             Self::Device(_)
             | Self::Shadow(..)

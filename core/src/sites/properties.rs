@@ -68,9 +68,9 @@ fn values(shadow: &Shadow) -> BTreeSet<String> {
 }
 
 impl Cluster {
-    pub(super) fn new(end: SyncSide) -> Self {
+    pub(super) fn new(side: SyncSide) -> Self {
         Self {
-            end,
+            end: side,
             now: 50_000,
             shadow: Shadow::default(),
             replica: Replica::default(),
@@ -98,10 +98,13 @@ impl Cluster {
             document_bytes: BYTES_MAX,
             ..Limits::default()
         };
-        let (device, now) = (DeviceId::parse("lamp").unwrap(), self.tick());
+
+        let device = DeviceId::parse("lamp").unwrap();
+        let now = self.tick();
         let Some(next) = shadow::handle(&device, &self.shadow, &request, now, &limits).next else {
             return false;
         };
+
         self.overwritten
             .extend(&values(&self.shadow) - &values(&next));
         self.shadow = next;
@@ -110,34 +113,41 @@ impl Cluster {
         true
     }
 
-    fn receive(&mut self, theirs: &Replica) {
-        let (now, held) = (self.tick(), shadow_content::encode_shadow(&self.shadow));
-        let is_stale = self.replica.observe(held.as_ref(), self.end, now);
+    fn receive(&mut self, remote: &Replica) {
+        let now = self.tick();
+        let current = shadow_content::encode_shadow(&self.shadow);
+        let is_stale = self.replica.observe(current.as_ref(), self.end, now);
         assert!(!is_stale, "the replica must match the shadow");
-        let terms = MergeConstraints {
+
+        let constraints = MergeConstraints {
             end: self.end,
             now,
             admits: &|path, text| {
                 text.is_none_or(|text| shadow_content::is_valid_shadow_field(path, text))
             },
-            fits: &|all: &Content| {
-                shadow_content::shadow_bytes(all).is_some_and(|size| size <= BYTES_MAX)
+            fits: &|content: &Content| {
+                shadow_content::shadow_bytes(content).is_some_and(|size| size <= BYTES_MAX)
             },
         };
-        let reconciled = reconcile(&self.replica, theirs, &terms);
+        let reconciled = reconcile(&self.replica, remote, &constraints);
+
         self.replica = reconciled.replica;
-        self.is_queued = self.replica != *theirs;
+        self.is_queued = self.replica != *remote;
         self.log.extend(reconciled.clashes);
-        self.shadow = self.replica.content().map_or_else(Shadow::default, |all| {
-            let document =
-                shadow_content::decode_document(&all, &held.unwrap_or_default()).unwrap();
-            self.shadow.replaced_with(document, 0, now).unwrap()
-        });
+        self.shadow = self
+            .replica
+            .content()
+            .map_or_else(Shadow::default, |content| {
+                let document =
+                    shadow_content::decode_document(&content, &current.unwrap_or_default())
+                        .unwrap();
+                self.shadow.replaced_with(document, 0, now).unwrap()
+            });
     }
 
     pub(super) fn state(&self) -> Option<[Option<&str>; 2]> {
         let document = self.shadow.document()?;
-        Some([&document.desired, &document.reported].map(|one| Some(one.as_ref()?.json())))
+        Some([&document.desired, &document.reported].map(|section| Some(section.as_ref()?.json())))
     }
 }
 
@@ -150,6 +160,7 @@ pub(super) fn converge(site: &mut Cluster, cloud: &mut Cluster) -> usize {
         } else {
             (&mut *cloud, &mut *site)
         };
+
         from.is_queued = false;
         to.receive(&from.replica);
         sent += 1;
@@ -160,31 +171,34 @@ pub(super) fn converge(site: &mut Cluster, cloud: &mut Cluster) -> usize {
 
 /// Runs a history and syncs to convergence. Returns both sides and the acknowledged values.
 fn run_history(history: Vec<(bool, Step)>) -> (Cluster, Cluster, Vec<String>) {
-    let (mut site, mut cloud) = (Cluster::new(SyncSide::Site), Cluster::new(SyncSide::Cloud));
+    let mut site = Cluster::new(SyncSide::Site);
+    let mut cloud = Cluster::new(SyncSide::Cloud);
     let mut acknowledged = Vec::new();
+
     for (number, (is_site, step)) in history.into_iter().enumerate() {
-        let (one, other) = if is_site {
+        let (local, peer) = if is_site {
             (&mut site, &cloud)
         } else {
             (&mut cloud, &site)
         };
         match step {
-            Step::Write(place, is_value) => {
+            Step::Write(path_index, is_value) => {
                 let value = format!(r#""v{number}""#);
-                let keys = PATHS[place].iter().rev();
+                let keys = PATHS[path_index].iter().rev();
                 let inner = if is_value { &value } else { "null" }.to_owned();
                 let state = keys.fold(inner, |inner, key| format!(r#"{{"{key}":{inner}}}"#));
-                if one.request(Verb::Update, &state) && is_value {
+                if local.request(Verb::Update, &state) && is_value {
                     acknowledged.push(value);
                 }
             },
-            Step::Delete => drop(one.request(Verb::Delete, "null")),
-            Step::Send => one.sent.push(one.replica.clone()),
-            Step::Receive(_) if other.sent.is_empty() => {},
-            Step::Receive(which) => one.receive(which.get(&other.sent)),
-            Step::SetClock(now) => one.now = now,
+            Step::Delete => drop(local.request(Verb::Delete, "null")),
+            Step::Send => local.sent.push(local.replica.clone()),
+            Step::Receive(_) if peer.sent.is_empty() => {},
+            Step::Receive(index) => local.receive(index.get(&peer.sent)),
+            Step::SetClock(now) => local.now = now,
         }
     }
+
     converge(&mut site, &mut cloud);
     (site, cloud, acknowledged)
 }

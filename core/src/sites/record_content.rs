@@ -56,31 +56,34 @@ pub fn encode_record(record: &DeviceRecord) -> Content {
 /// Decodes a device's attributes and its `listed` flag. Returns `None` if the fields are not a
 /// valid record.
 pub fn decode_record(content: &Content) -> Option<(Attributes, bool)> {
-    let (mut said, mut groups) = (Map::new(), Vec::new());
+    let mut attributes = Map::new();
+    let mut groups = Vec::new();
     for (path, field) in content.iter().filter(|(path, _)| *path != LISTED) {
         let value: Value = serde_json::from_str(&field.text).ok()?;
         let path = path.strip_prefix('/')?;
         match path.split_once('/') {
             None if ["type", "region", "maintenance"].contains(&path) => {
-                said.insert(path.to_owned(), value);
+                attributes.insert(path.to_owned(), value);
             },
             Some(("groups", name)) => groups.push(Value::from(name)),
             Some((map @ ("tags" | "attributes" | "location"), name)) => {
                 let name = unescape_token(name);
-                let map = said.entry(map).or_insert_with(|| Map::new().into());
+                let map = attributes.entry(map).or_insert_with(|| Map::new().into());
                 map.as_object_mut()?.insert(name, value);
             },
             None | Some(_) => return None,
         }
     }
-    said.insert("groups".to_owned(), groups.into());
-    let said = Value::Object(said).to_string().into();
-    let said = Attributes::default().patched(&said).ok()?;
-    Some((said, content.contains_key(LISTED)))
+
+    attributes.insert("groups".to_owned(), groups.into());
+    let attributes = Value::Object(attributes).to_string().into();
+    let attributes = Attributes::default().patched(&attributes).ok()?;
+    Some((attributes, content.contains_key(LISTED)))
 }
 
 /// Whether the path and value are valid in a device record.
 pub fn is_valid_record_field(path: &str, text: &str) -> bool {
-    let (text, at) = (text.to_owned(), None);
+    let text = text.to_owned();
+    let at = None;
     decode_record(&Content::from([(path.to_owned(), Field { text, at })])).is_some()
 }

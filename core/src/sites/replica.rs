@@ -66,8 +66,8 @@ impl VersionVector {
 
     /// Allocates the counter for a write. Counters track the clock, so a restored side does not
     /// reuse one.
-    fn increment(&mut self, end: SyncSide, now: Timestamp) -> u64 {
-        let counter = match end {
+    fn increment(&mut self, side: SyncSide, now: Timestamp) -> u64 {
+        let counter = match side {
             SyncSide::Site => &mut self.site,
             SyncSide::Cloud => &mut self.cloud,
         };
@@ -118,8 +118,9 @@ impl Replica {
 
     /// The live fields, or `None` if the item does not exist.
     pub fn content(&self) -> Option<Content> {
-        let fields = self.members.iter().filter_map(|(path, member)| {
-            let (text, at) = (member.value.clone()?, Some(member.stamp.at));
+        let fields = self.members.iter().filter_map(|(path, stamped)| {
+            let text = stamped.value.clone()?;
+            let at = Some(stamped.stamp.at);
             Some((path.clone(), Field { text, at }))
         });
         self.exists.then(|| fields.collect())
@@ -127,34 +128,46 @@ impl Replica {
 
     /// Approximate serialized size in bytes.
     pub fn estimated_size(&self) -> usize {
-        let members = self.members.iter();
-        let weights =
-            members.map(|(path, one)| 28 + path.len() + one.value.as_ref().map_or(0, String::len));
-        64 + weights.sum::<usize>()
+        let fields = self.members.iter();
+        let sizes = fields
+            .map(|(path, field)| 28 + path.len() + field.value.as_ref().map_or(0, String::len));
+        64 + sizes.sum::<usize>()
     }
 
     /// Records the differences between `content` and the replica as local writes. Returns whether
     /// there were any.
-    pub fn observe(&mut self, content: Option<&Content>, end: SyncSide, now: Timestamp) -> bool {
+    pub fn observe(&mut self, content: Option<&Content>, side: SyncSide, now: Timestamp) -> bool {
         let Some(content) = content else {
             let existed = self.exists;
             if existed {
-                self.delete(end, now);
+                self.delete(side, now);
             }
             return existed;
         };
+
         let writes = self.diff(content, now);
         if self.exists && writes.is_empty() {
             return false;
         }
-        let counter = self.seen.increment(end, now);
+
+        let counter = self.seen.increment(side, now);
         let latest = writes.iter().map(|(.., at)| *at).max().unwrap_or(now);
         let at = self
             .head
             .map_or(latest, |head| latest.max(next_millisecond(head.at)));
-        (self.head, self.exists) = (Some(Stamp { at, end, counter }), true);
+        self.head = Some(Stamp {
+            at,
+            end: side,
+            counter,
+        });
+        self.exists = true;
+
         for (path, value, at) in writes {
-            let stamp = Stamp { at, end, counter };
+            let stamp = Stamp {
+                at,
+                end: side,
+                counter,
+            };
             self.members.insert(path, StampedValue { value, stamp });
         }
         self.prune();
@@ -163,56 +176,71 @@ impl Replica {
 
     /// The timestamped writes that turn the replica's fields into `content`.
     fn diff(&self, content: &Content, now: Timestamp) -> Vec<(String, Option<String>, Timestamp)> {
-        let dated = |path: &str, at: Timestamp| {
-            let replaced = self.members.get(path).map(|member| member.stamp.at);
+        let write_time = |path: &str, at: Timestamp| {
+            let replaced = self.members.get(path).map(|existing| existing.stamp.at);
             at.max(next_millisecond(
                 replaced.unwrap_or_default().max(self.horizon),
             ))
         };
-        let written = content.iter().filter_map(|(path, field)| {
+
+        let writes = content.iter().filter_map(|(path, field)| {
             // Shadow timestamps have a resolution of one second.
             let at = field.at.filter(|at| at.seconds() != now.seconds());
-            let is_known = self.members.get(path).is_some_and(|known| {
-                let is_newer = |at: Timestamp| at.seconds() > known.stamp.at.seconds();
-                let is_insisted =
+            let is_unchanged = self.members.get(path).is_some_and(|existing| {
+                let is_newer = |at: Timestamp| at.seconds() > existing.stamp.at.seconds();
+                let is_rewritten =
                     path.starts_with(DESIRED_PREFIX) && field.at.is_some_and(is_newer);
-                known.value.as_ref() == Some(&field.text) && !is_insisted
+                existing.value.as_ref() == Some(&field.text) && !is_rewritten
             });
-            let at = dated(path, at.unwrap_or(now));
-            (!is_known).then(|| (path.clone(), Some(field.text.clone()), at))
+            let at = write_time(path, at.unwrap_or(now));
+            (!is_unchanged).then(|| (path.clone(), Some(field.text.clone()), at))
         });
-        let gone = self.members.iter();
-        let gone = gone.filter(|(path, one)| one.value.is_some() && !content.contains_key(*path));
-        let gone = gone.map(|(path, _)| (path.clone(), None, dated(path, now)));
-        written.chain(gone).collect()
+
+        let removals = self.members.iter();
+        let removals =
+            removals.filter(|(path, field)| field.value.is_some() && !content.contains_key(*path));
+        let removals = removals.map(|(path, _)| (path.clone(), None, write_time(path, now)));
+        writes.chain(removals).collect()
     }
 
     /// Marks the item as deleted and drops all fields.
-    pub(super) fn delete(&mut self, end: SyncSide, now: Timestamp) {
+    pub(super) fn delete(&mut self, side: SyncSide, now: Timestamp) {
         let at = self
             .head
             .map_or(now, |head| now.max(next_millisecond(head.at)));
-        let counter = self.seen.increment(end, now);
-        (self.head, self.horizon) = (Some(Stamp { at, end, counter }), at);
+        let counter = self.seen.increment(side, now);
+        self.head = Some(Stamp {
+            at,
+            end: side,
+            counter,
+        });
+        self.horizon = at;
         self.exists = false;
         self.members.clear();
     }
 
     /// Drops the oldest tombstones that exceed the limits.
     pub(super) fn prune(&mut self) {
-        let removed = self.members.iter().filter(|(_, one)| one.value.is_none());
-        let mut removed: Vec<_> = removed.map(|(path, one)| (one.stamp, path)).collect();
-        removed.sort_unstable_by(|one, other| other.cmp(one));
+        let tombstones = self
+            .members
+            .iter()
+            .filter(|(_, entry)| entry.value.is_none());
+        let mut tombstones: Vec<_> = tombstones
+            .map(|(path, entry)| (entry.stamp, path))
+            .collect();
+        tombstones.sort_unstable_by(|entry, other| other.cmp(entry));
+
         let mut bytes = 0;
-        let forgotten = removed
+        let excess = tombstones
             .into_iter()
             .enumerate()
-            .filter(|(newer, (_, path))| {
+            .filter(|(rank, (_, path))| {
                 bytes += path.len();
-                *newer >= TOMBSTONES_MAX || bytes > TOMBSTONE_BYTES_MAX
+                *rank >= TOMBSTONES_MAX || bytes > TOMBSTONE_BYTES_MAX
             });
-        let forgotten = forgotten.map(|(_, (stamp, path))| (stamp.at, path.clone()));
-        for (at, path) in forgotten.collect::<Vec<_>>() {
+        let excess = excess.map(|(_, (stamp, path))| (stamp.at, path.clone()));
+
+        for (at, path) in excess.collect::<Vec<_>>() {
             self.horizon = self.horizon.max(at);
             self.members.remove(&path);
         }

@@ -20,40 +20,48 @@ const LEVELS_MAX: usize = DEPTH_MAX / 2;
 
 /// Encodes a shadow as fields. Returns `None` if the shadow does not exist.
 pub fn encode_shadow(shadow: &Shadow) -> Option<Content> {
-    let (document, mut content) = (shadow.document()?, Content::new());
+    let document = shadow.document()?;
+    let mut content = Content::new();
     for (path, section) in [
         ("/desired", &document.desired),
         ("/reported", &document.reported),
     ] {
         let Some(section) = section else { continue };
-        let (mut members, mut bytes) = (Vec::new(), 0);
-        if flatten(path, section.tree(), &mut members, &mut bytes) {
-            content.extend(members);
+        let mut fields = Vec::new();
+        let mut bytes = 0;
+        if flatten(path, section.tree(), &mut fields, &mut bytes) {
+            content.extend(fields);
         } else {
-            let whole = Node::Object(section.tree().clone());
-            content.insert(path.to_owned(), field(&whole));
+            let tree = Node::Object(section.tree().clone());
+            content.insert(path.to_owned(), field(&tree));
         }
     }
     Some(content)
 }
 
 /// Collects the leaf fields of `object`. Returns `false` if they exceed the limits.
-fn flatten(path: &str, object: &Object, all: &mut Vec<(String, Field)>, bytes: &mut usize) -> bool {
+fn flatten(
+    path: &str,
+    object: &Object,
+    fields: &mut Vec<(String, Field)>,
+    bytes: &mut usize,
+) -> bool {
     object.iter().all(|(key, node)| {
         let path = format!("{path}/{}", escape_token(key));
         match node {
-            Node::Object(below) if !below.is_empty() => flatten(&path, below, all, bytes),
+            Node::Object(child) if !child.is_empty() => flatten(&path, child, fields, bytes),
             Node::Object(_) | Node::Array(_) | Node::Leaf(..) => {
                 *bytes += path.len();
-                all.push((path, field(node)));
-                all.len() <= FIELDS_MAX && *bytes <= POINTER_BYTES_MAX
+                fields.push((path, field(node)));
+                fields.len() <= FIELDS_MAX && *bytes <= POINTER_BYTES_MAX
             },
         }
     })
 }
 
 fn field(node: &Node) -> Field {
-    let (mut text, mut seconds) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut seconds = Vec::new();
     node.write_state(&mut text);
     node.collect_timestamps(&mut seconds);
     let latest = seconds.into_iter().max();
@@ -71,16 +79,19 @@ fn parse_field(path: &str, text: &str) -> Option<(Vec<Arc<str>>, Json)> {
         wide_numbers: true,
         repeated_keys: false,
     };
+
     let keys = path.strip_prefix('/')?.split('/');
     let keys = keys.map(|key| Arc::from(unescape_token(key)));
     let keys: Vec<Arc<str>> = keys.collect();
     let value = json::read(text.as_bytes(), &limits).ok()?;
+
     let is_section = ["desired", "reported"].contains(&keys.first()?.as_ref());
-    let is_placed = keys.len() > 1 || value.as_object().is_some();
+    let has_valid_shape = keys.len() > 1 || value.as_object().is_some();
     // Patch validation rejects nulls at any depth inside an array, so wrap the value in one.
     let wrapped = [(Arc::from(""), Json::Array(vec![value.clone()]))];
     let has_no_null = Patch::check(&wrapped.into_iter().collect(), DEPTH_MAX).is_ok();
-    (is_section && is_placed && has_no_null && keys.len() <= LEVELS_MAX).then_some((keys, value))
+    (is_section && has_valid_shape && has_no_null && keys.len() <= LEVELS_MAX)
+        .then_some((keys, value))
 }
 
 /// Whether the path and value are valid in a shadow.
@@ -96,32 +107,33 @@ enum Branch {
 
 impl Branch {
     fn insert(&mut self, keys: &[Arc<str>], value: Self) -> Option<()> {
-        let (Self::Object(members), Some((key, below))) = (self, keys.split_first()) else {
+        let (Self::Object(children), Some((key, rest))) = (self, keys.split_first()) else {
             return None;
         };
-        if below.is_empty() {
-            return members
+        if rest.is_empty() {
+            return children
                 .insert(Arc::clone(key), value)
                 .is_none()
                 .then_some(());
         }
-        let member = members.entry(Arc::clone(key));
-        let member = member.or_insert_with(|| Self::Object(BTreeMap::new()));
-        member.insert(below, value)
+
+        let child = children.entry(Arc::clone(key));
+        let child = child.or_insert_with(|| Self::Object(BTreeMap::new()));
+        child.insert(rest, value)
     }
 
     /// Returns the value and appends each scalar's timestamp, in seconds, to `stamps`.
-    fn finish(self, stamps: &mut Vec<u64>) -> Json {
+    fn finish(self, timestamps: &mut Vec<u64>) -> Json {
         match self {
             Self::Value(value, second) => {
-                stamps.resize(stamps.len() + count_scalars(&value), second);
+                timestamps.resize(timestamps.len() + count_scalars(&value), second);
                 value
             },
-            Self::Object(members) => {
-                let members = members.into_iter();
+            Self::Object(children) => {
+                let children = children.into_iter();
                 Json::Object(
-                    members
-                        .map(|(key, one)| (key, one.finish(stamps)))
+                    children
+                        .map(|(key, child)| (key, child.finish(timestamps)))
                         .collect(),
                 )
             },
@@ -129,33 +141,39 @@ impl Branch {
     }
 
     fn section(self) -> StoredSection {
-        let mut stamps = Vec::new();
-        let state = self.finish(&mut stamps).to_text();
-        StoredSection { state, stamps }
+        let mut timestamps = Vec::new();
+        let state = self.finish(&mut timestamps).to_text();
+        StoredSection {
+            state,
+            stamps: timestamps,
+        }
     }
 }
 
 fn count_scalars(value: &Json) -> usize {
     match value {
         Json::Array(items) => items.iter().map(count_scalars).sum(),
-        Json::Object(members) => members.iter().map(|(_, one)| count_scalars(one)).sum(),
+        Json::Object(fields) => fields.iter().map(|(_, child)| count_scalars(child)).sum(),
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) => 1,
     }
 }
 
 /// Builds a document from fields, or returns `None` if they are invalid. A value that equals the
 /// one in the current content `now` keeps the later timestamp.
-pub fn decode_document(content: &Content, now: &Content) -> Option<StoredDocument> {
+pub fn decode_document(content: &Content, current: &Content) -> Option<StoredDocument> {
     let mut root = Branch::Object(BTreeMap::new());
     for (path, field) in content {
         let (keys, value) = parse_field(path, &field.text)?;
-        let same = now.get(path).filter(|same| same.text == field.text);
-        let at = field.at.max(same.and_then(|same| same.at));
+        let unchanged = current
+            .get(path)
+            .filter(|unchanged| unchanged.text == field.text);
+        let at = field.at.max(unchanged.and_then(|unchanged| unchanged.at));
         root.insert(
             &keys,
             Branch::Value(value, at.unwrap_or_default().seconds()),
         )?;
     }
+
     let Branch::Object(mut sections) = root else {
         return None;
     };
@@ -172,7 +190,7 @@ pub fn shadow_bytes(content: &Content) -> Option<usize> {
         desired
             .iter()
             .chain(&reported)
-            .map(|one| one.state.len())
+            .map(|section| section.state.len())
             .sum(),
     )
 }

@@ -25,6 +25,7 @@ pub(crate) fn check(spec: &Spec<'_>) -> Result<(), InvalidField> {
         "broker",
         "gps",
     ])?;
+
     gps(spec)?;
     spec.text("description")?;
     spec.text("address")?;
@@ -34,6 +35,7 @@ pub(crate) fn check(spec: &Spec<'_>) -> Result<(), InvalidField> {
     if let Some(address) = spec.text("broker")? {
         check_broker(address).map_err(|detail| spec.error("broker", detail))?;
     }
+
     let mut names = BTreeSet::new();
     for zone in spec.objects("zones", ZONES_MAX)? {
         zone.deny_unknown_fields(&["name", "floors"])?;
@@ -42,6 +44,7 @@ pub(crate) fn check(spec: &Spec<'_>) -> Result<(), InvalidField> {
         if !names.insert(name) {
             return Err(zone.error("name", format!("two zones have the name `{name}`")));
         }
+
         let floors = zone.list("floors", FLOORS_MAX)?;
         if !floors.iter().all(is_floor) {
             let detail = "a floor must be a whole number or a string of 1 to 16 characters";
@@ -93,16 +96,18 @@ fn check_broker(address: &str) -> Result<(), String> {
     if authority.contains('@') {
         return Err("must not contain a user name or a password".to_owned());
     }
+
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !port.contains(']') => (host, Some(port)),
         Some(_) | None => (authority, None),
     };
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-    let is_name = !host.is_empty() && host.bytes().all(fits);
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    let is_name = !host.is_empty() && host.bytes().all(is_allowed);
     let ip = host.strip_prefix('[').and_then(|ip| ip.strip_suffix(']'));
     let is_host = ip.map_or(is_name, |ip| ip.parse::<std::net::Ipv6Addr>().is_ok());
     let is_port = port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port > 0));
     let has_blank = path.chars().any(char::is_whitespace);
+
     if is_host && is_port && !has_blank {
         Ok(())
     } else {

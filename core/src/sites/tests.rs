@@ -209,16 +209,17 @@ fn a_record_round_trips_through_its_fields() {
 
 #[test]
 fn a_revocation_wins_against_later_writes() {
-    let said = |status, now| {
+    let encoded = |status, now| {
         let mut certificate = Certificate::from_id(CertificateId::new([7; 32]), status);
         certificate.changed_at = at(now);
         content::encode_certificate(&certificate)
     };
-    let revoked = replica_with(&said(Status::Revoked, 1_000), SyncSide::Site, 1_000);
-    let active = replica_with(&said(Status::Active, 9_000), SyncSide::Cloud, 9_000);
+    let revoked = replica_with(&encoded(Status::Revoked, 1_000), SyncSide::Site, 1_000);
+    let active = replica_with(&encoded(Status::Active, 9_000), SyncSide::Cloud, 9_000);
+
     let ReconcileResult {
         replica,
-        mut clashes,
+        clashes: mut conflicts,
     } = merged(&active, &revoked);
     let content = replica.content().unwrap();
     assert_eq!(
@@ -227,7 +228,7 @@ fn a_revocation_wins_against_later_writes() {
     );
     let item = SyncItem::Certificate(None, CertificateId::new([7; 32]));
     assert_eq!(
-        Conflict::new(&item, clashes.remove(0), at(9)).clash.why,
+        Conflict::new(&item, conflicts.remove(0), at(9)).clash.why,
         ConflictReason::Revoked
     );
 }

@@ -61,11 +61,11 @@ impl Decoder {
         payload: &[u8],
         metric: Option<&str>,
         now: Timestamp,
-        take: &mut dyn FnMut(Sample<'_>),
+        on_sample: &mut dyn FnMut(Sample<'_>),
     ) -> Option<DecodeError> {
-        let mut flaw = FirstError::default();
-        let read = self.read(payload, metric, now, take, &mut flaw);
-        read.err().or(flaw.0)
+        let mut first_error = FirstError::default();
+        let result = self.read(payload, metric, now, on_sample, &mut first_error);
+        result.err().or(first_error.0)
     }
 
     fn read(
@@ -73,20 +73,22 @@ impl Decoder {
         payload: &[u8],
         metric: Option<&str>,
         now: Timestamp,
-        take: OnSample<'_>,
-        flaw: &mut FirstError,
+        on_sample: OnSample<'_>,
+        first_error: &mut FirstError,
     ) -> Result<(), DecodeError> {
         let mut sample = Sample::default();
         match &self.0 {
             Format::Number(name, scale) => {
                 let name = metric.unwrap_or(name);
                 let value = scale.apply(parse_plain_number(&text(payload)?)?);
-                flaw.check(name, sample.readings.push(name, value));
+                first_error.check(name, sample.readings.push(name, value));
             },
-            Format::Frame(None, fields) => frame::read(fields, payload, &mut sample.readings, flaw),
+            Format::Frame(None, fields) => {
+                frame::read(fields, payload, &mut sample.readings, first_error)
+            },
             Format::Frame(Some(encoding), fields) => {
                 let bytes = encoding.decode(trim_payload(&text(payload)?))?;
-                frame::read(fields, &bytes, &mut sample.readings, flaw);
+                frame::read(fields, &bytes, &mut sample.readings, first_error);
             },
             Format::Json {
                 selection,
@@ -94,25 +96,36 @@ impl Decoder {
                 event,
                 zone,
             } => {
-                let document = JsonDecoder {
+                let decoder = JsonDecoder {
                     selection,
                     frame: frame.as_ref(),
                     event: event.as_ref(),
                     zone,
                     now,
                 };
-                return read_json(payload, take, flaw, &mut |text, take, flaw| {
-                    document.read(text, take, flaw)
-                });
+                return read_json(
+                    payload,
+                    on_sample,
+                    first_error,
+                    &mut |text, on_sample, first_error| decoder.read(text, on_sample, first_error),
+                );
             },
             Format::SenmlJson(base) => {
-                return read_json(payload, take, flaw, &mut |text, take, flaw| {
-                    senml::decode_json(text, *base, now, take, flaw)
-                });
+                return read_json(
+                    payload,
+                    on_sample,
+                    first_error,
+                    &mut |text, on_sample, first_error| {
+                        senml::decode_json(text, *base, now, on_sample, first_error)
+                    },
+                );
             },
-            Format::SenmlCbor(base) => return senml::decode_cbor(payload, *base, now, take, flaw),
+            Format::SenmlCbor(base) => {
+                return senml::decode_cbor(payload, *base, now, on_sample, first_error);
+            },
         }
-        take(sample);
+
+        on_sample(sample);
         Ok(())
     }
 }
@@ -123,29 +136,32 @@ type ReadJson<'f> =
 /// Decodes the payload, with a second pass only if it is malformed and can be repaired.
 fn read_json(
     payload: &[u8],
-    take: OnSample<'_>,
-    flaw: &mut FirstError,
+    on_sample: OnSample<'_>,
+    first_error: &mut FirstError,
     read: ReadJson<'_>,
 ) -> Result<(), DecodeError> {
     let text = text(payload)?;
-    let (text, mut taken) = (trim_payload(&text), 0_usize);
-    let mut count = |sample: Sample<'_>| {
-        taken += 1;
-        take(sample);
+    let text = trim_payload(&text);
+    let mut emitted = 0_usize;
+    let mut counting = |sample: Sample<'_>| {
+        emitted += 1;
+        on_sample(sample);
     };
-    let first = read(text, &mut count, flaw);
-    let Err(DecodeError::Malformed { cause, .. }) = &first else {
-        return first;
+
+    let first_attempt = read(text, &mut counting, first_error);
+    let Err(DecodeError::Malformed { cause, .. }) = &first_attempt else {
+        return first_attempt;
     };
+
     let Some(repaired) = repair_json(text) else {
-        return first;
+        return first_attempt;
     };
-    let mut skip_taken = |sample: Sample<'_>| match taken.checked_sub(1) {
-        Some(left) => taken = left,
-        None => take(sample),
+    let mut skip_emitted = |sample: Sample<'_>| match emitted.checked_sub(1) {
+        Some(remaining) => emitted = remaining,
+        None => on_sample(sample),
     };
-    read(&repaired, &mut skip_taken, flaw)?;
-    flaw.record(|| DecodeError::Repaired(cause.clone()));
+    read(&repaired, &mut skip_emitted, first_error)?;
+    first_error.record(|| DecodeError::Repaired(cause.clone()));
     Ok(())
 }
 
@@ -162,8 +178,8 @@ impl JsonDecoder<'_> {
     fn read(
         &self,
         text: &str,
-        take: OnSample<'_>,
-        flaw: &mut FirstError,
+        on_sample: OnSample<'_>,
+        first_error: &mut FirstError,
     ) -> Result<(), DecodeError> {
         let is_batch = text.strip_prefix('[').map(str::trim_start);
         let is_batch = is_batch.is_some_and(|items| items.starts_with('{'));
@@ -172,52 +188,66 @@ impl JsonDecoder<'_> {
             if !text.starts_with(['{', '[']) {
                 json::check(text)?;
             }
-            take(self.sample(text, flaw)?);
+            on_sample(self.sample(text, first_error)?);
             return Ok(());
         }
+
         let mut count = 0;
         json::for_each_entry(text, &mut |_, item| {
             count += 1;
             if count > REPORTS_MAX {
                 return Err(DecodeError::TooManyReports);
             }
-            match self.sample(item, flaw) {
-                Ok(sample) => take(sample),
-                Err(error) => flaw.record(|| error),
+            match self.sample(item, first_error) {
+                Ok(sample) => on_sample(sample),
+                Err(error) => first_error.record(|| error),
             }
             Ok(())
         })
     }
 
-    fn sample<'a>(&self, text: &'a str, flaw: &mut FirstError) -> Result<Sample<'a>, DecodeError> {
+    fn sample<'a>(
+        &self,
+        text: &'a str,
+        first_error: &mut FirstError,
+    ) -> Result<Sample<'a>, DecodeError> {
         let is_plain = self.event.is_none() && self.selection.unwraps_timed_values();
         if let Some((time, values)) = is_plain.then(|| json::timed_values(text)).flatten() {
             return Ok(Sample {
-                readings: self.selection.extract(values, flaw)?.readings,
-                at: self.time(&time, flaw),
+                readings: self.selection.extract(values, first_error)?.readings,
+                at: self.time(&time, first_error),
                 ..Sample::default()
             });
         }
-        let mut found = self.selection.extract(text, flaw)?;
-        if let Some(((encoding, fields), text)) = self.frame.zip(found.text(Capture::Frame)) {
-            frame::read(fields, &encoding.decode(&text)?, &mut found.readings, flaw);
+
+        let mut extracted = self.selection.extract(text, first_error)?;
+        if let Some(((encoding, fields), text)) = self.frame.zip(extracted.text(Capture::Frame)) {
+            frame::read(
+                fields,
+                &encoding.decode(&text)?,
+                &mut extracted.readings,
+                first_error,
+            );
         }
+
         Ok(Sample {
-            device: found.text(Capture::Device),
-            at: found
+            device: extracted.text(Capture::Device),
+            at: extracted
                 .text(Capture::Time)
-                .and_then(|text| self.time(&text, flaw)),
-            event: self.event.and_then(|kind| found.event(kind, flaw)),
-            readings: found.readings,
+                .and_then(|text| self.time(&text, first_error)),
+            event: self
+                .event
+                .and_then(|kind| extracted.event(kind, first_error)),
+            readings: extracted.readings,
         })
     }
 
-    fn time(&self, text: &str, flaw: &mut FirstError) -> Option<Timestamp> {
-        let at = time::parse_timestamp(text, self.zone, self.now);
-        if at.is_none() {
-            flaw.record(|| DecodeError::Time(truncate_for_display(text)));
+    fn time(&self, text: &str, first_error: &mut FirstError) -> Option<Timestamp> {
+        let timestamp = time::parse_timestamp(text, self.zone, self.now);
+        if timestamp.is_none() {
+            first_error.record(|| DecodeError::Time(truncate_for_display(text)));
         }
-        at
+        timestamp
     }
 }
 
@@ -226,12 +256,12 @@ pub(crate) fn prefixed(readings: Readings, prefix: Option<&str>) -> Result<Readi
     let Some(prefix) = prefix else {
         return Ok(readings);
     };
-    let mut named = Readings::default();
+    let mut renamed = Readings::default();
     for (name, value) in readings.iter() {
-        let pushed = named.push(&format!("{prefix}.{name}"), value);
-        pushed.map_err(|cause| DecodeError::Mapping(cause.to_string()))?;
+        let result = renamed.push(&format!("{prefix}.{name}"), value);
+        result.map_err(|cause| DecodeError::Mapping(cause.to_string()))?;
     }
-    Ok(named)
+    Ok(renamed)
 }
 
 /// Trims whitespace, byte-order marks and the NUL terminator that C firmware sends.

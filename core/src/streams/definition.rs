@@ -91,10 +91,14 @@ impl Stream {
 
     /// An example topic for each way a device can publish to the stream.
     pub fn example_topics(&self, device: &str) -> Vec<String> {
-        let mut topics: Vec<_> = self.topics.iter().map(|one| one.example(device)).collect();
+        let mut topics: Vec<_> = self
+            .topics
+            .iter()
+            .map(|pattern| pattern.example(device))
+            .collect();
         if self.takes_basic_ingest {
-            let behind = topics.first().map_or("any", String::as_str);
-            topics.push(format!("$aws/rules/{}/{behind}", self.name));
+            let suffix = topics.first().map_or("any", String::as_str);
+            topics.push(format!("$aws/rules/{}/{suffix}", self.name));
         }
         if self.takes_heartbeats {
             topics.push(format!("umbel/devices/{device}/heartbeat"));
@@ -104,18 +108,18 @@ impl Stream {
 
     /// Decodes a message; `None` if its topic is not one of this stream's.
     pub fn decode_message(&self, message: &Message, author: Author<'_>) -> Option<Decoded> {
-        let levels = self.match_topic(&message.topic)?;
-        Some(self.decode(message, &levels, author, false))
+        let captures = self.match_topic(&message.topic)?;
+        Some(self.decode(message, &captures, author, false))
     }
 
     /// Decodes a heartbeat payload. A heartbeat without metrics still produces a report, because
     /// history counts heartbeats.
     pub fn decode_heartbeat(&self, device: &DeviceId, message: &Message) -> Decoded {
-        let levels = TopicCaptures {
+        let captures = TopicCaptures {
             device: Some(device.as_str()),
             ..TopicCaptures::default()
         };
-        self.decode(message, &levels, Author::Unverified, true)
+        self.decode(message, &captures, Author::Unverified, true)
     }
 
     fn match_topic<'a>(&self, topic: &'a str) -> Option<TopicCaptures<'a>> {
@@ -133,21 +137,24 @@ impl Stream {
     fn decode(
         &self,
         message: &Message,
-        levels: &TopicCaptures<'_>,
+        captures: &TopicCaptures<'_>,
         author: Author<'_>,
         keeps_empty: bool,
     ) -> Decoded {
         let publisher = message.publisher.as_ref();
         let sender = (!self.is_device_in_payload).then(|| {
-            let device = resolve_sender(levels.device, publisher, author)?;
+            let device = resolve_sender(captures.device, publisher, author)?;
             authorize_topic_device(&device, device.as_str(), &message.topic, author)?;
             Ok(device)
         });
-        let (mut reports, mut flaw) = (Vec::new(), FirstError::default());
-        let mut take = |sample: Sample<'_>| {
+
+        let mut reports = Vec::new();
+        let mut first_error = FirstError::default();
+        let mut on_sample = |sample: Sample<'_>| {
             if sample.readings.is_empty() && sample.event.is_none() && !keeps_empty {
                 return;
             }
+
             let name = sample.device.as_deref();
             let is_fixed = |fields: &FixedFields| {
                 // A SenML base name can end with a separator.
@@ -156,9 +163,10 @@ impl Stream {
                     name == Some(value) || name == Some(value.trim_end_matches([':', '/']))
                 })
             };
-            let named = || resolve_payload_device(name, publisher, author, is_fixed);
-            let readings = prefixed(sample.readings, levels.metric_prefix.as_deref());
-            match (sender.clone().unwrap_or_else(named), readings) {
+            let payload_device = || resolve_payload_device(name, publisher, author, is_fixed);
+
+            let readings = prefixed(sample.readings, captures.metric_prefix.as_deref());
+            match (sender.clone().unwrap_or_else(payload_device), readings) {
                 (Ok(device), Ok(readings)) => reports.push(Report {
                     device,
                     stream: Arc::clone(&self.name),
@@ -167,16 +175,20 @@ impl Stream {
                     readings,
                     event: sample.event,
                 }),
-                (Err(error), _) | (_, Err(error)) => flaw.record(|| error),
+                (Err(error), _) | (_, Err(error)) => first_error.record(|| error),
             }
         };
-        let (payload, now) = (&message.payload, message.received_at);
-        let error = self.decoder.decode(payload, levels.metric, now, &mut take);
-        let empty = reports.is_empty().then_some(DecodeError::Empty);
-        let first = || Some(reports.first()?.device.clone());
+
+        let payload = &message.payload;
+        let now = message.received_at;
+        let error = self
+            .decoder
+            .decode(payload, captures.metric, now, &mut on_sample);
+        let empty_error = reports.is_empty().then_some(DecodeError::Empty);
+        let first_device = || Some(reports.first()?.device.clone());
         Decoded {
-            device: sender.and_then(Result::ok).or_else(first),
-            error: flaw.0.or(error).or(empty),
+            device: sender.and_then(Result::ok).or_else(first_device),
+            error: first_error.0.or(error).or(empty_error),
             reports,
         }
     }
@@ -227,19 +239,21 @@ pub(crate) fn resolve_payload_device(
 ) -> Result<DeviceId, DecodeError> {
     let missing = DecodeError::NoDevice("the payload lacks the field that identifies the device");
     let device = parse_device_id(name.ok_or(missing)?, publisher)?;
+
     let is_publisher = publisher.is_some_and(|client| client.as_str() == device.as_str());
     let allows =
         |policy: &Compiled| policy.may_publish(&format!("umbel/devices/{device}/telemetry"), false);
-    let may = match author {
+    let is_authorized = match author {
         Author::Client(policy) => is_publisher || allows(policy),
-        Author::Device(itself, policy) => *itself == device || allows(policy),
+        Author::Device(own_id, policy) => *own_id == device || allows(policy),
         Author::Trusted => true,
         Author::Unverified => is_publisher,
         Author::Rule(original, provenance) => {
             is_fixed(&provenance.fixed_fields) || original.may_report_for(&device)
         },
     };
-    if may {
+
+    if is_authorized {
         Ok(device)
     } else {
         Err(DecodeError::NotAuthorized(device))

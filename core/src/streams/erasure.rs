@@ -75,8 +75,8 @@ impl ErasureLog {
     /// Adds an erasure, which may arrive before earlier ones. Each device keeps only its latest. Idempotent.
     pub fn insert(&mut self, erasure: Erasure) {
         let device = erasure.device.as_str();
-        let order = |one: &Erasure| (one.cutoff, one.number);
-        if self.latest(device).map(order) >= Some(order(&erasure)) {
+        let sort_key = |erasure: &Erasure| (erasure.cutoff, erasure.number);
+        if self.latest(device).map(sort_key) >= Some(sort_key(&erasure)) {
             return;
         }
         if let Some(earlier) = self.by_device.insert(device.into(), erasure.number) {

@@ -94,8 +94,8 @@ impl FirstError {
     }
 
     /// Records an error if a reading was rejected.
-    pub(super) fn check(&mut self, name: &str, pushed: Result<(), ReadingError>) {
-        if let Err(cause) = pushed {
+    pub(super) fn check(&mut self, name: &str, result: Result<(), ReadingError>) {
+        if let Err(cause) = result {
             self.record(|| DecodeError::reading(name, cause));
         }
     }

@@ -65,6 +65,7 @@ impl Encoding {
 fn decode_hex(text: &str) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::with_capacity(text.len() / 2);
     let mut high = None;
+
     for group in text.split(|c: char| c.is_whitespace() || matches!(c, ':' | '-' | ',')) {
         let digits = group
             .strip_prefix("0x")
@@ -83,6 +84,7 @@ fn decode_hex(text: &str) -> Result<Vec<u8>, String> {
             return Err("each byte needs two digits".to_owned());
         }
     }
+
     Ok(bytes)
 }
 
@@ -91,19 +93,20 @@ pub(super) fn read(
     fields: &[FrameField],
     frame: &[u8],
     readings: &mut Readings,
-    flaw: &mut FirstError,
+    first_error: &mut FirstError,
 ) {
     for field in fields {
         let end = field.offset + field.length;
         let Some(bytes) = frame.get(field.offset..end) else {
-            flaw.record(|| {
+            first_error.record(|| {
                 let cause = format!("it needs {end} bytes, and the frame has {}", frame.len());
                 DecodeError::reading(&field.name, cause)
             });
             continue;
         };
+
         let value = field.scale.apply(field.value(bytes));
-        flaw.check(&field.name, readings.push(&field.name, value));
+        first_error.check(&field.name, readings.push(&field.name, value));
     }
 }
 
@@ -119,6 +122,7 @@ impl FrameField {
             ByteOrder::Little => bytes.iter().rev().fold(0, add),
             ByteOrder::WordSwapped => bytes.rchunks(2).flatten().fold(0, add),
         };
+
         match (self.number, u32::try_from(bits)) {
             (NumberType::Unsigned, _) => bits as f64,
             (NumberType::Signed, _) => {

@@ -92,8 +92,8 @@ impl PointerTree {
     }
 
     fn child(&mut self, key: String) -> &mut Self {
-        let at = self.below.iter().position(|known| known.key == key);
-        let at = at.unwrap_or_else(|| {
+        let index = self.below.iter().position(|child| child.key == key);
+        let index = index.unwrap_or_else(|| {
             self.below.push(Self {
                 key,
                 ..Self::default()
@@ -101,7 +101,7 @@ impl PointerTree {
             self.below.len() - 1
         });
         self.below
-            .get_mut(at)
+            .get_mut(index)
             .expect("the child was just found or inserted")
     }
 
@@ -110,32 +110,32 @@ impl PointerTree {
     pub(super) fn indexes_root(&self) -> bool {
         self.below
             .iter()
-            .any(|one| one.key.parse::<usize>().is_ok())
+            .any(|child| child.key.parse::<usize>().is_ok())
     }
 
     /// Whether `{ts, values}` is unwrapped. Requires that all numbers are selected and no pointer
     /// refers to these fields.
     pub(super) fn unwraps_timed_values(&self) -> bool {
-        let is_free = |one: &Self| one.key != "ts" && one.key != "values";
-        self.metric.is_some() && self.below.iter().all(is_free)
+        let is_other_key = |child: &Self| child.key != "ts" && child.key != "values";
+        self.metric.is_some() && self.below.iter().all(is_other_key)
     }
 
     /// Extracts readings and captures from one JSON value.
     pub(super) fn extract<'a>(
         &self,
         text: &'a str,
-        flaw: &mut FirstError,
+        first_error: &mut FirstError,
     ) -> Result<Extracted<'a>, DecodeError> {
-        let mut walk = Extractor {
+        let mut extractor = Extractor {
             found: Extracted {
                 readings: Readings::for_text(text.len()),
                 captured: Vec::new(),
             },
             path: String::with_capacity(64),
-            flaw,
+            flaw: first_error,
         };
-        walk.visit(text, Some(self), None, 0)?;
-        Ok(walk.found)
+        extractor.visit(text, Some(self), None, 0)?;
+        Ok(extractor.found)
     }
 }
 
@@ -159,42 +159,45 @@ impl<'a> Extractor<'a, '_> {
         &mut self,
         value: &'a str,
         selection: Option<&PointerTree>,
-        mut within: Option<MetricScope>,
+        mut scope: Option<MetricScope>,
         depth: usize,
     ) -> Result<(), DecodeError> {
-        let before = self.path.len();
-        for capture in selection.iter().flat_map(|here| &here.captures) {
+        let path_len = self.path.len();
+        for capture in selection.iter().flat_map(|node| &node.captures) {
             self.found.captured.push((*capture, value));
             if *capture != Capture::EventData {
-                within = None;
+                scope = None;
             }
         }
-        let named = selection.and_then(|here| here.metric.as_ref());
-        if let Some((name, scale)) = named {
+
+        let metric = selection.and_then(|node| node.metric.as_ref());
+        if let Some((name, scale)) = metric {
             self.path.push_str(name);
             if name.is_empty() && !value.starts_with(['{', '[']) {
-                self.path.push_str(selection.map_or("", |here| &here.key));
+                self.path.push_str(selection.map_or("", |node| &node.key));
             }
-            within = Some(MetricScope {
-                start: before,
+            scope = Some(MetricScope {
+                start: path_len,
                 scale: *scale,
             });
         }
-        let below = selection.map_or(&[][..], |here| &here.below);
-        match (value.as_bytes().first(), within) {
+
+        let children = selection.map_or(&[][..], |node| &node.below);
+        match (value.as_bytes().first(), scope) {
             // The top level is always traversed, which validates the JSON.
-            (Some(b'{' | b'['), None) if below.is_empty() && depth > 0 => {},
+            (Some(b'{' | b'['), None) if children.is_empty() && depth > 0 => {},
             (Some(b'{' | b'['), _) if depth >= DEPTH_MAX => {
                 self.flaw.record(|| DecodeError::TooDeep);
             },
-            (Some(b'{' | b'['), _) => for_each_entry(value, &mut |key, member| {
-                let selection = below.iter().find(|one| one.key == key);
-                self.descend(key, member, selection, within, depth)
+            (Some(b'{' | b'['), _) => for_each_entry(value, &mut |key, entry| {
+                let selection = children.iter().find(|child| child.key == key);
+                self.descend(key, entry, selection, scope, depth)
             })?,
-            (_, Some(within)) => self.add_reading(value, within, named.is_some()),
+            (_, Some(scope)) => self.add_reading(value, scope, metric.is_some()),
             (_, None) => {},
         }
-        self.path.truncate(before);
+
+        self.path.truncate(path_len);
         Ok(())
     }
 
@@ -203,30 +206,32 @@ impl<'a> Extractor<'a, '_> {
         key: &str,
         value: &'a str,
         selection: Option<&PointerTree>,
-        within: Option<MetricScope>,
+        scope: Option<MetricScope>,
         depth: usize,
     ) -> Result<(), DecodeError> {
-        let before = self.path.len();
-        if let Some(within) = within {
-            if before > within.start {
+        let path_len = self.path.len();
+        if let Some(scope) = scope {
+            if path_len > scope.start {
                 self.path.push('.');
             }
             // Keep one byte over the limit, so that an overlong name is still rejected.
-            let kept = key.ceil_char_boundary(METRIC_BYTES_MAX + 1);
-            self.path.push_str(key.get(..kept).unwrap_or(key));
+            let key_len = key.ceil_char_boundary(METRIC_BYTES_MAX + 1);
+            self.path.push_str(key.get(..key_len).unwrap_or(key));
         }
-        self.visit(value, selection, within, depth + 1)?;
-        self.path.truncate(before);
+
+        self.visit(value, selection, scope, depth + 1)?;
+        self.path.truncate(path_len);
         Ok(())
     }
 
     /// Adds a number, which may be quoted. Booleans and on/off are accepted only if a pointer
     /// selects this exact value.
-    fn add_reading(&mut self, value: &str, within: MetricScope, is_named: bool) {
-        let name = match self.path.get(within.start..) {
+    fn add_reading(&mut self, value: &str, scope: MetricScope, is_named: bool) {
+        let name = match self.path.get(scope.start..) {
             Some("") | None => "value",
             Some(name) => name,
         };
+
         let number = match value.as_bytes().first() {
             Some(b'-' | b'0'..=b'9') => value.parse().ok(),
             Some(b'"') if !is_named => match quoted_number(value) {
@@ -236,10 +241,11 @@ impl<'a> Extractor<'a, '_> {
             _ if !is_named || value == "null" => return,
             _ => parse_number_or_bool(&text(value)),
         };
-        let number = number.map(|number| within.scale.apply(number));
-        let pushed = number.ok_or(ReadingError::NotFinite);
-        let pushed = pushed.and_then(|number| self.found.readings.push(name, number));
-        self.flaw.check(name, pushed);
+        let number = number.map(|number| scope.scale.apply(number));
+
+        let result = number.ok_or(ReadingError::NotFinite);
+        let result = result.and_then(|number| self.found.readings.push(name, number));
+        self.flaw.check(name, result);
     }
 }
 
@@ -250,6 +256,7 @@ fn quoted_number(value: &str) -> Option<f64> {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
     let is_integer =
         |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+
     // The comma in "1,234" can separate decimals or thousands.
     let is_ambiguous = digits
         .split_once(',')
@@ -257,6 +264,7 @@ fn quoted_number(value: &str) -> Option<f64> {
     if is_ambiguous || is_not_finite(text) {
         return Some(f64::NAN);
     }
+
     let is_number = if is_integer(digits) {
         let digits_max = if text.starts_with('+') { 6 } else { 15 };
         digits.len() <= digits_max && (digits == "0" || !digits.starts_with('0'))
@@ -276,11 +284,13 @@ pub(super) fn timed_values(object: &str) -> Option<(Cow<'_, str>, &str)> {
         #[serde(borrow)]
         values: &'a RawValue,
     }
+
     // Check the first key before parsing, to keep other payloads fast.
     let first = object.strip_prefix('{')?.trim_start();
     if !first.starts_with("\"ts\"") && !first.starts_with("\"values\"") {
         return None;
     }
+
     let Timed { ts, values } = serde_json::from_str(object).ok()?;
     let values = Some(values.get()).filter(|values| values.starts_with('{'))?;
     Some((text(ts.get()), values))
@@ -289,7 +299,7 @@ pub(super) fn timed_values(object: &str) -> Option<(Cow<'_, str>, &str)> {
 impl<'a> Extracted<'a> {
     /// The JSON at the pointer of a capture, unless it is `null`.
     fn raw(&self, capture: Capture) -> Option<&'a str> {
-        let (_, value) = self.captured.iter().rfind(|(known, _)| *known == capture)?;
+        let (_, value) = self.captured.iter().rfind(|(kind, _)| *kind == capture)?;
         Some(*value).filter(|value| *value != "null")
     }
 
@@ -299,16 +309,21 @@ impl<'a> Extracted<'a> {
     }
 
     /// Builds the event, if the message has one.
-    pub(super) fn event(&self, kind: &EventKind, flaw: &mut FirstError) -> Option<Box<Event>> {
+    pub(super) fn event(
+        &self,
+        kind: &EventKind,
+        first_error: &mut FirstError,
+    ) -> Option<Box<Event>> {
         let kind = match kind {
             EventKind::Fixed(kind) => Cow::Borrowed(kind.as_str()),
             EventKind::Captured => self.text(Capture::EventKind)?,
         };
         let data = self.raw(Capture::EventData).unwrap_or("null");
         if !is_metric_name(&kind) || data.len() > EVENT_BYTES_MAX {
-            flaw.record(|| DecodeError::Event);
+            first_error.record(|| DecodeError::Event);
             return None;
         }
+
         Some(Box::new(Event {
             kind: kind.into_owned(),
             // Keep the event on one line for downstream writers. Raw line breaks occur only outside
@@ -336,22 +351,23 @@ type OnEntry<'a, 'f> = &'f mut dyn FnMut(&str, &'a str) -> Result<(), DecodeErro
 /// Visits each field of an object, or each item of an array with its index as the key.
 pub(super) fn for_each_entry<'a>(
     container: &'a str,
-    tell: OnEntry<'a, '_>,
+    on_entry: OnEntry<'a, '_>,
 ) -> Result<(), DecodeError> {
     let mut reader = serde_json::Deserializer::from_str(container);
-    let mut stopped = None;
-    let read = reader.deserialize_any(EntryVisitor {
-        tell,
-        stopped: &mut stopped,
+    let mut callback_error = None;
+    let result = reader.deserialize_any(EntryVisitor {
+        tell: on_entry,
+        stopped: &mut callback_error,
     });
-    let read = read.and_then(|()| reader.end());
-    read.map_err(|cause| stopped.unwrap_or_else(|| DecodeError::malformed("JSON", cause)))
+    let result = result.and_then(|()| reader.end());
+    result.map_err(|cause| callback_error.unwrap_or_else(|| DecodeError::malformed("JSON", cause)))
 }
 
 /// Validates JSON syntax.
 pub(super) fn check(text: &str) -> Result<(), DecodeError> {
-    let read = serde_json::from_str::<&RawValue>(text);
-    read.map(drop)
+    let parsed = serde_json::from_str::<&RawValue>(text);
+    parsed
+        .map(drop)
         .map_err(|cause| DecodeError::malformed("JSON", cause))
 }
 
@@ -376,8 +392,8 @@ impl<'a> Visitor<'a> for EntryVisitor<'a, '_, '_> {
         f.write_str("an object or an array")
     }
 
-    fn visit_map<A: MapAccess<'a>>(mut self, mut members: A) -> Result<(), A::Error> {
-        while let Some((Text(key), value)) = members.next_entry()? {
+    fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<(), A::Error> {
+        while let Some((Text(key), value)) = map.next_entry()? {
             self.emit(&key, value)?;
         }
         Ok(())

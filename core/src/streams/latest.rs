@@ -35,11 +35,12 @@ pub struct Layouts {
 
 impl Layouts {
     fn intern(&mut self, layout: &str) -> Arc<str> {
-        if let Some(known) = self.known.get(layout) {
-            return Arc::clone(known);
+        if let Some(interned) = self.known.get(layout) {
+            return Arc::clone(interned);
         }
         if self.known.len() >= self.sweep_at {
-            self.known.retain(|known| Arc::strong_count(known) > 1);
+            self.known
+                .retain(|interned| Arc::strong_count(interned) > 1);
             self.sweep_at = 2 * self.known.len() + 16;
         }
         let new = Arc::from(layout);
@@ -73,37 +74,41 @@ impl LatestValues {
     /// Applies the readings that are not older than the stored values. Returns the number of
     /// evicted metrics.
     pub fn add(&mut self, readings: &Readings, at: Timestamp, layouts: &mut Layouts) -> usize {
-        let is_usual = *self.layout == *readings.layout() && self.values.len() == readings.len();
-        if is_usual && at >= self.newest {
+        let has_same_layout =
+            *self.layout == *readings.layout() && self.values.len() == readings.len();
+        if has_same_layout && at >= self.newest {
             self.values.copy_from_slice(readings.values());
             self.newest = at;
             self.times = Box::default();
             return 0;
         }
+
         let layout = Arc::clone(&self.layout);
-        let mut all: Vec<_> = names(&layout).zip(self.latest()).collect();
-        let before = all.len();
-        merge(&mut all, readings, at);
-        let gone = all.len().saturating_sub(METRICS_MAX);
-        if all.len() > before {
-            if gone > 0 {
-                all.sort_by_key(|(_, latest)| latest.at);
-                all.drain(..gone);
+        let mut metrics: Vec<_> = names(&layout).zip(self.latest()).collect();
+        let old_count = metrics.len();
+        merge(&mut metrics, readings, at);
+
+        let evicted = metrics.len().saturating_sub(METRICS_MAX);
+        if metrics.len() > old_count {
+            if evicted > 0 {
+                metrics.sort_by_key(|(_, latest)| latest.at);
+                metrics.drain(..evicted);
             }
-            let names = all
+            let names = metrics
                 .iter()
                 .flat_map(|(name, _)| name.chars().chain([NAME_TERMINATOR]));
             self.layout = layouts.intern(&names.collect::<String>());
         }
+
         self.newest = self.newest.max(at);
-        self.values = all.iter().map(|(_, latest)| latest.value).collect();
-        let times = all.iter().map(|(_, latest)| latest.at);
+        self.values = metrics.iter().map(|(_, latest)| latest.value).collect();
+        let times = metrics.iter().map(|(_, latest)| latest.at);
         self.times = if times.clone().all(|at| at == self.newest) {
             Box::default()
         } else {
             times.collect()
         };
-        gone
+        evicted
     }
 
     pub fn get(&self, metric: &str) -> Option<Latest> {
@@ -141,18 +146,21 @@ impl LatestValues {
     }
 }
 
-fn merge<'a>(all: &mut Vec<(&'a str, Latest)>, readings: &'a Readings, at: Timestamp) {
+fn merge<'a>(metrics: &mut Vec<(&'a str, Latest)>, readings: &'a Readings, at: Timestamp) {
     // Names usually arrive in the same order as before.
     let mut next = 0;
     for (name, value) in readings.iter() {
-        let is_next = all.get(next).is_some_and(|(known, _)| *known == name);
-        let found = is_next.then_some(next);
-        let found = found.or_else(|| all.iter().position(|(known, _)| *known == name));
-        next = found.map_or(next, |found| found + 1);
-        match found.and_then(|found| all.get_mut(found)) {
-            Some((_, known)) if known.at > at => {},
-            Some((_, known)) => *known = Latest { value, at },
-            None => all.push((name, Latest { value, at })),
+        let is_next = metrics
+            .get(next)
+            .is_some_and(|(existing, _)| *existing == name);
+        let index = is_next.then_some(next);
+        let index = index.or_else(|| metrics.iter().position(|(existing, _)| *existing == name));
+        next = index.map_or(next, |index| index + 1);
+
+        match index.and_then(|index| metrics.get_mut(index)) {
+            Some((_, existing)) if existing.at > at => {},
+            Some((_, existing)) => *existing = Latest { value, at },
+            None => metrics.push((name, Latest { value, at })),
         }
     }
 }

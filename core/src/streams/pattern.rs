@@ -39,9 +39,11 @@ fn prefix_parts(filter: &str, mut prefix: &str) -> Result<Vec<PrefixPart>, Strin
                 truncate_for_display(placeholder)
             )
         })?;
+
         parts.extend([PrefixPart::Text(text.to_owned()), PrefixPart::Level(level)]);
         prefix = rest;
     }
+
     parts.extend((!prefix.is_empty()).then(|| PrefixPart::Text(prefix.to_owned())));
     Ok(parts)
 }
@@ -57,12 +59,14 @@ pub(super) struct TopicCaptures<'a> {
 impl Pattern {
     pub(crate) fn parse(text: &str, metric_prefix: &str) -> Result<Self, String> {
         let metric_prefix = prefix_parts(text, metric_prefix)?;
-        let (mut device, mut metric) = (None, None);
+
+        let mut device = None;
+        let mut metric = None;
         let mut levels = Vec::new();
-        for (at, level) in text.split('/').enumerate() {
-            let place = match level {
+        for (index, level) in text.split('/').enumerate() {
+            let slot = match level {
                 DEVICE => &mut device,
-                _ if metric_prefix.contains(&PrefixPart::Level(at)) => {
+                _ if metric_prefix.contains(&PrefixPart::Level(index)) => {
                     levels.push("+");
                     continue;
                 },
@@ -78,16 +82,18 @@ impl Pattern {
                     continue;
                 },
             };
-            if place.replace(at).is_some() {
+            if slot.replace(index).is_some() {
                 return Err(format!("`{level}` appears twice"));
             }
             levels.push("+");
         }
+
         let filter = levels.join("/");
         let parsed = Filter::parse(&filter, &Limits::default());
         if parsed.map_err(|error| error.to_string())?.group().is_some() {
             return Err("a stream receives every message: remove `$share/GROUP/`".to_owned());
         }
+
         // `a/#` matches `a`.
         let literal = filter.split(['+', '#']).next().unwrap_or_default();
         Ok(Self {
@@ -113,9 +119,9 @@ impl Pattern {
             .filter
             .split('/')
             .enumerate()
-            .map(|(at, level)| match level {
-                _ if self.device == Some(at) => device,
-                _ if self.metric == Some(at) => "value",
+            .map(|(index, level)| match level {
+                _ if self.device == Some(index) => device,
+                _ if self.metric == Some(index) => "value",
                 "+" | "#" => "any",
                 level => level,
             });
@@ -124,14 +130,14 @@ impl Pattern {
 
     /// Returns the placeholder values if `topic` matches.
     pub(super) fn captures<'a>(&self, topic: &'a str) -> Option<TopicCaptures<'a>> {
-        let level = |at: Option<usize>| topic.split('/').nth(at?);
+        let level = |index: Option<usize>| topic.split('/').nth(index?);
         (topic.starts_with(&self.prefix) && matches(&self.filter, topic)).then(|| TopicCaptures {
             device: level(self.device),
             metric: level(self.metric),
             metric_prefix: (!self.metric_prefix.is_empty()).then(|| {
                 let parts = self.metric_prefix.iter().map(|part| match part {
                     PrefixPart::Text(text) => text.as_str(),
-                    PrefixPart::Level(at) => level(Some(*at)).unwrap_or_default(),
+                    PrefixPart::Level(index) => level(Some(*index)).unwrap_or_default(),
                 });
                 parts.collect()
             }),

@@ -35,6 +35,7 @@ pub fn join_spools(mut writes: Vec<SpoolFuture>) -> SpoolFuture {
     if writes.len() == 1 {
         return writes.remove(0);
     }
+
     Box::pin(async move {
         let mut failed = Vec::new();
         for write in writes {
@@ -85,7 +86,7 @@ pub struct RowIds {
 /// means there is nothing to wait for.
 pub trait SinkPort: Send + Sync {
     /// Called once for each stream that matches a message.
-    fn offer(&self, offer: StreamOutput<'_>) -> Option<SpoolFuture>;
+    fn offer(&self, output: StreamOutput<'_>) -> Option<SpoolFuture>;
 
     /// Called once for every message that enters the cluster at this node, including
     /// cluster-generated messages and those that match no stream. Must be very cheap for messages

@@ -55,6 +55,7 @@ impl<'a> Publisher<'a> {
                 .and_then(|cause| cause.origin.clone()),
             ..Self::default()
         };
+
         match author {
             Author::Client(policy) => publisher.policy = Some(Cow::Borrowed(policy)),
             Author::Device(device, policy) => {
@@ -76,6 +77,7 @@ impl<'a> Publisher<'a> {
                 None => publisher.is_trusted = true,
             },
         }
+
         // This response repeats only the text of its request.
         if let Some(cause) = &message.cause
             && message.topic.ends_with("/update/accepted")
@@ -90,6 +92,7 @@ impl<'a> Publisher<'a> {
         if !topic.starts_with("$aws/things/") {
             return 0;
         }
+
         let is_open = |prefix: &str| {
             self.is_trusted
                 || self
@@ -130,7 +133,7 @@ impl<'a> Publisher<'a> {
                 .subject
                 .iter()
                 .chain(&self.origin)
-                .any(|own| own.as_str() == device)
+                .any(|client| client.as_str() == device)
             || self
                 .policy
                 .as_ref()
@@ -261,10 +264,11 @@ mod tests {
     fn a_result_reports_only_for_a_fixed_device_or_that_of_the_publisher() {
         let by_field = stream(json!({"topics": ["t"], "device_pointer": "/id"}));
         let by_topic = stream(json!({"topics": ["t/{device}"]}));
-        let door = Publisher {
+        let door_publisher = Publisher {
             subject: ClientId::parse("door").ok(),
             ..Publisher::default()
         };
+
         for (stream, items, topic, is_fixed) in [
             (&by_field, "id", "t", false),
             (&by_field, "id, 'door' AS kind", "t", false),
@@ -275,10 +279,12 @@ mod tests {
             (&by_topic, "id", "t/door", true),
         ] {
             let (message, provenance) = republished(items, topic);
-            let reports = [&Publisher::default(), &door, Publisher::TRUSTED].map(|publisher| {
-                let decoded = stream.decode_message(&message, Author::Rule(publisher, &provenance));
-                !decoded.unwrap().reports.is_empty()
-            });
+            let reports =
+                [&Publisher::default(), &door_publisher, Publisher::TRUSTED].map(|publisher| {
+                    let decoded =
+                        stream.decode_message(&message, Author::Rule(publisher, &provenance));
+                    !decoded.unwrap().reports.is_empty()
+                });
             assert_eq!(reports, [is_fixed, true, true], "{items} to {topic}");
         }
     }

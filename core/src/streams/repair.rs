@@ -13,6 +13,7 @@ pub(crate) fn text(payload: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
         Ok(text) => return Ok(Cow::Borrowed(text)),
         Err(cause) => cause,
     };
+
     let is_json = matches!(payload.trim_ascii_start().first(), Some(b'{' | b'['));
     match crate::text::decode(payload) {
         Err(TextEncodingError::Encoding { .. }) if is_json => {
@@ -22,16 +23,16 @@ pub(crate) fn text(payload: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
             });
             Ok(Cow::Owned(chunks.collect()))
         },
-        read => read.map_err(|_not_text| DecodeError::malformed("text", cause)),
+        decoded => decoded.map_err(|_not_text| DecodeError::malformed("text", cause)),
     }
 }
 
 /// Whether a word is how Python, JavaScript, `printf` or Arduino write a number that is not finite.
 pub(super) fn is_not_finite(word: &str) -> bool {
     let word = word.strip_prefix(['-', '+']).unwrap_or(word);
-    let mut known = ["nan", "nan(ind)", "inf", "infinity", "ovf"].into_iter();
+    let mut spelling = ["nan", "nan(ind)", "inf", "infinity", "ovf"].into_iter();
     // Older C libraries of Microsoft write `1.#INF` and `1.#QNAN`.
-    word.starts_with("1.#") || known.any(|known| word.eq_ignore_ascii_case(known))
+    word.starts_with("1.#") || spelling.any(|spelling| word.eq_ignore_ascii_case(spelling))
 }
 
 /// A malformed JSON payload as text, with its encoding and its invalid values repaired. `None` if it is not text.
@@ -45,36 +46,41 @@ pub fn repair_payload(payload: &[u8]) -> Option<String> {
 pub(crate) fn repair_json(json: &str) -> Option<String> {
     // A text such as `[INFO]` was never meant as JSON.
     let has_strings = json.contains('"');
-    let (mut out, mut rest, mut previous) = (String::with_capacity(json.len()), json, ' ');
-    while let Some((between, sign, after)) = split(rest, |c| ",:[]{}\"".contains(c)) {
-        let word = between.trim();
-        let is_value = matches!(previous, ':' | ',' | '[') && matches!(sign, ',' | ']' | '}');
+    let mut out = String::with_capacity(json.len());
+    let mut rest = json;
+    let mut previous = ' ';
+
+    while let Some((segment, delimiter, after)) = split(rest, |c| ",:[]{}\"".contains(c)) {
+        let word = segment.trim();
+        let is_value = matches!(previous, ':' | ',' | '[') && matches!(delimiter, ',' | ']' | '}');
         if is_value && is_not_finite(word) {
             out.push_str("\"NaN\"");
         } else if !is_value || !has_strings {
-            out.push_str(between);
-        } else if word.is_empty() && previous == ',' && sign != ',' {
+            out.push_str(segment);
+        } else if word.is_empty() && previous == ',' && delimiter != ',' {
             out.pop();
         } else if word.is_empty() && previous != ':' || check(word).is_ok() {
-            out.push_str(between);
+            out.push_str(segment);
         } else {
             out.push_str(&parse_bare_word(word).to_string());
         }
-        out.push(sign);
-        previous = sign;
-        rest = if sign == '"' {
+
+        out.push(delimiter);
+        previous = delimiter;
+        rest = if delimiter == '"' {
             copy_string(after, &mut out)
         } else {
             after
         };
     }
+
     out.push_str(rest);
     (out != json).then_some(out)
 }
 
 /// Splits at the first delimiter into the text before it, the delimiter and the text after it.
-fn split(text: &str, is_sign: fn(char) -> bool) -> Option<(&str, char, &str)> {
-    let (before, rest) = text.split_at_checked(text.find(is_sign)?)?;
+fn split(text: &str, is_delimiter: fn(char) -> bool) -> Option<(&str, char, &str)> {
+    let (before, rest) = text.split_at_checked(text.find(is_delimiter)?)?;
     let mut rest = rest.chars();
     Some((before, rest.next()?, rest.as_str()))
 }
@@ -94,16 +100,20 @@ fn parse_bare_word(word: &str) -> Value {
 
 /// Copies a string up to its closing quote, and escapes its control characters. Returns the text after the string.
 fn copy_string<'a>(mut rest: &'a str, out: &mut String) -> &'a str {
-    while let Some((plain, sign, after)) = split(rest, |c| c == '"' || c == '\\' || c < ' ') {
+    while let Some((plain, delimiter, after)) = split(rest, |c| c == '"' || c == '\\' || c < ' ') {
         out.push_str(plain);
         rest = after;
-        match sign {
+        match delimiter {
             '"' => {
-                out.push(sign);
+                out.push(delimiter);
                 break;
             },
             '\\' => rest = copy_escape(after, out),
-            _ => out.push_str(Value::from(sign.to_string()).to_string().trim_matches('"')),
+            _ => out.push_str(
+                Value::from(delimiter.to_string())
+                    .to_string()
+                    .trim_matches('"'),
+            ),
         }
     }
     rest

@@ -109,8 +109,11 @@ impl Readings {
         if !value.is_finite() {
             return Err(ReadingError::NotFinite);
         }
-        if let Some(before) = position(&self.names, name).and_then(|at| self.values.get_mut(at)) {
-            *before = value;
+
+        if let Some(existing) =
+            position(&self.names, name).and_then(|index| self.values.get_mut(index))
+        {
+            *existing = value;
             return Ok(());
         }
         self.names.push_str(name);
@@ -176,5 +179,5 @@ pub(super) fn position(layout: &str, name: &str) -> Option<usize> {
     if !layout.contains(name) {
         return None;
     }
-    names(layout).position(|known| known == name)
+    names(layout).position(|candidate| candidate == name)
 }

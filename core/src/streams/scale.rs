@@ -28,17 +28,19 @@ impl Scale {
 
     #[expect(clippy::float_cmp, reason = "exact equality is intended")]
     pub(crate) fn new(factor: f64, addend: f64) -> Self {
-        let whole = |number: f64, divisor: f64| {
-            Some((number * divisor).round()).filter(|whole| whole / divisor == number)
+        let integer = |number: f64, divisor: f64| {
+            Some((number * divisor).round()).filter(|integer| integer / divisor == number)
         };
+
         let mut divisors = (0..=DECIMAL_PLACES_MAX).map(|places| 10_f64.powi(places));
         let decimal = divisors.find_map(|divisor| {
             Some(Self {
-                factor: whole(factor, divisor)?,
-                addend: whole(addend, divisor)?,
+                factor: integer(factor, divisor)?,
+                addend: integer(addend, divisor)?,
                 divisor,
             })
         });
+
         decimal.unwrap_or(Self {
             factor,
             addend,
@@ -68,9 +70,9 @@ pub(super) fn widen_f32(value: f32) -> f64 {
 /// Parses a number. `true` and `on` are 1, and `false` and `off` are 0.
 pub(crate) fn parse_number_or_bool(text: &str) -> Option<f64> {
     let text = text.trim();
-    let is = |words: [&str; 2]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
+    let is_one_of = |words: [&str; 2]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
     let number = text.parse().ok();
     number
-        .or_else(|| is(["true", "on"]).then_some(1.0))
-        .or_else(|| is(["false", "off"]).then_some(0.0))
+        .or_else(|| is_one_of(["true", "on"]).then_some(1.0))
+        .or_else(|| is_one_of(["false", "off"]).then_some(0.0))
 }

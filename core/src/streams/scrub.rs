@@ -26,13 +26,13 @@ impl ErasureLog {
     /// Returns the position that a scrub can reach, if one is due. `trimmed` is the time up to which
     /// the change logs should be deleted. A position is also a time, because the number of an
     /// erasure is at least its cutoff in milliseconds.
-    pub fn due_scrub(&self, trimmed: Timestamp, interval: Duration) -> Option<u64> {
+    pub fn due_scrub(&self, trimmed_at: Timestamp, interval: Duration) -> Option<u64> {
         let progress = self.progress();
-        let target = progress.purged.min(trimmed.millis());
+        let target = progress.purged.min(trimmed_at.millis());
         let next = self.after(progress.scrubbed).next();
         let is_pending = progress.expired > progress.scrubbed
             || next.is_some_and(|erasure| erasure.number <= target);
-        let elapsed = trimmed.since(Timestamp::from_millis(progress.scrubbed));
+        let elapsed = trimmed_at.since(Timestamp::from_millis(progress.scrubbed));
         (is_pending && elapsed >= interval).then_some(target)
     }
 }

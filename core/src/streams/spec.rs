@@ -119,23 +119,27 @@ impl Catalog {
         let streams = names.into_iter().filter_map(|name| Name::parse(name).ok());
         let streams = streams.filter_map(|name| self.stream(&name));
         let profiles = self.profiles();
-        let mapping = profiles.iter().filter(|one| !one.messages.is_empty());
+        let with_messages = profiles
+            .iter()
+            .filter(|profile| !profile.messages.is_empty());
         streams
-            .chain(mapping.map(|one| one.stream.clone()))
+            .chain(with_messages.map(|profile| profile.stream.clone()))
             .collect()
     }
 
     /// The units of metrics, by metric name. A metric has no unit if two streams disagree about it.
     pub fn units(&self) -> BTreeMap<String, Option<String>> {
-        let mut all = BTreeMap::new();
+        let mut by_metric = BTreeMap::new();
         let streams = self.list(Kind::Stream, None);
         for (_, stream) in streams.chain(self.list(Kind::Profile, None)) {
             for (metric, unit) in units(&Spec::new(&stream.fields())).unwrap_or_default() {
-                let known = all.entry(metric).or_insert_with(|| Some(unit.clone()));
-                known.take_if(|known| *known != unit);
+                let existing = by_metric
+                    .entry(metric)
+                    .or_insert_with(|| Some(unit.clone()));
+                existing.take_if(|existing| *existing != unit);
             }
         }
-        all
+        by_metric
     }
 
     /// Returns a stream. Also returns `None` for a spec from a later release that this one cannot
@@ -151,6 +155,7 @@ pub(crate) fn units(spec: &Spec<'_>) -> Result<Vec<(String, String)>, InvalidFie
     let Some(units) = spec.object("units")? else {
         return Ok(Vec::new());
     };
+
     let read = |metric: &str| {
         let unit = units
             .text_up_to(metric, UNIT_BYTES_MAX)?
@@ -169,9 +174,11 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, In
         let detail = format!("names that begin with `{STREAM_PREFIX}` are reserved for profiles");
         return Err(InvalidField::new("/name", detail));
     }
+
     Stream::from_spec(name, spec.fields())?;
     units(spec)?;
-    let used = |name| ResourceRef {
+
+    let sink_ref = |name| ResourceRef {
         kind: Kind::Sink,
         name,
         pointer: spec.pointer("sinks"),
@@ -179,13 +186,15 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, In
     Ok(spec
         .names("sinks", SINKS_MAX)?
         .into_iter()
-        .map(used)
+        .map(sink_ref)
         .collect())
 }
 
 impl Stream {
     pub fn from_spec(name: &Name, spec: &JsonObject) -> Result<Self, InvalidField> {
-        let built_in = BUILT_IN.iter().find(|(known, _)| *known == name.as_str());
+        let built_in = BUILT_IN
+            .iter()
+            .find(|(built_in_name, _)| *built_in_name == name.as_str());
         let mut built_in = built_in
             .and_then(|(_, spec)| members(spec).ok())
             .unwrap_or_default();
@@ -197,13 +206,11 @@ impl Stream {
         }
         let spec = apply_merge_patch(&built_in, spec);
         let spec = Spec::new(&spec);
-        let is_of_controllers = name.as_str() == F2_SENSORS;
-        spec.deny_unknown_fields(if is_of_controllers {
-            &CONTROLLER_FIELDS
-        } else {
-            &FIELDS
-        })?;
+
+        let is_f2 = name.as_str() == F2_SENSORS;
+        spec.deny_unknown_fields(if is_f2 { &CONTROLLER_FIELDS } else { &FIELDS })?;
         spec.text("description")?;
+
         let stream = Self {
             name: name.as_str().into(),
             keeps_history: spec.fields().get("history").is_none() || spec.flag("history")?,
@@ -226,27 +233,30 @@ impl Stream {
                 || spec.choice("base_name", &BASE_NAMES)? == Some(BaseName::Device),
             decoder: Decoder(format(&spec)?),
         };
-        if !is_of_controllers {
+
+        if !is_f2 {
             stream.check_sources(&spec)?;
         }
         Ok(stream)
     }
 
     fn check_sources(&self, spec: &Spec<'_>) -> Result<(), InvalidField> {
-        let any = |names: fn(&Pattern) -> bool| self.topics.iter().any(names);
+        let any_topic = |predicate: fn(&Pattern) -> bool| self.topics.iter().any(predicate);
         let is_json = matches!(self.decoder.0, Format::Json { .. });
-        let (member, detail) =
+
+        let (field, detail) =
             if self.topics.is_empty() && !self.takes_heartbeats && !self.takes_basic_ingest {
                 (
                     "topics",
                     "is required, unless `heartbeats` or `basic_ingest` is true",
                 )
-            } else if self.is_device_in_payload && any(Pattern::captures_device) {
+            } else if self.is_device_in_payload && any_topic(Pattern::captures_device) {
                 (
                     "topics",
                     "the payload names the device: write `+` instead of `{device}`",
                 )
-            } else if any(Pattern::captures_metric) && !matches!(self.decoder.0, Format::Number(..))
+            } else if any_topic(Pattern::captures_metric)
+                && !matches!(self.decoder.0, Format::Number(..))
             {
                 (
                     "topics",
@@ -260,7 +270,8 @@ impl Stream {
             } else {
                 return Ok(());
             };
-        Err(spec.error(member, detail))
+
+        Err(spec.error(field, detail))
     }
 }
 
@@ -271,49 +282,54 @@ fn topics(spec: &Spec<'_>) -> Result<Vec<Pattern>, InvalidField> {
         return Err(spec.error("metric_prefix", "requires `topics`, without `heartbeats`"));
     }
 
-    let read = |(at, topic): (usize, &Json)| {
-        let wrong = |detail| InvalidField::new(format!("{}/{at}", spec.pointer("topics")), detail);
-        let no_text =
+    let read = |(index, topic): (usize, &Json)| {
+        let invalid =
+            |detail| InvalidField::new(format!("{}/{index}", spec.pointer("topics")), detail);
+        let not_a_string =
             || "must be a string; in YAML it needs quotes if it begins with `{`".to_owned();
-        let text = topic.as_str().ok_or_else(no_text).map_err(wrong)?;
+        let text = topic.as_str().ok_or_else(not_a_string).map_err(invalid)?;
         if text.starts_with("$aws/rules/") {
             let detail = "give the stream the name of the rule, set `basic_ingest: true`, and write only the topic after the rule name";
-            return Err(wrong(detail.to_owned()));
+            return Err(invalid(detail.to_owned()));
         }
-        Pattern::parse(text, prefix.unwrap_or_default()).map_err(wrong)
+        Pattern::parse(text, prefix.unwrap_or_default()).map_err(invalid)
     };
+
     topics.map(read).collect()
 }
 
 pub(crate) fn format(spec: &Spec<'_>) -> Result<Format, InvalidField> {
-    let word = spec.choice("format", &FORMATS)?.unwrap_or(FormatName::Json);
-    let has = |member: &str| spec.fields().get(member).is_some();
-    let refuse = |members: &[&str], detail: &str| match members.iter().find(|one| has(one)) {
-        Some(member) => Err(spec.error(member, detail)),
+    let format_name = spec.choice("format", &FORMATS)?.unwrap_or(FormatName::Json);
+    let has = |field: &str| spec.fields().get(field).is_some();
+    let reject = |names: &[&str], detail: &str| match names.iter().find(|field| has(field)) {
+        Some(field) => Err(spec.error(field, detail)),
         None => Ok(()),
     };
-    let is_senml = matches!(word, FormatName::SenmlJson | FormatName::SenmlCbor);
+
+    let is_senml = matches!(format_name, FormatName::SenmlJson | FormatName::SenmlCbor);
     if is_senml {
-        refuse(
+        reject(
             &["metrics"],
             "does not apply to SenML, whose records have names",
         )?;
     } else {
-        refuse(&["base_name"], "applies only to SenML")?;
+        reject(&["base_name"], "applies only to SenML")?;
     }
-    if !matches!(word, FormatName::Encoded(_)) {
-        refuse(
+
+    if !matches!(format_name, FormatName::Encoded(_)) {
+        reject(
             &["frame_pointer"],
             "applies only to the formats `hex` and `base64`",
         )?;
     }
-    if word != FormatName::Json && !has("frame_pointer") {
-        refuse(&JSON_ONLY_FIELDS, "applies only to JSON payloads")?;
+    if format_name != FormatName::Json && !has("frame_pointer") {
+        reject(&JSON_ONLY_FIELDS, "applies only to JSON payloads")?;
     }
+
     let base_name = spec
         .choice("base_name", &BASE_NAMES)?
         .unwrap_or(BaseName::Keep);
-    Ok(match word {
+    Ok(match format_name {
         FormatName::Json => document(spec, selection(spec)?, None)?,
         FormatName::Encoded(encoding) if has("frame_pointer") => document(
             spec,
@@ -333,29 +349,34 @@ fn document(
     mut selection: PointerTree,
     frame: Option<(Encoding, Vec<FrameField>)>,
 ) -> Result<Format, InvalidField> {
-    let mut capture = |spec: &Spec<'_>, member: &str, usual: Option<&str>, capture| {
-        let Some(pointer) = pointer(spec, member)?.or(usual) else {
+    let mut capture = |spec: &Spec<'_>, field: &str, default: Option<&str>, capture| {
+        let Some(pointer) = pointer(spec, field)?.or(default) else {
             return Ok(());
         };
-        let added = selection.add_capture(pointer, capture);
-        added.map_err(|detail| spec.error(member, detail))
+        let result = selection.add_capture(pointer, capture);
+        result.map_err(|detail| spec.error(field, detail))
     };
     capture(spec, "time_pointer", None, Capture::Time)?;
     capture(spec, "device_pointer", None, Capture::Device)?;
     capture(spec, "frame_pointer", None, Capture::Frame)?;
+
     let mut event = None;
-    if let Some(said) = spec.object("event")? {
-        said.deny_unknown_fields(&["kind", "kind_pointer", "data_pointer"])?;
+    if let Some(event_spec) = spec.object("event")? {
+        event_spec.deny_unknown_fields(&["kind", "kind_pointer", "data_pointer"])?;
         event = Some(
-            match (name(&said, "kind")?, pointer(&said, "kind_pointer")?) {
+            match (
+                name(&event_spec, "kind")?,
+                pointer(&event_spec, "kind_pointer")?,
+            ) {
                 (Some(kind), None) => EventKind::Fixed(kind.to_owned()),
                 (None, Some(_)) => EventKind::Captured,
                 _ => return Err(spec.error("event", "requires either `kind` or `kind_pointer`")),
             },
         );
-        capture(&said, "kind_pointer", None, Capture::EventKind)?;
-        capture(&said, "data_pointer", Some(""), Capture::EventData)?;
+        capture(&event_spec, "kind_pointer", None, Capture::EventKind)?;
+        capture(&event_spec, "data_pointer", Some(""), Capture::EventData)?;
     }
+
     Ok(Format::Json {
         selection,
         frame,
@@ -368,15 +389,16 @@ fn document(
 fn selection(spec: &Spec<'_>) -> Result<PointerTree, InvalidField> {
     let mut selection = PointerTree::default();
     if spec.fields().get("metrics").is_none() {
-        let all = selection.add_metric("", "", Scale::IDENTITY);
-        all.map_err(|detail| spec.error("metrics", detail))?;
+        let result = selection.add_metric("", "", Scale::IDENTITY);
+        result.map_err(|detail| spec.error("metrics", detail))?;
     }
+
     for metric in metrics(spec)? {
         metric.deny_unknown_fields(&["name", "pointer", "scale", "add"])?;
-        let at = metric.required("pointer", pointer)?;
+        let path = metric.required("pointer", pointer)?;
         let name = name(&metric, "name")?.unwrap_or_default();
-        let added = selection.add_metric(at, name, scale(&metric)?);
-        added.map_err(|detail| metric.error("pointer", detail))?;
+        let result = selection.add_metric(path, name, scale(&metric)?);
+        result.map_err(|detail| metric.error("pointer", detail))?;
     }
     Ok(selection)
 }
@@ -409,33 +431,37 @@ fn field(metric: &Spec<'_>) -> Result<FrameField, InvalidField> {
         "scale",
         "add",
     ])?;
+
     // Data sheets write `Int16` and `UINT16`.
-    let said = metric.required("type", Spec::text)?;
-    let known = TYPES
+    let type_name = metric.required("type", Spec::text)?;
+    let entry = TYPES
         .iter()
-        .find(|(word, _)| said.eq_ignore_ascii_case(word));
-    let known = known.map(|(_, meant)| *meant);
-    let (number, usual) = known.map_or_else(
-        || metric.required("type", |spec, member| spec.choice(member, &TYPES)),
+        .find(|(keyword, _)| type_name.eq_ignore_ascii_case(keyword));
+    let entry = entry.map(|(_, definition)| *definition);
+    let (number_type, default_length) = entry.map_or_else(
+        || metric.required("type", |spec, field| spec.choice(field, &TYPES)),
         Ok,
     )?;
-    let length = metric.integer("length", 1..=8)?.unwrap_or(usual);
+
+    let length = metric.integer("length", 1..=8)?.unwrap_or(default_length);
     let order = metric
         .choice("endianness", &ORDERS)?
         .unwrap_or(ByteOrder::Big);
-    if number == NumberType::Float && length != usual {
-        return Err(metric.error("length", format!("a `{said}` has {usual} bytes")));
+    if number_type == NumberType::Float && length != default_length {
+        return Err(metric.error(
+            "length",
+            format!("a `{type_name}` has {default_length} bytes"),
+        ));
     }
     if order == ByteOrder::WordSwapped && length % 2 == 1 {
         return Err(metric.error("endianness", "swapping words requires an even `length`"));
     }
+
     Ok(FrameField {
         name: metric.required("name", name)?.to_owned(),
-        offset: metric.required("offset", |spec, member| {
-            spec.integer(member, 0..=OFFSET_MAX)
-        })?,
+        offset: metric.required("offset", |spec, field| spec.integer(field, 0..=OFFSET_MAX))?,
         length,
-        number,
+        number: number_type,
         order,
         scale: scale(metric)?,
     })
@@ -457,28 +483,28 @@ fn metrics<'a>(spec: &Spec<'a>) -> Result<Vec<Spec<'a>>, InvalidField> {
     Ok(metrics)
 }
 
-fn name<'a>(spec: &Spec<'a>, member: &str) -> Result<Option<&'a str>, InvalidField> {
-    match spec.text(member)? {
+fn name<'a>(spec: &Spec<'a>, field: &str) -> Result<Option<&'a str>, InvalidField> {
+    match spec.text(field)? {
         Some(name) if !is_metric_name(name) => {
-            Err(spec.error(member, ReadingError::Name.to_string()))
+            Err(spec.error(field, ReadingError::Name.to_string()))
         },
         name => Ok(name),
     }
 }
 
 /// Reads a JSON pointer. The empty pointer means the whole payload.
-fn pointer<'a>(spec: &Spec<'a>, member: &str) -> Result<Option<&'a str>, InvalidField> {
-    match spec.fields().get(member).and_then(Json::as_str) {
+fn pointer<'a>(spec: &Spec<'a>, field: &str) -> Result<Option<&'a str>, InvalidField> {
+    match spec.fields().get(field).and_then(Json::as_str) {
         Some("") => Ok(Some("")),
-        Some(_) | None => spec.text(member),
+        Some(_) | None => spec.text(field),
     }
 }
 
 fn scale(metric: &Spec<'_>) -> Result<Scale, InvalidField> {
-    let number = |member: &str, usual: f64| match metric.fields().get(member) {
-        None => Ok(usual),
+    let number = |field: &str, default: f64| match metric.fields().get(field) {
+        None => Ok(default),
         Some(Json::Number(number)) if number.as_f64().is_finite() => Ok(number.as_f64()),
-        Some(_) => Err(metric.error(member, "must be a number, like `0.01`")),
+        Some(_) => Err(metric.error(field, "must be a number, like `0.01`")),
     };
     Ok(Scale::new(number("scale", 1.0)?, number("add", 0.0)?))
 }

@@ -71,11 +71,11 @@ impl AddAssign for Status {
         self.failures += other.failures;
         self.dropped += other.dropped;
         self.last_message_at = self.last_message_at.max(other.last_message_at);
-        let both = self
+        let failures = self
             .last_failure
             .take()
             .into_iter()
             .chain(other.last_failure);
-        self.last_failure = both.max_by_key(|failure| failure.at);
+        self.last_failure = failures.max_by_key(|failure| failure.at);
     }
 }

@@ -190,13 +190,13 @@ fn pointers_choose_name_and_scale() {
 
 #[test]
 fn a_heartbeat_without_metrics_produces_a_report() {
-    let beat = |said: &str| {
+    let decode = |payload: &str| {
         let device = DeviceId::parse("d").unwrap();
-        summarize(&built_in(HEARTBEATS).decode_heartbeat(&device, &message("h", said)))
+        summarize(&built_in(HEARTBEATS).decode_heartbeat(&device, &message("h", payload)))
     };
-    let said = r#"{"metrics":{"cpu":45.2},"cv":{"frames":18},"queue":0}"#;
-    assert_eq!(beat(said), "d 0 cpu=45.2 cv.frames=18 queue=0");
-    assert_eq!(beat("{}"), "d 0 ");
+    let payload = r#"{"metrics":{"cpu":45.2},"cv":{"frames":18},"queue":0}"#;
+    assert_eq!(decode(payload), "d 0 cpu=45.2 cv.frames=18 queue=0");
+    assert_eq!(decode("{}"), "d 0 ");
 }
 
 #[test]
@@ -295,19 +295,20 @@ fn bytes_are_read_in_each_order_and_width() {
 #[test]
 fn a_plain_number_is_named_by_its_topic() {
     let plain = stream(json!({"format": "number", "topics": ["home/{device}/{metric}", "t/+"]}));
-    let said = |topic, payload| {
+    let summary = |topic, payload| {
         summarize(
             &plain
                 .decode_message(&message(topic, payload), Author::Trusted)
                 .unwrap(),
         )
     };
-    assert_eq!(said("home/lamp/watts", " 21.5\r\n"), "lamp 0 watts=21.5");
-    assert_eq!(said("home/lamp/power", "ON"), "lamp 0 power=1");
-    assert_eq!(said("t/x", "\"-3\""), "sender 0 value=-3");
-    assert!(said("t/x", "21,5").contains("`21,5` is not like `21.5`"));
-    assert!(said("t/x", "nan").contains("not a finite number"));
-    assert!(said("home/a b/watts", "1").contains("`a b` is not a valid device ID"));
+
+    assert_eq!(summary("home/lamp/watts", " 21.5\r\n"), "lamp 0 watts=21.5");
+    assert_eq!(summary("home/lamp/power", "ON"), "lamp 0 power=1");
+    assert_eq!(summary("t/x", "\"-3\""), "sender 0 value=-3");
+    assert!(summary("t/x", "21,5").contains("`21,5` is not like `21.5`"));
+    assert!(summary("t/x", "nan").contains("not a finite number"));
+    assert!(summary("home/a b/watts", "1").contains("`a b` is not a valid device ID"));
 }
 
 #[test]
@@ -378,19 +379,20 @@ fn a_payload_may_report_only_for_authorized_devices() {
         Policy::device_default().compile(&context),
         Policy::open().compile(&context),
     );
-    let said = |author| summarize(&gateway.decode_message(&batch, author).unwrap());
+
+    let summary = |author| summarize(&gateway.decode_message(&batch, author).unwrap());
     for author in [
         Author::Client(&own),
         Author::Device(&sender, &own),
         Author::Unverified,
     ] {
         assert!(
-            said(author)
+            summary(author)
                 .starts_with("sender 0 a=1; ! the publisher has no permission to report for `7`")
         );
     }
     for author in [Author::Client(&open), Author::Trusted] {
-        assert_eq!(said(author), "sender 0 a=1; 7 0 a=2");
+        assert_eq!(summary(author), "sender 0 a=1; 7 0 a=2");
     }
     assert!(summarize(&decode(&gateway, r#"{"a":1}"#)).starts_with("! no device is named"));
 }

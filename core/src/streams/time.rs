@@ -34,12 +34,12 @@ pub(crate) fn parse_timestamp(text: &str, zone: &Zone, now: Timestamp) -> Option
     if let Ok(number) = text.parse() {
         return from_unix_time(number, now);
     }
-    let at = Timestamp::parse_lenient(text)?;
+    let timestamp = Timestamp::parse_lenient(text)?;
     if !Timestamp::is_local_text(text) {
-        return plausible(at, now);
+        return plausible(timestamp, now);
     }
     // In the repeated hour at the end of DST, prefer the later instant unless it is in the future.
-    let [earlier, later] = zone.instants(at);
+    let [earlier, later] = zone.instants(timestamp);
     plausible(later, now).or_else(|| plausible(earlier, now))
 }
 

@@ -97,7 +97,7 @@ fn senml_keeps_other_units_and_base_sums() {
 
 #[test]
 fn an_invalid_json_value_is_counted_and_does_not_affect_other_values() {
-    for (value, kept) in [
+    for (value, readings) in [
         ("None", ""),
         ("undefined", ""),
         ("True", ""),
@@ -111,19 +111,19 @@ fn an_invalid_json_value_is_counted_and_does_not_affect_other_values() {
         ("-.5", "t=-0.5 "),
         ("[1, None, 3, ]", "t.0=1 t.2=3 "),
     ] {
-        let told = summarize(&telemetry(format!(r#"{{"t":{value},"rssi":-70}}"#)));
-        let expected = format!("d 0 {kept}rssi=-70; ! the payload has invalid JSON");
-        assert!(told.starts_with(&expected), "{value}: {told}");
+        let summary = summarize(&telemetry(format!(r#"{{"t":{value},"rssi":-70}}"#)));
+        let expected = format!("d 0 {readings}rssi=-70; ! the payload has invalid JSON");
+        assert!(summary.starts_with(&expected), "{value}: {summary}");
     }
 }
 
 #[test]
 fn a_payload_with_an_unclear_structure_is_not_guessed() {
     for payload in [r#"{"t":21,5,"a":1}"#, r#"{"a":1,"t":"x"#, "[INFO]"] {
-        let told = summarize(&telemetry(payload));
+        let summary = summarize(&telemetry(payload));
         assert!(
-            told.starts_with("! the payload is not JSON"),
-            "{payload}: {told}"
+            summary.starts_with("! the payload is not JSON"),
+            "{payload}: {summary}"
         );
     }
 }

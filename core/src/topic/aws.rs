@@ -65,6 +65,7 @@ impl ProvisioningTopic {
             "cbor" => Format::Cbor,
             _ => return None,
         };
+
         let step = match rest {
             "certificates/create" => Step::CreateKeys,
             "certificates/create-from-csr" => Step::SignRequest,
@@ -177,6 +178,7 @@ impl ShadowTopic {
                 (ShadowKind::Named(ShadowName::parse(name).ok()?), suffix)
             },
         };
+
         let operation = Operation::parse(suffix)?;
         Some(Self {
             device: DeviceId::parse(device).ok()?,
@@ -353,9 +355,10 @@ mod tests {
             ),
         ] {
             let parsed = parse(&format!("$aws/{topic}"));
-            let asked = ProvisioningTopic { step, format };
-            assert_eq!(parsed, Some(AwsTopic::Provisioning(asked)));
+            let expected = ProvisioningTopic { step, format };
+            assert_eq!(parsed, Some(AwsTopic::Provisioning(expected)));
         }
+
         for other in [
             "certificates/create",
             "certificates/create/xml",

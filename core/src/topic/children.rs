@@ -43,18 +43,18 @@ impl<N> Children<N> {
 
     pub(super) fn is_empty(&self) -> bool {
         match self {
-            Self::Few(few) => few.is_empty(),
-            Self::Many(crowd) => crowd.is_empty(),
+            Self::Few(list) => list.is_empty(),
+            Self::Many(map) => map.is_empty(),
         }
     }
 
     pub(super) fn get(&self, level: &str) -> Option<&N> {
         match self {
-            Self::Few(few) => few.get(position(few, level).ok()?).map(|(_, node)| node),
-            Self::Many(crowd) => {
+            Self::Few(list) => list.get(position(list, level).ok()?).map(|(_, node)| node),
+            Self::Many(map) => {
                 let hash = xxh3_64(level.as_bytes());
                 ranks()
-                    .map_while(|rank| crowd.get(&(hash, rank)))
+                    .map_while(|rank| map.get(&(hash, rank)))
                     .find_map(|(text, node)| (**text == *level).then_some(node))
             },
         }
@@ -62,13 +62,13 @@ impl<N> Children<N> {
 
     pub(super) fn get_mut(&mut self, level: &str) -> Option<&mut N> {
         match self {
-            Self::Few(few) => {
-                let at = position(few, level).ok()?;
-                few.get_mut(at).map(|(_, node)| node)
+            Self::Few(list) => {
+                let index = position(list, level).ok()?;
+                list.get_mut(index).map(|(_, node)| node)
             },
-            Self::Many(crowd) => {
-                let key = find_key(crowd, level).ok()?;
-                crowd.get_mut(&key).map(|(_, node)| node)
+            Self::Many(map) => {
+                let key = find_key(map, level).ok()?;
+                map.get_mut(&key).map(|(_, node)| node)
             },
         }
     }
@@ -83,34 +83,36 @@ impl<N> Children<N> {
 
     /// Adds a child. `level` must not be present.
     fn insert(&mut self, level: Box<str>, node: N) {
-        if let Self::Few(few) = self {
-            let at = position(few, &level).unwrap_or_else(|at| at);
-            if few.len() < FEW_MAX {
-                few.reserve_exact(1);
-                few.insert(at, (level, node));
+        if let Self::Few(list) = self {
+            let index = position(list, &level).unwrap_or_else(|index| index);
+            if list.len() < FEW_MAX {
+                list.reserve_exact(1);
+                list.insert(index, (level, node));
                 return;
             }
-            let mut crowd = HashedChildren::new();
-            for (level, node) in std::mem::take(few) {
-                insert_in(&mut crowd, level, node);
+
+            let mut map = HashedChildren::new();
+            for (level, node) in std::mem::take(list) {
+                insert_in(&mut map, level, node);
             }
-            *self = Self::Many(Box::new(crowd));
+            *self = Self::Many(Box::new(map));
         }
-        if let Self::Many(crowd) = self {
-            insert_in(crowd, level, node);
+
+        if let Self::Many(map) = self {
+            insert_in(map, level, node);
         }
     }
 
     pub(super) fn remove(&mut self, level: &str) {
         match self {
-            Self::Few(few) => {
-                if let Ok(at) = position(few, level) {
-                    few.remove(at);
-                    few.shrink_to_fit();
+            Self::Few(list) => {
+                if let Ok(index) = position(list, level) {
+                    list.remove(index);
+                    list.shrink_to_fit();
                 }
             },
-            Self::Many(crowd) => {
-                remove_from(crowd, level);
+            Self::Many(map) => {
+                remove_from(map, level);
                 self.shrink_if_small();
             },
         }
@@ -119,12 +121,12 @@ impl<N> Children<N> {
     /// Returns the first child at or after a position, with its position and level.
     pub(super) fn seek(&mut self, from: Position) -> Option<(Position, &str, &mut N)> {
         match self {
-            Self::Few(few) => {
-                let (level, node) = few.get_mut(from.1 as usize)?;
+            Self::Few(list) => {
+                let (level, node) = list.get_mut(from.1 as usize)?;
                 Some(((0, from.1), level, node))
             },
-            Self::Many(crowd) => {
-                let (position, (level, node)) = crowd.range_mut(from..).next()?;
+            Self::Many(map) => {
+                let (position, (level, node)) = map.range_mut(from..).next()?;
                 Some((*position, level, node))
             },
         }
@@ -132,19 +134,19 @@ impl<N> Children<N> {
 
     /// Converts the map back to a vector if it has become small.
     fn shrink_if_small(&mut self) {
-        if let Self::Many(crowd) = self
-            && crowd.len() < SHRINK_THRESHOLD
+        if let Self::Many(map) = self
+            && map.len() < SHRINK_THRESHOLD
         {
-            let mut few: Vec<_> = std::mem::take(&mut **crowd).into_values().collect();
-            few.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
-            *self = Self::Few(few);
+            let mut list: Vec<_> = std::mem::take(&mut **map).into_values().collect();
+            list.sort_unstable_by(|(left, _), (right, _)| left.cmp(right));
+            *self = Self::Few(list);
         }
     }
 
     /// Takes the child out if it is the only one.
     pub(super) fn take_only(&mut self) -> Option<(Box<str>, N)> {
         match self {
-            Self::Few(few) if few.len() == 1 => few.pop(),
+            Self::Few(list) if list.len() == 1 => list.pop(),
             Self::Few(_) | Self::Many(_) => None,
         }
     }
@@ -152,21 +154,21 @@ impl<N> Children<N> {
     #[cfg(test)]
     pub(super) fn for_each<'a>(&'a self, mut visit: impl FnMut(&'a str, &'a N)) {
         match self {
-            Self::Few(few) => few.iter().for_each(|(level, node)| visit(level, node)),
-            Self::Many(crowd) => crowd.values().for_each(|(level, node)| visit(level, node)),
+            Self::Few(list) => list.iter().for_each(|(level, node)| visit(level, node)),
+            Self::Many(map) => map.values().for_each(|(level, node)| visit(level, node)),
         }
     }
 }
 
-fn position<N>(few: &[(Box<str>, N)], level: &str) -> Result<usize, usize> {
-    few.binary_search_by(|(other, _)| (**other).cmp(level))
+fn position<N>(list: &[(Box<str>, N)], level: &str) -> Result<usize, usize> {
+    list.binary_search_by(|(other, _)| (**other).cmp(level))
 }
 
 /// Returns the level's key, or `Err` with the first free key for it.
-fn find_key<N>(crowd: &HashedChildren<N>, level: &str) -> Result<(u64, u32), (u64, u32)> {
+fn find_key<N>(map: &HashedChildren<N>, level: &str) -> Result<(u64, u32), (u64, u32)> {
     let hash = xxh3_64(level.as_bytes());
     for rank in ranks() {
-        match crowd.get(&(hash, rank)) {
+        match map.get(&(hash, rank)) {
             Some((text, _)) if **text == *level => return Ok((hash, rank)),
             Some(_) => {},
             None => return Err((hash, rank)),
@@ -175,24 +177,25 @@ fn find_key<N>(crowd: &HashedChildren<N>, level: &str) -> Result<(u64, u32), (u6
     Err((hash, u32::MAX))
 }
 
-fn insert_in<N>(crowd: &mut HashedChildren<N>, level: Box<str>, node: N) {
-    let (Ok(key) | Err(key)) = find_key(crowd, &level);
-    crowd.insert(key, (level, node));
+fn insert_in<N>(map: &mut HashedChildren<N>, level: Box<str>, node: N) {
+    let (Ok(key) | Err(key)) = find_key(map, &level);
+    map.insert(key, (level, node));
 }
 
-fn remove_from<N>(crowd: &mut HashedChildren<N>, level: &str) {
-    let Ok(key) = find_key(crowd, level) else {
+fn remove_from<N>(map: &mut HashedChildren<N>, level: &str) {
+    let Ok(key) = find_key(map, level) else {
         return;
     };
-    crowd.remove(&key);
+    map.remove(&key);
+
     // Move the last colliding entry into the gap to keep ranks contiguous.
     let last = ranks()
         .skip_while(|rank| *rank <= key.1)
-        .map_while(|rank| crowd.contains_key(&(key.0, rank)).then_some((key.0, rank)));
+        .map_while(|rank| map.contains_key(&(key.0, rank)).then_some((key.0, rank)));
     if let Some(last) = last.last()
-        && let Some(moved) = crowd.remove(&last)
+        && let Some(moved) = map.remove(&last)
     {
-        crowd.insert(key, moved);
+        map.insert(key, moved);
     }
 }
 

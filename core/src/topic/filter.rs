@@ -22,16 +22,16 @@ pub struct Filter {
 impl Filter {
     /// Parses a filter. The limits apply to the part after `$share/{group}/`.
     pub fn parse(text: &str, limits: &Limits) -> Result<Self, TopicError> {
-        let pattern_at = pattern_start(text)?;
-        let pattern = text.get(usize::from(pattern_at)..).unwrap_or_default();
-        let wildcards = check_text(pattern, limits)?;
-        if wildcards {
+        let pattern_offset = pattern_start(text)?;
+        let pattern = text.get(usize::from(pattern_offset)..).unwrap_or_default();
+        let has_wildcards = check_text(pattern, limits)?;
+        if has_wildcards {
             check_wildcards(pattern)?;
         }
         Ok(Self {
             text: Arc::from(text),
-            pattern_at,
-            wildcards,
+            pattern_at: pattern_offset,
+            wildcards: has_wildcards,
         })
     }
 
@@ -105,9 +105,10 @@ pub fn matches(pattern: &str, topic: &str) -> bool {
     if topic.starts_with('$') && pattern.starts_with(['+', '#']) {
         return false; // MQTT-4.7.2-1
     }
+
     let mut levels = topic.split('/');
-    for wanted in pattern.split('/') {
-        match (wanted, levels.next()) {
+    for expected in pattern.split('/') {
+        match (expected, levels.next()) {
             // Also matches if the topic has ended: `a/#` matches `a`.
             ("#", _) => return true,
             ("+", Some(_)) => {},
@@ -130,6 +131,7 @@ fn pattern_start(text: &str) -> Result<u16, TopicError> {
             Ok(0)
         };
     };
+
     let (group, _) = rest.split_once('/').ok_or(TopicError::Group)?;
     let valid = !group.is_empty()
         && !group.contains(['+', '#'])
@@ -138,6 +140,7 @@ fn pattern_start(text: &str) -> Result<u16, TopicError> {
     if !valid {
         return Err(TopicError::Group);
     }
+
     // `$share/` + group + `/`
     u16::try_from(SHARE.len() + 1 + group.len() + 1).or(Err(TopicError::Group))
 }

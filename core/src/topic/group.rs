@@ -41,78 +41,80 @@ impl<K: Ord, V> Group<K, V> {
 
     /// Picks a member uniformly among the preferred ones (for example, those connected), or among
     /// all if none is preferred. Deterministic for a given group and random `draw`.
-    pub fn pick(&self, draw: u64, mut prefer: impl FnMut(&K, &V) -> bool) -> Option<(&K, &V)> {
+    pub fn pick(&self, seed: u64, mut prefer: impl FnMut(&K, &V) -> bool) -> Option<(&K, &V)> {
         for probe in 0..PROBES {
-            let (key, value) = self.member_for_draw(mix(draw, probe))?;
+            let (key, value) = self.member_for_draw(mix(seed, probe))?;
             if prefer(key, value) {
                 return Some((key, value));
             }
         }
+
         let preferred = self
             .iter()
             .filter(|(key, value)| prefer(key, value))
             .count();
         if preferred == 0 {
             return self
-                .member_for_draw(mix(draw, PROBES))
+                .member_for_draw(mix(seed, PROBES))
                 .map(|(key, value)| (key, value));
         }
-        let wanted = index(mix(draw, PROBES), preferred);
+        let position = index(mix(seed, PROBES), preferred);
         self.iter()
             .filter(|(key, value)| prefer(key, value))
-            .nth(wanted)
+            .nth(position)
     }
 
     pub(super) fn get(&self, key: &K) -> Option<&V> {
-        let at = position(&self.members, key).ok()?;
-        self.members.get(at).map(|(_, value)| value)
+        let index = position(&self.members, key).ok()?;
+        self.members.get(index).map(|(_, value)| value)
     }
 
     pub(super) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        let at = position(&self.members, key).ok()?;
-        self.members.get_mut(at).map(|(_, value)| value)
+        let index = position(&self.members, key).ok()?;
+        self.members.get_mut(index).map(|(_, value)| value)
     }
 
     pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
         match position(&self.members, &key) {
-            Ok(at) => self
+            Ok(index) => self
                 .members
-                .get_mut(at)
+                .get_mut(index)
                 .map(|(_, old)| std::mem::replace(old, value)),
-            Err(at) => {
-                insert_exact(&mut self.members, at, (key, value));
+            Err(index) => {
+                insert_exact(&mut self.members, index, (key, value));
                 None
             },
         }
     }
 
     pub(super) fn remove(&mut self, key: &K) -> Option<V> {
-        let at = position(&self.members, key).ok()?;
-        Some(self.members.remove(at).1)
+        let index = position(&self.members, key).ok()?;
+        Some(self.members.remove(index).1)
     }
 
     pub(super) fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
         self.members.retain_mut(|(key, value)| keep(key, value));
     }
 
-    fn member_for_draw(&self, draw: u64) -> Option<&(K, V)> {
-        self.members.get(index(draw, self.members.len()))
+    fn member_for_draw(&self, random: u64) -> Option<&(K, V)> {
+        self.members.get(index(random, self.members.len()))
     }
 }
 
 /// Derives independent random values from one, using the splitmix64 finalizer.
-pub fn mix(draw: u64, step: u64) -> u64 {
-    let z = draw.wrapping_add(step.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+pub fn mix(seed: u64, step: u64) -> u64 {
+    let z = seed.wrapping_add(step.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     z ^ (z >> 31)
 }
 
-fn index(draw: u64, len: usize) -> usize {
+fn index(random: u64, len: usize) -> usize {
     // Both conversions are exact on 64-bit targets and harmless on 32-bit targets.
     let len = u64::try_from(len).unwrap_or(u64::MAX);
-    draw.checked_rem(len)
-        .and_then(|rest| usize::try_from(rest).ok())
+    random
+        .checked_rem(len)
+        .and_then(|remainder| usize::try_from(remainder).ok())
         .unwrap_or_default()
 }
 

@@ -18,32 +18,37 @@ pub(super) fn strip_separator(rest: &str) -> Option<&str> {
 /// The leading literal levels of `rest`, including slashes.
 pub(super) fn literal_run(rest: &str) -> &str {
     let mut end = 0;
-    let mut left = rest;
-    while let Some(text) = strip_separator(left) {
+    let mut remaining = rest;
+    while let Some(text) = strip_separator(remaining) {
         let (level, after) = split_level(text);
         if matches!(level, "+" | "#") {
             break;
         }
         end += 1 + level.len();
-        left = after;
+        remaining = after;
     }
     rest.get(..end).unwrap_or_default()
 }
 
 /// The length in bytes of the common prefix of two remainders, counting only whole levels.
-pub(super) fn common_prefix_len(one: &str, other: &str) -> usize {
-    let same = one
+pub(super) fn common_prefix_len(left: &str, right: &str) -> usize {
+    let common_len = left
         .bytes()
-        .zip(other.bytes())
+        .zip(right.bytes())
         .take_while(|(a, b)| a == b)
         .count();
-    let between = |text: &str| text.as_bytes().get(same).is_none_or(|byte| *byte == b'/');
-    if between(one) && between(other) {
-        return same;
+    let is_boundary = |text: &str| {
+        text.as_bytes()
+            .get(common_len)
+            .is_none_or(|byte| *byte == b'/')
+    };
+    if is_boundary(left) && is_boundary(right) {
+        return common_len;
     }
-    one.as_bytes()
+
+    left.as_bytes()
         .iter()
-        .take(same)
+        .take(common_len)
         .rposition(|byte| *byte == b'/')
         .unwrap_or_default()
 }

@@ -105,12 +105,16 @@ pub(super) fn check_text(text: &str, limits: &Limits) -> Result<bool, TopicError
             max: limits.bytes_max,
         });
     }
-    let (mut slashes, mut control, mut wildcard) = (0_usize, false, false);
+
+    let mut slashes = 0_usize;
+    let mut control = false;
+    let mut wildcard = false;
     for byte in text.bytes() {
         slashes += usize::from(byte == b'/');
         control |= byte.is_ascii_control();
         wildcard |= matches!(byte, b'+' | b'#');
     }
+
     let levels_max = limits.levels_max.min(LEVELS_MAX);
     if slashes >= levels_max {
         return Err(TopicError::TooDeep { max: levels_max });

@@ -54,8 +54,8 @@ impl<V> RetainedIndex<V> {
 
     /// Inserts a topic and returns its previous value.
     pub fn insert(&mut self, topic: &str, value: V) -> Option<V> {
-        if let Some(held) = self.topics.get_mut(topic) {
-            return Some(std::mem::replace(held, value));
+        if let Some(existing) = self.topics.get_mut(topic) {
+            return Some(std::mem::replace(existing, value));
         }
         self.topics.insert(Box::from(topic), value)
     }
@@ -102,6 +102,7 @@ impl<V> RetainedIndex<V> {
             }
             return None;
         }
+
         let start = literal_start(pattern);
         let from = match after {
             Some(after) if after >= start => Bound::Excluded(after),
@@ -109,27 +110,31 @@ impl<V> RetainedIndex<V> {
         };
         let mut topics = self.topics.range::<str, _>((from, Bound::Unbounded));
         let mut next = topics.next();
+
         // Reused for all seeks.
         let mut key = String::new();
-        let (mut found, mut steps) = (0, 0);
+        let mut match_count = 0;
+        let mut steps = 0;
         let mut last = None;
         while let Some((topic, value)) = next {
-            if last.is_some() && (found >= limit.matches || steps >= limit.steps) {
+            if last.is_some() && (match_count >= limit.matches || steps >= limit.steps) {
                 return last;
             }
+
             if matches(pattern, topic) {
-                found += 1;
+                match_count += 1;
                 visit(topic, value);
             }
             steps += 1;
             last = Some(&**topic);
-            let leap = next_seek(pattern, topic, &mut key);
-            if matches!(leap, SeekTarget::End) {
+
+            let seek = next_seek(pattern, topic, &mut key);
+            if matches!(seek, SeekTarget::End) {
                 return None;
             }
             next = topics.next();
             // Checking the next entry is cheaper than a new range search and is often sufficient.
-            if matches!(leap, SeekTarget::Key) && next.is_some_and(|(topic, _)| **topic < *key) {
+            if matches!(seek, SeekTarget::Key) && next.is_some_and(|(topic, _)| **topic < *key) {
                 let from = (Bound::Included(&*key), Bound::Unbounded);
                 topics = self.topics.range::<str, _>(from);
                 next = topics.next();
@@ -165,47 +170,51 @@ fn next_seek(pattern: &str, topic: &str, key: &mut String) -> SeekTarget {
         key.push_str(AFTER_DOLLAR);
         return SeekTarget::Key;
     }
+
     // Byte offset of the current level.
-    let mut at = 0;
+    let mut offset = 0;
     let mut levels = topic.split('/');
-    for wanted in pattern.split('/') {
-        let level = match (wanted, levels.next()) {
+    for expected in pattern.split('/') {
+        let level = match (expected, levels.next()) {
             ("#", _) | (_, None) => {
                 return SeekTarget::Next;
             },
             (_, Some(level)) => level,
         };
-        if wanted != "+" && wanted != level {
-            return seek_to_level(topic, at, wanted, key);
+        if expected != "+" && expected != level {
+            return seek_to_level(topic, offset, expected, key);
         }
-        at += level.len() + 1;
+        offset += level.len() + 1;
     }
-    if at > topic.len() {
+
+    if offset > topic.len() {
         return SeekTarget::Next;
     }
-    seek_past_prefix(topic, at, key)
+    seek_past_prefix(topic, offset, key)
 }
 
 /// Handles a mismatch with `wanted` at the level that starts at byte `at`.
-fn seek_to_level(topic: &str, at: usize, wanted: &str, key: &mut String) -> SeekTarget {
-    key.push_str(topic.get(..at).unwrap_or_default());
-    key.push_str(wanted);
+fn seek_to_level(topic: &str, offset: usize, level: &str, key: &mut String) -> SeekTarget {
+    key.push_str(topic.get(..offset).unwrap_or_default());
+    key.push_str(level);
     if key.as_str() > topic {
         return SeekTarget::Key;
     }
+
     // `x-y` sorts between `x` and `x/z`.
     key.push('/');
     if key.as_str() > topic {
         return SeekTarget::Key;
     }
+
     key.clear();
-    seek_past_prefix(topic, at, key)
+    seek_past_prefix(topic, offset, key)
 }
 
 /// Skips the remaining topics that share the first `at` bytes of `topic`. That prefix ends with a
 /// slash.
-fn seek_past_prefix(topic: &str, at: usize, key: &mut String) -> SeekTarget {
-    let Some(end) = at.checked_sub(1) else {
+fn seek_past_prefix(topic: &str, offset: usize, key: &mut String) -> SeekTarget {
+    let Some(end) = offset.checked_sub(1) else {
         return SeekTarget::End;
     };
     key.push_str(topic.get(..end).unwrap_or_default());

@@ -46,8 +46,8 @@ impl<K: Ord, V> SmallMap<K, V> {
     {
         match self {
             Self::Few(entries) => {
-                let at = position(entries, key).ok()?;
-                entries.get(at).map(|(_, value)| value)
+                let index = position(entries, key).ok()?;
+                entries.get(index).map(|(_, value)| value)
             },
             Self::Many(entries) => entries.get(key),
         }
@@ -59,8 +59,8 @@ impl<K: Ord, V> SmallMap<K, V> {
     {
         match self {
             Self::Few(entries) => {
-                let at = position(entries, key).ok()?;
-                entries.get_mut(at).map(|(_, value)| value)
+                let index = position(entries, key).ok()?;
+                entries.get_mut(index).map(|(_, value)| value)
             },
             Self::Many(entries) => entries.get_mut(key),
         }
@@ -69,13 +69,13 @@ impl<K: Ord, V> SmallMap<K, V> {
     pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
         if let Self::Few(entries) = self {
             match position(entries, &key) {
-                Ok(at) => {
+                Ok(index) => {
                     return entries
-                        .get_mut(at)
+                        .get_mut(index)
                         .map(|(_, old)| std::mem::replace(old, value));
                 },
-                Err(at) if entries.len() < FEW_MAX => {
-                    insert_exact(entries, at, (key, value));
+                Err(index) if entries.len() < FEW_MAX => {
+                    insert_exact(entries, index, (key, value));
                     return None;
                 },
                 Err(_) => {
@@ -83,6 +83,7 @@ impl<K: Ord, V> SmallMap<K, V> {
                 },
             }
         }
+
         match self {
             Self::Few(_) => None,
             Self::Many(entries) => entries.insert(key, value),
@@ -95,8 +96,8 @@ impl<K: Ord, V> SmallMap<K, V> {
     {
         match self {
             Self::Few(entries) => {
-                let at = position(entries, key).ok()?;
-                let (_, value) = entries.remove(at);
+                let index = position(entries, key).ok()?;
+                let (_, value) = entries.remove(index);
                 entries.shrink_to_fit();
                 Some(value)
             },
@@ -134,11 +135,11 @@ impl<K: Ord, V> SmallMap<K, V> {
 }
 
 /// Inserts without allocating spare capacity while the vector is small.
-pub(super) fn insert_exact<T>(entries: &mut Vec<T>, at: usize, entry: T) {
+pub(super) fn insert_exact<T>(entries: &mut Vec<T>, index: usize, entry: T) {
     if entries.len() < SHRINK_THRESHOLD {
         entries.reserve_exact(1);
     }
-    entries.insert(at, entry);
+    entries.insert(index, entry);
 }
 
 /// Returns the key's index, or `Err` with its insertion point.

@@ -57,8 +57,8 @@ impl<K: Ord, V> Subscribers<K, V> {
         match group {
             None => self.direct.get_mut(key),
             Some(name) => {
-                let at = self.group_at(name).ok()?;
-                self.groups.get_mut(at)?.get_mut(key)
+                let index = self.group_at(name).ok()?;
+                self.groups.get_mut(index)?.get_mut(key)
             },
         }
     }
@@ -66,18 +66,19 @@ impl<K: Ord, V> Subscribers<K, V> {
     /// The value replaced, and whether this is the first subscriber of the filter and group.
     pub(super) fn insert(&mut self, group: Option<&str>, key: K, value: V) -> (Option<V>, bool) {
         let Some(name) = group else {
-            let first = self.direct.is_empty();
-            return (self.direct.insert(key, value), first);
+            let is_first = self.direct.is_empty();
+            return (self.direct.insert(key, value), is_first);
         };
-        let at = self.group_at(name);
-        if let Err(at) = at {
-            insert_exact(&mut self.groups, at, Group::new(name));
+
+        let index = self.group_at(name);
+        if let Err(index) = index {
+            insert_exact(&mut self.groups, index, Group::new(name));
         }
         let old = self
             .groups
-            .get_mut(at.unwrap_or_else(|at| at))
+            .get_mut(index.unwrap_or_else(|index| index))
             .and_then(|group| group.insert(key, value));
-        (old, at.is_err())
+        (old, index.is_err())
     }
 
     /// The value removed, and whether it was the last of the filter and group.
@@ -86,14 +87,15 @@ impl<K: Ord, V> Subscribers<K, V> {
             let value = self.direct.remove(key)?;
             return Some((value, self.direct.is_empty()));
         };
-        let at = self.group_at(name).ok()?;
-        let group = self.groups.get_mut(at)?;
+
+        let index = self.group_at(name).ok()?;
+        let group = self.groups.get_mut(index)?;
         let value = group.remove(key)?;
-        let last = group.is_empty();
-        if last {
-            self.groups.remove(at);
+        let is_last = group.is_empty();
+        if is_last {
+            self.groups.remove(index);
         }
-        Some((value, last))
+        Some((value, is_last))
     }
 
     fn group_at(&self, name: &str) -> Result<usize, usize> {
@@ -131,8 +133,10 @@ pub(super) fn retain_in<K: Ord, V>(
     removed: &mut RemovedCounts,
 ) {
     let Some(subscribers) = entries else { return };
-    let filters = |of: &Subscribers<K, V>| of.groups.len() + usize::from(!of.direct.is_empty());
-    let before = filters(subscribers);
+    let count_filters =
+        |entry: &Subscribers<K, V>| entry.groups.len() + usize::from(!entry.direct.is_empty());
+    let before = count_filters(subscribers);
+
     let mut keep = |key: &K, value: &mut V| {
         let is_kept = keep(key, value);
         removed.subscribers += usize::from(!is_kept);
@@ -144,8 +148,8 @@ pub(super) fn retain_in<K: Ord, V>(
     }
     subscribers.groups.retain(|group| !group.is_empty());
 
-    removed.filters += before - filters(subscribers);
-    if filters(subscribers) == 0 {
+    removed.filters += before - count_filters(subscribers);
+    if count_filters(subscribers) == 0 {
         *entries = None;
     }
 }

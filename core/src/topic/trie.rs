@@ -84,18 +84,18 @@ impl<K: Ord, V> Trie<K, V> {
             .root
             .entries_or_new(Some(filter.pattern()))
             .get_or_insert_with(Box::default);
-        let (old, first) = subscribers.insert(filter.group(), key, value);
-        self.filters += usize::from(first);
+        let (old, is_first) = subscribers.insert(filter.group(), key, value);
+        self.filters += usize::from(is_first);
         self.subscribers += usize::from(old.is_none());
         old
     }
 
     /// Removes a subscription and prunes unused nodes.
     pub fn remove(&mut self, filter: &Filter, key: &K) -> Option<V> {
-        let (value, last) = self
+        let (value, is_last) = self
             .root
             .remove(Some(filter.pattern()), filter.group(), key)?;
-        self.filters = self.filters.saturating_sub(usize::from(last));
+        self.filters = self.filters.saturating_sub(usize::from(is_last));
         self.subscribers = self.subscribers.saturating_sub(1);
         Some(value)
     }
@@ -106,11 +106,13 @@ impl<K: Ord, V> Trie<K, V> {
     pub fn sweep(
         &mut self,
         cursor: &mut SweepCursor,
-        mut nodes: usize,
+        mut budget: usize,
         mut keep: impl FnMut(&K, &mut V) -> bool,
     ) -> bool {
         let mut removed = RemovedCounts::default();
-        let is_finished = self.root.sweep(cursor, &mut nodes, &mut keep, &mut removed);
+        let is_finished = self
+            .root
+            .sweep(cursor, &mut budget, &mut keep, &mut removed);
         self.filters -= removed.filters;
         self.subscribers -= removed.subscribers;
         is_finished
@@ -171,6 +173,7 @@ impl<K: Ord, V> Node<K, V> {
         let Some(rest) = rest else {
             return &mut self.here;
         };
+
         let (level, after) = split_level(rest);
         match level {
             "#" => &mut self.below,
@@ -183,24 +186,27 @@ impl<K: Ord, V> Node<K, V> {
                 let child = self
                     .children
                     .get_or_insert_with(level, || Self::new(Box::from(tail)));
-                let shared = common_prefix_len(&child.tail, tail);
-                child.split(shared);
-                child.entries_or_new(after.get(shared..).and_then(strip_separator))
+                let common_len = common_prefix_len(&child.tail, tail);
+                child.split(common_len);
+                child.entries_or_new(after.get(common_len..).and_then(strip_separator))
             },
         }
     }
 
     /// Truncates the tail to `at` bytes and moves the remainder into a child. `at` must be a level
     /// boundary.
-    fn split(&mut self, at: usize) {
-        let Some((tail, rest)) = self.tail.split_at_checked(at) else {
+    fn split(&mut self, offset: usize) {
+        let Some((tail, rest)) = self.tail.split_at_checked(offset) else {
             return;
         };
         let Some(rest) = strip_separator(rest) else {
             return;
         };
+
         let (level, lower_tail) = split_level(rest);
-        let (tail, level, lower_tail) = (Box::from(tail), Box::from(level), Box::from(lower_tail));
+        let tail = Box::from(tail);
+        let level = Box::from(level);
+        let lower_tail = Box::from(lower_tail);
         let lower = std::mem::replace(self, Self::new(tail));
         self.children = Children::one(
             level,
@@ -215,6 +221,7 @@ impl<K: Ord, V> Node<K, V> {
         let Some(rest) = rest else {
             return self.here.as_deref();
         };
+
         let (level, after) = split_level(rest);
         match level {
             "#" => self.below.as_deref(),
@@ -230,6 +237,7 @@ impl<K: Ord, V> Node<K, V> {
         let Some(rest) = rest else {
             return self.here.as_deref_mut();
         };
+
         let (level, after) = split_level(rest);
         match level {
             "#" => self.below.as_deref_mut(),
@@ -247,6 +255,7 @@ impl<K: Ord, V> Node<K, V> {
         let Some(rest) = rest else {
             return remove_from(&mut self.here, group, key);
         };
+
         let (level, after) = split_level(rest);
         match level {
             "#" => remove_from(&mut self.below, group, key),
@@ -309,6 +318,7 @@ impl<K: Ord, V> Node<K, V> {
                 cursor.0.push(Some(position));
                 return false;
             }
+
             next = position;
             if child.is_unused() {
                 let level = level.to_owned();
@@ -318,6 +328,7 @@ impl<K: Ord, V> Node<K, V> {
                 next.1 += 1;
             }
         }
+
         cursor.0.clear();
         true
     }
@@ -338,15 +349,16 @@ impl<K: Ord, V> Node<K, V> {
 
     /// `rest` is the remainder of the topic after this node, or `None` if it ends here.
     fn walk<'a>(&'a self, rest: Option<&str>, visit: &mut impl FnMut(Match<'a, K, V>)) {
-        if let Some(below) = &self.below {
-            below.visit(visit); // also matches if the topic ends here: `a/#` matches `a`
+        if let Some(multi_level) = &self.below {
+            multi_level.visit(visit); // also matches if the topic ends here: `a/#` matches `a`
         }
         let Some(rest) = rest else {
-            if let Some(here) = &self.here {
-                here.visit(visit);
+            if let Some(exact) = &self.here {
+                exact.visit(visit);
             }
             return;
         };
+
         self.walk_literal(rest, visit);
         if let Some(plus) = &self.plus {
             plus.walk(strip_separator(split_level(rest).1), visit);

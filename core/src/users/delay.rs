@@ -58,17 +58,18 @@ pub struct LoginThrottle(BTreeMap<LoginKey, Record>);
 
 impl LoginThrottle {
     /// Returns the time to wait before the next password is checked.
-    pub fn remaining_delay(&self, guesser: &LoginKey, now: Tick) -> Duration {
-        let until = self.0.get(guesser).map(|record| record.until);
-        until.map_or(Duration::ZERO, |until| until - now)
+    pub fn remaining_delay(&self, key: &LoginKey, now: Tick) -> Duration {
+        let blocked_until = self.0.get(key).map(|record| record.until);
+        blocked_until.map_or(Duration::ZERO, |blocked_until| blocked_until - now)
     }
 
     /// Records a wrong password. Returns the time by which to delay the response.
-    pub fn record_failure(&mut self, guesser: LoginKey, now: Tick) -> Duration {
-        if self.0.len() >= ENTRIES_MAX && !self.0.contains_key(&guesser) {
+    pub fn record_failure(&mut self, key: LoginKey, now: Tick) -> Duration {
+        if self.0.len() >= ENTRIES_MAX && !self.0.contains_key(&key) {
             self.evict(now);
         }
-        let record = self.0.entry(guesser).or_insert(Record {
+
+        let record = self.0.entry(key).or_insert(Record {
             wrong: 0,
             last: now,
             until: now,
@@ -77,6 +78,7 @@ impl LoginThrottle {
             record.wrong = 0;
         }
         record.wrong = record.wrong.saturating_add(1);
+
         let delay = delay(record.wrong);
         record.last = now;
         record.until = now + delay;
@@ -84,8 +86,8 @@ impl LoginThrottle {
     }
 
     /// Clears the failures after a correct password.
-    pub fn record_success(&mut self, guesser: &LoginKey) {
-        self.0.remove(guesser);
+    pub fn record_success(&mut self, key: &LoginKey) {
+        self.0.remove(key);
     }
 
     /// Evicts expired entries, or else the least recently used one.
@@ -96,14 +98,14 @@ impl LoginThrottle {
             return;
         }
         let oldest = self.0.iter().min_by_key(|(_, record)| record.last);
-        if let Some(oldest) = oldest.map(|(guesser, _)| *guesser) {
+        if let Some(oldest) = oldest.map(|(key, _)| *key) {
             self.0.remove(&oldest);
         }
     }
 }
 
-fn delay(wrong: u32) -> Duration {
-    match wrong.checked_sub(FREE_ATTEMPTS + 1) {
+fn delay(failures: u32) -> Duration {
+    match failures.checked_sub(FREE_ATTEMPTS + 1) {
         None => Duration::ZERO,
         Some(doublings) => DELAY_MIN
             .saturating_mul(2_u32.saturating_pow(doublings))

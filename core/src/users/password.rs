@@ -26,12 +26,15 @@ pub fn check(name: &str, password: &str) -> Result<(), WeakPasswordError> {
     if password.chars().count() < CHARACTERS_MIN {
         return Err(WeakPasswordError::Short);
     }
+
     let mut characters = password.chars();
     let first = characters.next();
-    if characters.all(|one| Some(one) == first) {
+    if characters.all(|character| Some(character) == first) {
         return Err(WeakPasswordError::Repeated);
     }
-    let (password, name) = (password.to_lowercase(), name.to_lowercase());
+
+    let password = password.to_lowercase();
+    let name = name.to_lowercase();
     // `anna-anna-anna` is no better than `anna`.
     let rest = password.replace(&name, "");
     if !name.is_empty() && !rest.chars().any(char::is_alphanumeric) {

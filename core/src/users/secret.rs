@@ -36,8 +36,8 @@ impl Purpose {
 pub fn compose(purpose: Purpose, random: &[u8; RANDOM_LEN]) -> String {
     let random = random.iter().map(|byte| char::from(*byte));
     let mut text: String = purpose.prefix().chars().chain(random).collect();
-    let sum = Checksum(crc32fast::hash(text.as_bytes())).to_string();
-    text.push_str(&sum);
+    let checksum = Checksum(crc32fast::hash(text.as_bytes())).to_string();
+    text.push_str(&checksum);
     text
 }
 
@@ -46,10 +46,11 @@ pub fn parse_purpose(text: &str) -> Option<Purpose> {
     let purposes = [Purpose::Token, Purpose::Session, Purpose::Machine];
     let mut purposes = purposes.into_iter();
     let purpose = purposes.find(|purpose| text.starts_with(purpose.prefix()))?;
-    let is_long = text.len() == purpose.prefix().len() + RANDOM_LEN + CHECKSUM_LEN;
-    let (said, sum) = text.split_at_checked(text.len().checked_sub(CHECKSUM_LEN)?)?;
-    let is_whole = is_long && Checksum(crc32fast::hash(said.as_bytes())).to_string() == sum;
-    is_whole.then_some(purpose)
+    let has_valid_length = text.len() == purpose.prefix().len() + RANDOM_LEN + CHECKSUM_LEN;
+    let (body, checksum) = text.split_at_checked(text.len().checked_sub(CHECKSUM_LEN)?)?;
+    let is_valid =
+        has_valid_length && Checksum(crc32fast::hash(body.as_bytes())).to_string() == checksum;
+    is_valid.then_some(purpose)
 }
 
 struct Checksum(u32);

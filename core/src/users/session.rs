@@ -49,9 +49,9 @@ impl Session {
     /// Serializes the session as a spec.
     pub fn spec(&self) -> String {
         let text = |text: &str| Json::Text(text.into());
-        let mut members = JsonObject::default();
-        members.insert("user", text(self.user.as_str()));
-        members.insert("csrf", text(&self.csrf));
+        let mut fields = JsonObject::default();
+        fields.insert("user", text(self.user.as_str()));
+        fields.insert("csrf", text(&self.csrf));
         for (name, value) in [
             ("secret", self.secret.clone()),
             ("previous", self.previous.clone()),
@@ -61,11 +61,12 @@ impl Session {
             ("ends_at", Some(self.ends_at.rfc3339())),
         ] {
             if let Some(value) = value {
-                members.insert(name, text(&value));
+                fields.insert(name, text(&value));
             }
         }
+
         let mut spec = String::new();
-        write_value(&mut spec, &Json::Object(members));
+        write_value(&mut spec, &Json::Object(fields));
         spec
     }
 }
@@ -80,11 +81,12 @@ pub(crate) fn check(spec: &Spec<'_>) -> Result<Vec<ResourceRef>, InvalidField> {
 }
 
 fn read(spec: &Spec<'_>) -> Result<Session, InvalidField> {
-    let known = ["user", "secret", "previous", "csrf", "address", "agent"];
-    spec.deny_unknown_fields(&[&known[..], &["made_at", "ends_at"]].concat())?;
+    let fields = ["user", "secret", "previous", "csrf", "address", "agent"];
+    spec.deny_unknown_fields(&[&fields[..], &["made_at", "ends_at"]].concat())?;
     check_hash(spec, "secret")?;
     check_hash(spec, "previous")?;
-    let missing = |member| spec.error(member, "is required");
+
+    let missing = |field| spec.error(field, "is required");
     let address = spec.text("address")?.map(str::parse).transpose();
     Ok(Session {
         user: spec.name("user")?.ok_or_else(|| missing("user"))?,
@@ -94,7 +96,7 @@ fn read(spec: &Spec<'_>) -> Result<Session, InvalidField> {
             .text("csrf")?
             .ok_or_else(|| missing("csrf"))?
             .to_owned(),
-        address: address.map_err(|_not| spec.error("address", "must be an IP address"))?,
+        address: address.map_err(|_error| spec.error("address", "must be an IP address"))?,
         agent: spec.text("agent")?.map(str::to_owned),
         made_at: spec
             .timestamp("made_at")?
@@ -108,20 +110,25 @@ fn read(spec: &Spec<'_>) -> Result<Session, InvalidField> {
 /// Returns the sessions to delete when `user` logs in: expired sessions of any user, and this
 /// user's oldest ones beyond the limit.
 pub(crate) fn sessions_to_evict(catalog: &Catalog, user: &Name, now: Timestamp) -> Vec<Name> {
-    let is_over = |resource: &Resource| now.since(resource.changed_at) > SESSION_IDLE_TIMEOUT;
-    let all = catalog.list(Kind::Session, None);
-    let over = all.filter(|(_, session)| is_over(session));
-    let mut ended: Vec<Name> = over
+    let is_expired = |resource: &Resource| now.since(resource.changed_at) > SESSION_IDLE_TIMEOUT;
+    let sessions = catalog.list(Kind::Session, None);
+    let expired = sessions.filter(|(_, session)| is_expired(session));
+    let mut evicted: Vec<Name> = expired
         .take(SWEEP_BATCH_SIZE)
         .map(|(name, _)| name.clone())
         .collect();
-    let theirs = catalog.required_by(Kind::User, user);
-    let theirs = theirs.filter(|(kind, _)| *kind == Kind::Session);
-    let theirs = theirs.filter_map(|(kind, name)| Some((catalog.get(kind, name)?, name)));
-    let mut theirs: Vec<_> = theirs.filter(|(session, _)| !is_over(session)).collect();
-    theirs.sort_by_key(|(session, _)| session.revision);
-    let spare = (theirs.len() + 1).saturating_sub(PER_USER_MAX);
-    let spare = theirs.into_iter().take(spare);
-    ended.extend(spare.map(|(_, name)| name.clone()));
-    ended
+
+    let user_sessions = catalog.required_by(Kind::User, user);
+    let user_sessions = user_sessions.filter(|(kind, _)| *kind == Kind::Session);
+    let user_sessions =
+        user_sessions.filter_map(|(kind, name)| Some((catalog.get(kind, name)?, name)));
+    let mut user_sessions: Vec<_> = user_sessions
+        .filter(|(session, _)| !is_expired(session))
+        .collect();
+    user_sessions.sort_by_key(|(session, _)| session.revision);
+
+    let excess = (user_sessions.len() + 1).saturating_sub(PER_USER_MAX);
+    let excess = user_sessions.into_iter().take(excess);
+    evicted.extend(excess.map(|(_, name)| name.clone()));
+    evicted
 }

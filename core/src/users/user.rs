@@ -27,7 +27,7 @@ pub struct User {
 impl User {
     /// Parses a resource. An unparsable user is disabled.
     pub fn from_resource(resource: &Resource) -> Self {
-        read(&Spec::new(&resource.fields())).unwrap_or_else(|_foreign| Self {
+        read(&Spec::new(&resource.fields())).unwrap_or_else(|_error| Self {
             is_disabled: true,
             ..Self::default()
         })
@@ -56,24 +56,27 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, In
 }
 
 fn read(spec: &Spec<'_>) -> Result<User, InvalidField> {
-    let known = ["full_name", "email", "roles", "password", "disabled"];
-    spec.deny_unknown_fields(&[&known[..], &["issuer", "subject"]].concat())?;
+    let fields = ["full_name", "email", "roles", "password", "disabled"];
+    spec.deny_unknown_fields(&[&fields[..], &["issuer", "subject"]].concat())?;
     spec.text("full_name")?;
     if let Some(address) = spec.text("email")?
         && !User::is_email_address(address)
     {
         return Err(spec.error("email", "must be like `anna@example.com`"));
     }
+
     let password = spec.text("password")?;
     if password.is_some_and(|hash| hash != REDACTED_SECRET && !hash.starts_with(HASH_PREFIX)) {
         return Err(spec.error("password", "must already be hashed"));
     }
+
     let identity = match (spec.text("issuer")?, spec.text("subject")?) {
         (Some(issuer), Some(subject)) => Some((issuer.to_owned(), subject.to_owned())),
         (None, None) => None,
         (Some(_), None) => return Err(spec.error("subject", "is required with `issuer`")),
         (None, Some(_)) => return Err(spec.error("issuer", "is required with `subject`")),
     };
+
     Ok(User {
         roles: spec.names("roles", ROLES_MAX)?,
         password: password.map(str::to_owned),

@@ -40,7 +40,7 @@ fn built_in_rules_are_listed_among_the_others_and_applying_them_changes_nothing(
 
 #[test]
 fn an_invalid_rule_is_rejected_with_its_field() {
-    for (spec, said) in [
+    for (spec, expected) in [
         (r#"{"by":"region"}"#, "/spec/type is required"),
         (
             r#"{"type":"offline","above":0.1}"#,
@@ -80,9 +80,10 @@ fn an_invalid_rule_is_rejected_with_its_field() {
             "/spec/value_clear",
         ),
     ] {
-        let refusal = validation_error(Kind::AlertRule, spec);
-        assert!(refusal.contains(said), "{spec}: {refusal}");
+        let error = validation_error(Kind::AlertRule, spec);
+        assert!(error.contains(expected), "{spec}: {error}");
     }
+
     let silence = r#"{"rule":"region","ends_at":"2027-01-31T12:00:00Z"}"#;
     assert!(validation_error(Kind::Silence, silence).contains("no alert-rule `region`"));
     assert!(validation_error(Kind::Silence, "{}").contains("/spec/ends_at is required"));
@@ -90,7 +91,7 @@ fn an_invalid_rule_is_rejected_with_its_field() {
 
 #[test]
 fn an_invalid_or_insecure_channel_is_rejected_without_leaking_its_secret() {
-    for (members, said) in [
+    for (fields, expected) in [
         (
             r#""type":"webhook","url":"example.com""#,
             "/spec/url must be a URL",
@@ -125,17 +126,17 @@ fn an_invalid_or_insecure_channel_is_rejected_without_leaking_its_secret() {
             "does not apply",
         ),
     ] {
-        let refusal = validation_error(Kind::Channel, &format!("{{{members}}}"));
+        let error = validation_error(Kind::Channel, &format!("{{{fields}}}"));
         assert!(
-            refusal.contains(said) && !refusal.contains("SECRET"),
-            "{members}: {refusal}"
+            error.contains(expected) && !error.contains("SECRET"),
+            "{fields}: {error}"
         );
     }
 }
 
 #[test]
 fn email_requires_valid_addresses_and_tls_for_passwords() {
-    for (members, said) in [
+    for (fields, expected) in [
         (r#""to":"a@b.c, d@e.f""#, "use a list"),
         (r#""to":"x\r\nBcc: <a@b.c>""#, "/spec/to"),
         (
@@ -143,10 +144,10 @@ fn email_requires_valid_addresses_and_tls_for_passwords() {
             "/spec/tls",
         ),
     ] {
-        let spec = format!(r#"{{"type":"email","host":"mail.example","from":"a@b.c",{members}}}"#);
+        let spec = format!(r#"{{"type":"email","host":"mail.example","from":"a@b.c",{fields}}}"#);
         assert!(
-            validation_error(Kind::Channel, &spec).contains(said),
-            "{members}"
+            validation_error(Kind::Channel, &spec).contains(expected),
+            "{fields}"
         );
     }
 }

@@ -35,8 +35,8 @@ impl Json {
     }
 
     pub fn as_object(&self) -> Option<&JsonObject> {
-        if let Self::Object(members) = self {
-            Some(members)
+        if let Self::Object(fields) = self {
+            Some(fields)
         } else {
             None
         }
@@ -59,31 +59,33 @@ pub struct JsonObject(Vec<(Arc<str>, Json)>);
 impl JsonObject {
     /// Sorts the fields. For a duplicate key, keeps the last value if `last_counts`, and otherwise
     /// returns the key as the error.
-    fn new(mut members: Vec<(Arc<str>, Json)>, last_counts: bool) -> Result<Self, Arc<str>> {
-        if !members.is_sorted_by(|(left, _), (right, _)| left < right) {
-            members.sort_by(|(left, _), (right, _)| left.cmp(right));
-            let mut twice = None;
-            members.dedup_by(|later, earlier| {
+    fn new(mut fields: Vec<(Arc<str>, Json)>, last_wins: bool) -> Result<Self, Arc<str>> {
+        if !fields.is_sorted_by(|(left, _), (right, _)| left < right) {
+            fields.sort_by(|(left, _), (right, _)| left.cmp(right));
+
+            let mut duplicate_key = None;
+            fields.dedup_by(|later, earlier| {
                 let is_same = later.0 == earlier.0;
                 if is_same {
                     std::mem::swap(later, earlier);
-                    twice.get_or_insert_with(|| Arc::clone(&earlier.0));
+                    duplicate_key.get_or_insert_with(|| Arc::clone(&earlier.0));
                 }
                 is_same
             });
-            if let Some(key) = twice.filter(|_| !last_counts) {
+            if let Some(key) = duplicate_key.filter(|_| !last_wins) {
                 return Err(key);
             }
         }
-        Ok(Self(members))
+        Ok(Self(fields))
     }
 
     /// Returns the merge patch (RFC 7396) that replaces `old` with `new`. A null in `new` counts as
     /// a missing field.
     pub fn replacement_patch(old: &Self, new: &Self) -> Self {
-        let gone = old.iter().filter(|(key, _)| new.get(key).is_none());
-        let gone = gone.map(|(key, _)| (Arc::clone(key), Json::Null));
-        let kept = new.iter().filter_map(|(key, value)| {
+        let removed = old.iter().filter(|(key, _)| new.get(key).is_none());
+        let removed = removed.map(|(key, _)| (Arc::clone(key), Json::Null));
+
+        let updated = new.iter().filter_map(|(key, value)| {
             let value = match (old.get(key), value) {
                 (None, Json::Null) => return None,
                 (Some(Json::Object(old)), Json::Object(new)) => {
@@ -93,7 +95,7 @@ impl JsonObject {
             };
             Some((Arc::clone(key), value))
         });
-        gone.chain(kept).collect()
+        removed.chain(updated).collect()
     }
 
     /// Inserts or replaces a field.
@@ -102,29 +104,29 @@ impl JsonObject {
             .0
             .binary_search_by(|(other, _)| other.as_ref().cmp(key))
         {
-            Ok(at) => {
-                if let Some((_, old)) = self.0.get_mut(at) {
+            Ok(index) => {
+                if let Some((_, old)) = self.0.get_mut(index) {
                     *old = value;
                 }
             },
-            Err(at) => self.0.insert(at, (Arc::from(key), value)),
+            Err(index) => self.0.insert(index, (Arc::from(key), value)),
         }
     }
 
     pub fn get(&self, key: &str) -> Option<&Json> {
-        let at = self
+        let index = self
             .0
             .binary_search_by(|(other, _)| other.as_ref().cmp(key))
             .ok()?;
-        self.0.get(at).map(|(_, value)| value)
+        self.0.get(index).map(|(_, value)| value)
     }
 
     pub fn remove(&mut self, key: &str) -> Option<Json> {
-        let at = self
+        let index = self
             .0
             .binary_search_by(|(other, _)| other.as_ref().cmp(key))
             .ok()?;
-        Some(self.0.remove(at).1)
+        Some(self.0.remove(index).1)
     }
 
     /// Iterates in key order.
@@ -143,8 +145,8 @@ impl JsonObject {
 
 impl FromIterator<(Arc<str>, Json)> for JsonObject {
     /// The last value of a duplicate key wins.
-    fn from_iter<I: IntoIterator<Item = (Arc<str>, Json)>>(members: I) -> Self {
-        Self::new(members.into_iter().collect(), true).unwrap_or_default()
+    fn from_iter<I: IntoIterator<Item = (Arc<str>, Json)>>(fields: I) -> Self {
+        Self::new(fields.into_iter().collect(), true).unwrap_or_default()
     }
 }
 
@@ -169,7 +171,7 @@ impl From<Json> for Value {
                 .map_or_else(|| Self::String(text.as_ref().to_owned()), Self::Number),
             Json::Text(text) => Self::String(text.as_ref().to_owned()),
             Json::Array(items) => items.into_iter().map(Self::from).collect(),
-            Json::Object(members) => members
+            Json::Object(fields) => fields
                 .0
                 .into_iter()
                 .map(|(key, value)| (key.as_ref().to_owned(), Self::from(value)))
@@ -191,10 +193,10 @@ pub(super) struct ParseState {
 }
 
 impl ParseState {
-    pub(super) fn new(last_counts: bool) -> Self {
+    pub(super) fn new(last_wins: bool) -> Self {
         Self {
             numbers: Vec::new(),
-            last_counts,
+            last_counts: last_wins,
             twice: Cell::new(None),
             built: Cell::new((0, 0)),
         }
@@ -202,14 +204,14 @@ impl ParseState {
 
     /// Returns the next number: the pre-scanned one if available, else `parsed`.
     fn number(&self, parsed: impl Into<serde_json::Number>) -> Json {
-        let (all, careful) = self.built.get();
-        match self.numbers.get(careful) {
-            Some((place, number)) if *place == all => {
-                self.built.set((all + 1, careful + 1));
+        let (total, precise_count) = self.built.get();
+        match self.numbers.get(precise_count) {
+            Some((index, number)) if *index == total => {
+                self.built.set((total + 1, precise_count + 1));
                 Json::Number(number.clone())
             },
             Some(_) | None => {
-                self.built.set((all + 1, careful));
+                self.built.set((total + 1, precise_count));
                 Json::Number(Number::Plain(parsed.into()))
             },
         }
@@ -270,15 +272,15 @@ impl<'de> Visitor<'de> for JsonSeed<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Json, A::Error> {
-        let mut members = Vec::new();
+        let mut fields = Vec::new();
         while let Some(key) = map.next_key_seed(KeySeed)? {
-            members.push((key, map.next_value_seed(self)?));
+            fields.push((key, map.next_value_seed(self)?));
         }
-        let members = JsonObject::new(members, self.0.last_counts).map_err(|key| {
+        let fields = JsonObject::new(fields, self.0.last_counts).map_err(|key| {
             self.0.twice.set(Some(key));
             A::Error::custom("duplicate key")
         })?;
-        Ok(Json::Object(members))
+        Ok(Json::Object(fields))
     }
 }
 

@@ -18,11 +18,15 @@ impl Prescan {
     /// Checks the limits. Syntax errors are left to the parser.
     pub(super) fn scan(text: &str, limits: &JsonLimits) -> Result<Self, JsonError> {
         let depth_max = limits.depth.min(DEPTH_MAX);
-        let (mut depth, mut nodes, mut numbers, mut string_bytes) = (0_usize, 1_usize, 0, 0_usize);
-        let mut measured = Self {
+        let mut depth = 0_usize;
+        let mut nodes = 1_usize;
+        let mut numbers = 0;
+        let mut string_bytes = 0_usize;
+        let mut prescan = Self {
             notes: ParseState::new(limits.repeated_keys),
             readable: None,
         };
+
         let mut rest = text.as_bytes();
         while let Some((&byte, after)) = rest.split_first() {
             let start = text.len() - rest.len();
@@ -41,11 +45,12 @@ impl Prescan {
                 },
                 b'-' | b'0'..=b'9' => {
                     rest = skip_number(rest);
-                    measured.number(text, start..text.len() - rest.len(), numbers, limits)?;
+                    prescan.number(text, start..text.len() - rest.len(), numbers, limits)?;
                     numbers += 1;
                 },
                 _ => {},
             }
+
             if depth > depth_max {
                 return Err(JsonError::TooDeep { max: depth_max });
             }
@@ -53,31 +58,33 @@ impl Prescan {
                 return Err(JsonError::TooManyNodes { max: limits.nodes });
             }
         }
-        Ok(measured)
+        Ok(prescan)
     }
 
     /// Parses a number precisely if the parser would round or reject it.
     fn number(
         &mut self,
         text: &str,
-        at: Range<usize>,
-        place: usize,
+        range: Range<usize>,
+        index: usize,
         limits: &JsonLimits,
     ) -> Result<(), JsonError> {
-        let written = text.get(at.clone()).unwrap_or_default();
-        let Some(read) = parse_precise(written) else {
+        let literal = text.get(range.clone()).unwrap_or_default();
+        let Some(precise) = parse_precise(literal) else {
             return Ok(());
         };
-        if read.is_wide {
+
+        if precise.is_wide {
             if !limits.wide_numbers {
-                return Err(JsonError::Number(truncate_for_display(written)));
+                return Err(JsonError::Number(truncate_for_display(literal)));
             }
             // Keep the length, so that error positions stay correct.
-            let zero = format!("{:<1$}", 0, written.len());
-            let readable = self.readable.get_or_insert_with(|| text.to_owned());
-            readable.replace_range(at, &zero);
+            let zero = format!("{:<1$}", 0, literal.len());
+            let sanitized = self.readable.get_or_insert_with(|| text.to_owned());
+            sanitized.replace_range(range, &zero);
         }
-        self.notes.numbers.push((place, read.number));
+
+        self.notes.numbers.push((index, precise.number));
         Ok(())
     }
 }

@@ -37,7 +37,9 @@ impl Number {
         if !self.is_float() && !other.is_float() {
             return false;
         }
-        let (left, right) = (self.as_f64(), other.as_f64());
+
+        let left = self.as_f64();
+        let right = other.as_f64();
         if left.is_infinite() && right.is_infinite() {
             return Decimal::from_number(self) == Decimal::from_number(other);
         }
@@ -79,7 +81,8 @@ pub(super) fn parse_precise(text: &str) -> Option<PreciseNumber> {
     if text.len() <= 15 && !text.bytes().any(|byte| matches!(byte, b'e' | b'E')) {
         return None;
     }
-    let written = Decimal::parse(text)?;
+
+    let decimal = Decimal::parse(text)?;
     let exact = |is_wide| PreciseNumber {
         number: Number::Exact(text.into()),
         is_wide,
@@ -88,12 +91,13 @@ pub(super) fn parse_precise(text: &str) -> Option<PreciseNumber> {
         let fits = text.parse::<u64>().is_ok() || text.parse::<i64>().is_ok();
         return (!fits).then(|| exact(true));
     }
+
     let nearest: f64 = text.parse().ok()?;
     let Some(number) = serde_json::Number::from_f64(nearest) else {
         return Some(exact(true));
     };
-    let is_kept = Decimal::parse(&number.to_string()) == Some(written);
-    Some(if is_kept {
+    let round_trips = Decimal::parse(&number.to_string()) == Some(decimal);
+    Some(if round_trips {
         PreciseNumber {
             number: Number::Plain(number),
             is_wide: false,
@@ -127,30 +131,33 @@ impl Decimal {
         };
         let (mantissa, exponent) = match rest.split_once(['e', 'E']) {
             Some((mantissa, exponent)) => {
-                let bare = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
-                all_digits(bare)?;
+                let unsigned = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
+                all_digits(unsigned)?;
                 (mantissa, exponent.parse::<i64>().ok()?)
             },
             None => (rest, 0),
         };
-        let (whole, fraction) = match mantissa.split_once('.') {
-            Some((whole, fraction)) => (whole, all_digits(fraction)?),
+
+        let (integer, fraction) = match mantissa.split_once('.') {
+            Some((integer, fraction)) => (integer, all_digits(fraction)?),
             None => (mantissa, ""),
         };
-        all_digits(whole)?;
-        if whole.len() > 1 && whole.starts_with('0') {
+        all_digits(integer)?;
+        if integer.len() > 1 && integer.starts_with('0') {
             return None;
         }
-        let all = format!("{whole}{fraction}");
-        let significant = all.trim_start_matches('0');
-        let leading = i64::try_from(all.len() - significant.len()).ok()?;
+
+        let mantissa_digits = format!("{integer}{fraction}");
+        let significant = mantissa_digits.trim_start_matches('0');
+        let leading_zeros = i64::try_from(mantissa_digits.len() - significant.len()).ok()?;
         let digits = significant.trim_end_matches('0').to_owned();
-        let point = i64::try_from(whole.len()).ok()?;
+        let point = i64::try_from(integer.len()).ok()?;
         let exponent = if digits.is_empty() {
             0
         } else {
-            exponent.checked_add(point)?.checked_sub(leading)?
+            exponent.checked_add(point)?.checked_sub(leading_zeros)?
         };
+
         Some(Self {
             is_negative: is_negative && !digits.is_empty(),
             digits,

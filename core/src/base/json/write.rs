@@ -8,11 +8,11 @@ use super::{Json, Number};
 pub fn write_string(out: &mut String, text: &str) {
     out.push('"');
     let mut rest = text;
-    while let Some(at) = rest
+    while let Some(offset) = rest
         .bytes()
         .position(|byte| byte < 0x20 || byte == b'"' || byte == b'\\')
     {
-        let (plain, special) = rest.split_at(at);
+        let (plain, special) = rest.split_at(offset);
         out.push_str(plain);
         let mut characters = special.chars();
         match characters.next() {
@@ -26,6 +26,7 @@ pub fn write_string(out: &mut String, text: &str) {
         }
         rest = characters.as_str();
     }
+
     out.push_str(rest);
     out.push('"');
 }
@@ -54,7 +55,7 @@ pub fn write_value(out: &mut String, value: &Json) {
         Json::Number(number) => write_number(out, number),
         Json::Text(text) => write_string(out, text),
         Json::Array(items) => write_list(out, items.iter(), write_value),
-        Json::Object(members) => write_fields(out, members.iter(), write_value),
+        Json::Object(fields) => write_fields(out, fields.iter(), write_value),
     }
 }
 
@@ -77,11 +78,11 @@ pub(crate) fn write_list<T>(
 /// Appends an object.
 pub(crate) fn write_fields<K: AsRef<str>, T>(
     out: &mut String,
-    members: impl Iterator<Item = (K, T)>,
+    fields: impl Iterator<Item = (K, T)>,
     mut write: impl FnMut(&mut String, T),
 ) {
     out.push('{');
-    for (index, (key, value)) in members.enumerate() {
+    for (index, (key, value)) in fields.enumerate() {
         if index > 0 {
             out.push(',');
         }

@@ -146,7 +146,8 @@ fn the_last_administrator_is_not_deleted_disabled_or_demoted() {
     world
         .put(Kind::User, "otto", r#"{"roles":["admin"],"disabled":true}"#)
         .unwrap();
-    let patch = |kind, of, patch: &str| change(kind, of, Verb::Merge(patch.to_owned()));
+
+    let patch = |kind, name, patch: &str| change(kind, name, Verb::Merge(patch.to_owned()));
     let harmful = [
         change(Kind::User, "anna", Verb::Delete),
         forced(Kind::User, "anna"),
@@ -155,21 +156,25 @@ fn the_last_administrator_is_not_deleted_disabled_or_demoted() {
         patch(Kind::User, "anna", r#"{"roles":["operator"]}"#),
         patch(Kind::Role, "root", r#"{"devices":"site:hq"}"#),
     ];
-    for one in &harmful {
-        let why = world.decide(one).unwrap_err().to_string();
+    for harmful_change in &harmful {
+        let error = world.decide(harmful_change).unwrap_err().to_string();
         assert!(
-            why.contains("`anna` is the last administrator"),
-            "{one:?}: {why}"
+            error.contains("`anna` is the last administrator"),
+            "{harmful_change:?}: {error}"
         );
     }
+
     world
         .decide(&patch(Kind::User, "anna", r#"{"full_name":"Anna"}"#))
         .unwrap();
     world
         .decide(&patch(Kind::User, "otto", r#"{"disabled":false}"#))
         .unwrap();
-    for one in &harmful {
-        assert!(decide(&world.catalog, one, 99, NOW).is_ok(), "{one:?}");
+    for harmful_change in &harmful {
+        assert!(
+            decide(&world.catalog, harmful_change, 99, NOW).is_ok(),
+            "{harmful_change:?}"
+        );
     }
 }
 

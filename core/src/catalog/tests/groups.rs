@@ -141,30 +141,33 @@ fn a_scope_on_a_dynamic_group_follows_its_query() {
     let role =
         r#"{"devices":"NOT group:(cams OR hall)","rights":[{"kinds":["devices"],"verbs":["*"]}]}"#;
     world.put(Kind::Role, "others", role).unwrap();
+
     let mut record = DeviceRecord::new(Client::Device, NOW);
-    let mut reaches = |world: &Fixture, attributes: &str| {
+    let mut is_in_scope = |world: &Fixture, attributes: &str| {
         record.attributes = attributes_from(attributes);
-        let rights = Permissions::from_roles(&world.catalog, &[name("others")]);
+        let permissions = Permissions::from_roles(&world.catalog, &[name("others")]);
         let device = QueryableDevice {
             id: "x",
             record: &record,
             flapping: false,
         };
-        let AccessScope::Devices(devices) = rights.scope(Area::Devices, Right::Write) else {
+        let AccessScope::Devices(devices) = permissions.scope(Area::Devices, Right::Write) else {
             panic!("expected a device scope");
         };
         devices.matches(&device)
     };
-    assert!(reaches(&world, r#"{"type":"lamp"}"#));
-    assert!(!reaches(&world, r#"{"type":"camera"}"#));
-    assert!(!reaches(&world, r#"{"groups":["hall"]}"#));
+
+    assert!(is_in_scope(&world, r#"{"type":"lamp"}"#));
+    assert!(!is_in_scope(&world, r#"{"type":"camera"}"#));
+    assert!(!is_in_scope(&world, r#"{"groups":["hall"]}"#));
     world
         .put(Kind::Group, "cams", r#"{"query":"type:lamp"}"#)
         .unwrap();
-    assert!(reaches(&world, r#"{"type":"camera"}"#));
+    assert!(is_in_scope(&world, r#"{"type":"camera"}"#));
+
     let query = Query::parse("group:cams").unwrap();
-    let asked = world.catalog.expand_query(&query).unwrap();
-    assert!(asked.as_str().contains("type:lamp"), "{asked}");
+    let expanded = world.catalog.expand_query(&query).unwrap();
+    assert!(expanded.as_str().contains("type:lamp"), "{expanded}");
 }
 
 #[test]

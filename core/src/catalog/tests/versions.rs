@@ -50,21 +50,24 @@ fn a_policy_has_five_versions_and_no_number_twice() {
     }
     assert_eq!(world.numbers(), (vec![1, 2, 3, 4, 5], 3));
     assert_eq!(world.default_document(), allowing("3"));
+
     let sixth = world.decide(&add("6", false));
     assert!(matches!(sixth, Err(ChangeError::Full { max: 5, .. })));
-    let held = world.decide(&revise(PolicyOperation::Remove(3)));
+    let in_use = world.decide(&revise(PolicyOperation::Remove(3)));
     assert!(
-        matches!(held, Err(ChangeError::InUse { .. })),
+        matches!(in_use, Err(ChangeError::InUse { .. })),
         "the default version cannot be deleted"
     );
+
     world.decide(&revise(PolicyOperation::Choose(1))).unwrap();
     assert_eq!(world.default_document(), allowing("1"));
     world.decide(&revise(PolicyOperation::Remove(5))).unwrap();
     world.decide(&add("6", false)).unwrap();
     assert_eq!(world.numbers(), (vec![1, 2, 3, 4, 6], 1));
-    for gone in [PolicyOperation::Choose(5), PolicyOperation::Remove(5)] {
-        let (_, why) = fault(world.decide(&revise(gone)));
-        assert_eq!(why, "the policy has no version 5");
+
+    for operation in [PolicyOperation::Choose(5), PolicyOperation::Remove(5)] {
+        let (_, reason) = fault(world.decide(&revise(operation)));
+        assert_eq!(reason, "the policy has no version 5");
     }
 }
 
@@ -131,10 +134,12 @@ fn a_device_policy_is_valid_for_templates_but_not_roles() {
         "t":{"Type":"AWS::IoT::Thing","Properties":{"ThingName":{"Ref":"S"}}},
         "c":{"Type":"AWS::IoT::Certificate","Properties":{"CertificateId":{"Ref":"AWS::IoT::Certificate::Id"}}}}}}"#;
     world.put(Kind::Template, "factory", template).unwrap();
+
     let wider = allowing("all/${iot:Connection.Thing.ThingName}");
     world.put(Kind::Policy, "lamps", &wider).unwrap();
-    let (_, why) = fault(world.put(Kind::Role, "lamps", r#"{"policy":"lamps"}"#));
-    assert!(why.contains("not valid for apps"), "{why}");
+    let (_, reason) = fault(world.put(Kind::Role, "lamps", r#"{"policy":"lamps"}"#));
+    assert!(reason.contains("not valid for apps"), "{reason}");
+
     let site = change(Kind::Site, "hq", Verb::Create("{}".to_owned()));
     world.decide(&site).unwrap();
     let versions = change(Kind::Site, "hq", Verb::Revise(PolicyOperation::Attach));

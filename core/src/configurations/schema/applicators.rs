@@ -52,17 +52,24 @@ impl Validator<'_> {
 
     /// Returns the number of matching branches.
     fn any_of(&mut self, branches: &[Json], instance: Instance<'_>) -> Checked<usize> {
-        let whole = Instance {
+        let full_instance = Instance {
             skips_unchanged: false,
             ..instance
         };
         let start = self.evaluated.len();
-        let result = self.count_matches(branches, whole);
+        let result = self.count_matches(branches, full_instance);
+
         if result.is_err()
             && instance.skips_unchanged
             && let Some(value) = instance.before
             && self
-                .count_matches(branches, Instance { value, ..whole })
+                .count_matches(
+                    branches,
+                    Instance {
+                        value,
+                        ..full_instance
+                    },
+                )
                 .is_err()
         {
             self.evaluated.truncate(start);
@@ -78,6 +85,7 @@ impl Validator<'_> {
         if count == 0 {
             return Err(summarize(errors));
         }
+
         let Some(before) = instance.before else {
             return Ok(count);
         };
@@ -157,13 +165,13 @@ impl Validator<'_> {
         condition: &Json,
         mut instance: Instance<'_>,
     ) -> Checked {
-        let holds = self.apply(condition, Instance::new(instance.value)).is_ok();
-        let Some(branch) = schema.get(if holds { "then" } else { "else" }) else {
+        let is_met = self.apply(condition, Instance::new(instance.value)).is_ok();
+        let Some(branch) = schema.get(if is_met { "then" } else { "else" }) else {
             return Ok(());
         };
         instance.skips_unchanged &= instance
             .before
-            .is_some_and(|before| self.matches(condition, before) == holds);
+            .is_some_and(|before| self.matches(condition, before) == is_met);
         self.apply(branch, instance)
     }
 
@@ -173,6 +181,7 @@ impl Validator<'_> {
             if !has_field(instance.value, name) {
                 continue;
             }
+
             if matches!(dependency, Json::Array(_)) {
                 self.require(dependency, instance)?;
             } else {
@@ -209,6 +218,7 @@ fn summarize(mut errors: Vec<SchemaError>) -> SchemaError {
         .next()
         .unwrap_or_else(|| SchemaError::new("matches no schema"));
     let deepest = depth(&summary);
+
     // In a tagged union, the intended branch lacks a field while the others reject the tag.
     for error in
         errors.filter(|error| depth(error) == deepest || error.detail.ends_with("` is missing"))
@@ -221,6 +231,7 @@ fn summarize(mut errors: Vec<SchemaError>) -> SchemaError {
         }
         summary.detail.push_str(&error.detail);
     }
+
     summary.detail = summary.detail.chars().take(DETAIL_CHARACTERS_MAX).collect();
     summary
 }

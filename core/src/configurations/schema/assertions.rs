@@ -23,6 +23,7 @@ impl Validator<'_> {
                 ));
             }
         }
+
         if let Some(allowed) = schema.get("enum")
             && !allowed
                 .one_or_more()
@@ -31,10 +32,10 @@ impl Validator<'_> {
         {
             return self.reject("be one of", allowed);
         }
-        if let Some(only) = schema.get("const")
-            && !self.is_same(only, value)
+        if let Some(constant) = schema.get("const")
+            && !self.is_same(constant, value)
         {
-            return self.reject("be", only);
+            return self.reject("be", constant);
         }
 
         match value {
@@ -52,6 +53,7 @@ impl Validator<'_> {
             schema.get("maxLength"),
             "characters",
         )?;
+
         if let Some(Json::Text(pattern)) = schema.get("pattern")
             && !self.is_match(pattern, text)?
         {
@@ -71,9 +73,10 @@ impl Validator<'_> {
             ("exclusiveMinimum", "be more than", f64::gt),
             ("exclusiveMaximum", "be less than", f64::lt),
         ];
-        for (keyword, requirement, holds) in rules {
+
+        for (keyword, requirement, compare) in rules {
             if let Some(bound @ Json::Number(limit)) = schema.get(keyword)
-                && !holds(&number.as_f64(), &limit.as_f64())
+                && !compare(&number.as_f64(), &limit.as_f64())
             {
                 return self.reject(requirement, bound);
             }
@@ -106,6 +109,7 @@ impl Validator<'_> {
         {
             return false;
         }
+
         match (left, right) {
             (Json::Number(left), Json::Number(right)) => left.same_value(right),
             (Json::Array(left), Json::Array(right)) => {

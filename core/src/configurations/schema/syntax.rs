@@ -135,7 +135,7 @@ struct Checker<'a> {
 }
 
 /// Checks that a schema is valid and uses only supported keywords.
-pub(crate) fn check(schema: &Json, at: &str) -> Checked {
+pub(crate) fn check(schema: &Json, pointer: &str) -> Checked {
     let mut checker = Checker {
         root: schema,
         pending: vec![Subschema {
@@ -144,8 +144,11 @@ pub(crate) fn check(schema: &Json, at: &str) -> Checked {
         }],
         finished: BTreeSet::new(),
     };
+
     while let Some(next) = checker.pending.pop() {
-        checker.visit(&next, 0).map_err(|error| error.below(at))?;
+        checker
+            .visit(&next, 0)
+            .map_err(|error| error.below(pointer))?;
     }
     Ok(())
 }
@@ -164,7 +167,8 @@ pub(crate) fn needs_0_4(schema: &Json) -> bool {
             ("items", Json::Array(_)) => true,
             ("items" | "additionalProperties", _) => needs_0_4(value),
             (keyword, _) => {
-                keyword.starts_with("x-") || KEYWORDS_OF_0_4.iter().any(|(new, _)| *new == keyword)
+                keyword.starts_with("x-")
+                    || KEYWORDS_OF_0_4.iter().any(|(name, _)| *name == keyword)
             },
         })
 }
@@ -172,6 +176,7 @@ pub(crate) fn needs_0_4(schema: &Json) -> bool {
 impl<'a> Checker<'a> {
     fn visit(&mut self, current: &Subschema<'a>, depth: usize) -> Checked {
         let reject = |detail: &str| Err(SchemaError::new(detail).below(&current.pointer));
+
         if matches!(current.schema, Json::Bool(_))
             || self.finished.contains(&ptr::from_ref(current.schema))
         {
@@ -187,10 +192,10 @@ impl<'a> Checker<'a> {
         }
 
         for (keyword, value) in keywords.iter() {
-            let at = format!("{}/{}", current.pointer, escape_token(keyword));
+            let pointer = format!("{}/{}", current.pointer, escape_token(keyword));
             let children = self
-                .subschemas(keyword, value, &at)
-                .map_err(|error| error.below(&at))?;
+                .subschemas(keyword, value, &pointer)
+                .map_err(|error| error.below(&pointer))?;
             if IN_PLACE.contains(&keyword.as_ref()) {
                 children
                     .iter()
@@ -199,23 +204,30 @@ impl<'a> Checker<'a> {
                 self.pending.extend(children);
             }
         }
+
         self.finished.insert(ptr::from_ref(current.schema));
         Ok(())
     }
 
     /// Also checks the form of the keyword's value.
-    fn subschemas(&self, keyword: &str, value: &'a Json, at: &str) -> Checked<Vec<Subschema<'a>>> {
+    fn subschemas(
+        &self,
+        keyword: &str,
+        value: &'a Json,
+        parent_pointer: &str,
+    ) -> Checked<Vec<Subschema<'a>>> {
         let child = |name: &str, schema| Subschema {
             schema,
-            pointer: format!("{at}/{}", escape_token(name)),
+            pointer: format!("{parent_pointer}/{}", escape_token(name)),
         };
+
         let shape = shape_of(keyword)?;
         match (shape, value) {
             (Shape::Reference, Json::Text(reference)) => {
                 let Some(schema) = resolve(self.root, reference) else {
-                    let shown = truncate_for_display(reference);
+                    let display_text = truncate_for_display(reference);
                     return fail(format!(
-                        "`{shown}` is not a location in this schema: copy the target into `$defs`, and use `#/$defs/NAME`"
+                        "`{display_text}` is not a location in this schema: copy the target into `$defs`, and use `#/$defs/NAME`"
                     ));
                 };
                 let pointer = reference.trim_start_matches('#').to_owned();
@@ -231,7 +243,7 @@ impl<'a> Checker<'a> {
             },
             (Shape::Schema | Shape::SchemaOrSchemas, schema) => Ok(vec![Subschema {
                 schema,
-                pointer: at.to_owned(),
+                pointer: parent_pointer.to_owned(),
             }]),
             (
                 Shape::SchemaByName | Shape::SchemaByPattern | Shape::Dependencies,
@@ -257,22 +269,24 @@ impl<'a> Checker<'a> {
 }
 
 fn shape_of(keyword: &str) -> Checked<Shape> {
-    let known = || KEYWORDS_OF_0_3.iter().chain(KEYWORDS_OF_0_4);
-    if let Some((_, shape)) = known().find(|(name, _)| *name == keyword) {
+    let keywords = || KEYWORDS_OF_0_3.iter().chain(KEYWORDS_OF_0_4);
+    if let Some((_, shape)) = keywords().find(|(name, _)| *name == keyword) {
         return Ok(*shape);
     }
     if keyword.starts_with("x-") {
         return Ok(Shape::Any);
     }
 
-    let shown = truncate_for_display(keyword);
-    let advice = match nearest(&shown, known().map(|(name, _)| *name)) {
-        Some(word) => format!("did you mean `{word}`?"),
+    let display_text = truncate_for_display(keyword);
+    let advice = match nearest(&display_text, keywords().map(|(name, _)| *name)) {
+        Some(suggestion) => format!("did you mean `{suggestion}`?"),
         None => {
             "declare a field in `properties`, and start your own annotation with `x-`".to_owned()
         },
     };
-    fail(format!("the keyword `{shown}` is not supported; {advice}"))
+    fail(format!(
+        "the keyword `{display_text}` is not supported; {advice}"
+    ))
 }
 
 /// For the shapes without subschemas.
@@ -292,7 +306,7 @@ fn is_valid(shape: Shape, value: &Json) -> bool {
             !types.is_empty()
                 && types
                     .iter()
-                    .all(|word| word.as_str().is_some_and(|word| TYPES.contains(&word)))
+                    .all(|name| name.as_str().is_some_and(|name| TYPES.contains(&name)))
         },
         _ => false,
     }

@@ -89,6 +89,7 @@ impl<'s> Validator<'s> {
         if skips_unchanged && self.sets_nothing(before, value) {
             return Ok(());
         }
+
         let before =
             before.filter(|before| matches!((before, value), (Json::Object(_), Json::Object(_))));
         self.apply_apart(
@@ -157,11 +158,13 @@ impl<'s> Validator<'s> {
         let Json::Object(fields) = instance.value else {
             return Ok(());
         };
+
         let present = || fields.iter().filter(|(_, value)| **value != Json::Null);
         self.charge(fields.iter().map(|(name, _)| STEP_COST + name.len()).sum())?;
         if let Some(names) = schema.get("required") {
             self.require(names, instance)?;
         }
+
         let before = instance.before.and_then(Json::as_object);
         let min = schema.get("minProperties").filter(|_| before.is_none());
         let max = schema
@@ -175,6 +178,7 @@ impl<'s> Validator<'s> {
             self.charge(STEP_COST * (self.evaluated.len() - start))?;
             covered.extend(self.evaluated.iter().skip(start).cloned());
         }
+
         for (name, value) in present() {
             let fallback = schema
                 .get("additionalProperties")
@@ -204,7 +208,7 @@ impl<'s> Validator<'s> {
 
         let declared = schema
             .get("properties")
-            .and_then(|all| all.as_object()?.get(name));
+            .and_then(|properties| properties.as_object()?.get(name));
         let mut subschemas: Vec<_> = declared.into_iter().collect();
         if let Some(Json::Object(patterns)) = schema.get("patternProperties") {
             for (pattern, subschema) in patterns.iter() {
@@ -264,14 +268,15 @@ impl<'s> Validator<'s> {
                 rest,
             ),
         };
-        let is_set = schema.get("uniqueItems") == Some(&Json::Bool(true));
+
+        let must_be_unique = schema.get("uniqueItems") == Some(&Json::Bool(true));
         for (index, item) in items.iter().enumerate() {
             let locate = |error: SchemaError| error.in_field(&index.to_string());
             if let Some(subschema) = prefix.get(index).or(rest) {
                 self.apply_apart(subschema, Instance::new(item))
                     .map_err(locate)?;
             }
-            if is_set
+            if must_be_unique
                 && items
                     .iter()
                     .take(index)
@@ -281,16 +286,18 @@ impl<'s> Validator<'s> {
             }
             self.charge(0)?;
         }
+
         self.contains(schema, items)
     }
 
     fn contains(&mut self, schema: &JsonObject, items: &[Json]) -> Checked {
-        let Some(wanted) = schema.get("contains") else {
+        let Some(subschema) = schema.get("contains") else {
             return Ok(());
         };
+
         let count = items
             .iter()
-            .filter(|item| self.matches(wanted, item))
+            .filter(|item| self.matches(subschema, item))
             .count();
         let one = Json::from(1);
         let min = schema.get("minContains").unwrap_or(&one);

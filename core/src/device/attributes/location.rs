@@ -33,10 +33,11 @@ impl Location {
         if patch.is_null() {
             return Ok(Self::default());
         }
-        let Value::Object(members) = patch else {
+        let Value::Object(fields) = patch else {
             return Err(AttributesError::NotAnObject { field: "location" });
         };
-        for (key, value) in members {
+
+        for (key, value) in fields {
             match key.as_str() {
                 "zone" => self.zone = optional_text("location.zone", value)?,
                 "floor" if value.is_number() => self.floor = Some(value.to_string()),
@@ -50,7 +51,7 @@ impl Location {
                 },
                 "gps" => {
                     let gps = serde_json::from_value(value);
-                    self.gps = gps.map_err(|why| AttributesError::Position(why.to_string()))?;
+                    self.gps = gps.map_err(|error| AttributesError::Position(error.to_string()))?;
                 },
                 _ => {
                     return Err(AttributesError::Unknown(truncate_name(&format!(

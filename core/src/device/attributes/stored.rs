@@ -38,23 +38,25 @@ impl Attributes {
         for group in &self.groups {
             put("group", group.as_str(), "");
         }
-        let at = &self.location;
-        let gps = at.gps.map(|gps| gps.to_string());
+
+        let location = &self.location;
+        let gps = location.gps.map(|gps| gps.to_string());
         for (name, value) in [
-            ("zone", &at.zone),
-            ("floor", &at.floor),
-            ("description", &at.description),
+            ("zone", &location.zone),
+            ("floor", &location.floor),
+            ("description", &location.description),
             ("gps", &gps),
         ] {
             if let Some(value) = value {
                 put("at", name, value);
             }
         }
+
         if self.maintenance {
             put("is", "maintenance", "");
         }
-        if let Some(used) = &self.unattached_use {
-            put("used", "unattached", used.as_str());
+        if let Some(usage) = &self.unattached_use {
+            put("used", "unattached", usage.as_str());
         }
         if let Some(Ok(state)) = self.relayed.as_ref().map(serde_json::to_string) {
             put("via", "relay", &state);
@@ -62,8 +64,9 @@ impl Attributes {
         if self.unversioned > 0 {
             put("count", "unversioned", &self.unversioned.to_string());
         }
-        for (version, mark) in &self.derived.issued {
-            put("issued", &version.to_string(), &format!("{mark:x}"));
+
+        for (version, hash) in &self.derived.issued {
+            put("issued", &version.to_string(), &format!("{hash:x}"));
         }
         for (name, values) in &self.derived.fields {
             // No value holds a control character.
@@ -87,8 +90,8 @@ impl Attributes {
             ("via", "relay") => self.relayed = Some(serde_json::from_str(value).ok()?),
             ("count", "unversioned") => self.unversioned = value.parse().ok()?,
             ("issued", version) => {
-                let mark = u32::from_str_radix(value, 16).ok()?;
-                self.derived.issued.insert(version.parse().ok()?, mark);
+                let hash = u32::from_str_radix(value, 16).ok()?;
+                self.derived.issued.insert(version.parse().ok()?, hash);
             },
             ("field", name) => {
                 let values = value.split('\n').map(str::to_owned);
@@ -114,7 +117,7 @@ impl Serialize for Tags<'_> {
 
 impl Serialize for Attributes {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let written = StoredRef {
+        let stored = StoredRef {
             device_type: self.device_type.as_deref(),
             site: self.site.as_deref(),
             region: self.region.as_deref(),
@@ -124,7 +127,7 @@ impl Serialize for Attributes {
             },
             free: &self.free,
         };
-        written.serialize(serializer)
+        stored.serialize(serializer)
     }
 }
 
@@ -146,15 +149,16 @@ impl From<Stored> for Attributes {
             mut tags,
             free,
         } = stored;
-        let mut said = Self {
+
+        let mut attributes = Self {
             device_type,
             site,
             region,
             free,
             ..Self::default()
         };
-        tags.retain(|name, value| said.decode_hidden_tag(name, value).is_none());
-        Self { tags, ..said }
+        tags.retain(|name, value| attributes.decode_hidden_tag(name, value).is_none());
+        Self { tags, ..attributes }
     }
 }
 
@@ -214,19 +218,27 @@ mod tests {
     #[test]
     fn hidden_tags_keep_their_names() {
         let patch = r#"{"maintenance":true,"location":{"zone":"z","floor":-1,"description":"d","gps":{"lat":1.5,"lng":-2}}}"#;
-        let mut said = Attributes::default().patched(&patch.into()).unwrap();
-        said.derived.issued.insert("v1.0".parse().unwrap(), 255);
-        said.derived
+        let mut attributes = Attributes::default().patched(&patch.into()).unwrap();
+        attributes
+            .derived
+            .issued
+            .insert("v1.0".parse().unwrap(), 255);
+        attributes
+            .derived
             .fields
             .insert("capability".into(), vec!["a".into(), "b".into()]);
+
         let tags = concat!(
             r#"{"^at/description":"d","^at/floor":"-1","^at/gps":"1.5,-2","^at/zone":"z","#,
             r#""^field/capability":"a\nb","^is/maintenance":"","^issued/v1.0":"ff"}"#,
         );
-        assert_eq!(text(&said.hidden_tags()), tags.replace('^', r"\u0001"));
         assert_eq!(
-            serde_json::from_str::<Attributes>(&text(&said)).unwrap(),
-            said
+            text(&attributes.hidden_tags()),
+            tags.replace('^', r"\u0001")
+        );
+        assert_eq!(
+            serde_json::from_str::<Attributes>(&text(&attributes)).unwrap(),
+            attributes
         );
     }
 

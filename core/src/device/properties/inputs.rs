@@ -63,6 +63,7 @@ fn speaker() -> impl Strategy<Value = HeartbeatSender> {
 pub(super) fn test_event() -> impl Strategy<Value = TestEvent> {
     let kind = prop_oneof![Just(Kind::Device), Just(Kind::App)];
     let ago = prop_oneof![3 => Just(0_usize), 1 => 0_usize..3];
+
     prop_oneof![
         4 => (kind, any::<bool>(), seconds(), prop::option::of(0_u32..40)).prop_map(
             |(kind, clean_start, expiry, delay)| TestEvent::Connect { kind, clean_start, expiry, delay }

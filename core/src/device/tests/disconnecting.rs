@@ -95,34 +95,35 @@ fn disconnect_with_reason_4_sends_the_will() {
 
 #[test]
 fn disconnect_may_change_the_session_expiry_but_not_from_zero() {
-    for (opened_with, asked, expected) in [
+    for (opened_with, new_expiry, expected) in [
         (100, Some(7), Some("expiry in 7")),
         (100, Some(0), None),
         (100, None, Some("expiry in 100")),
         (0, Some(50), None),
     ] {
-        let mut bench = Fixture::new("d");
-        let epoch = bench.connect(persistent(opened_with)).opened().epoch;
+        let mut fixture = Fixture::new("d");
+        let epoch = fixture.connect(persistent(opened_with)).opened().epoch;
         let reason = DisconnectReason::ClientInitiated;
-        let end = Disconnect {
+        let disconnect = Disconnect {
             epoch,
             reason,
-            expiry: asked,
+            expiry: new_expiry,
             with_will: false,
         };
-        let words = bench.feed(Input::Disconnect(end)).effect_labels();
+
+        let labels = fixture.feed(Input::Disconnect(disconnect)).effect_labels();
         assert_eq!(
-            words
+            labels
                 .iter()
                 .find(|word| word.starts_with("expiry"))
                 .map(String::as_str),
             expected
         );
-        assert_eq!(bench.record().session.is_some(), expected.is_some());
+        assert_eq!(fixture.record().session.is_some(), expected.is_some());
         // A session that had rows deletes them when it ends.
         assert_eq!(
-            words.contains(&"persist drop rows+record".to_owned()),
-            asked == Some(0)
+            labels.contains(&"persist drop rows+record".to_owned()),
+            new_expiry == Some(0)
         );
     }
 }

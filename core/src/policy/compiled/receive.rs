@@ -24,13 +24,14 @@ struct InvertedPatterns {
 
 impl Compiled {
     pub fn receive_rules(&self) -> ReceiveRules {
-        let none = Rules::default();
+        let empty = Rules::default();
         let rules = self
             .rules
             .actions
             .get(Action::Receive.index())
-            .unwrap_or(&none);
+            .unwrap_or(&empty);
         let values = &*self.values;
+
         let substitute = |patterns: &Patterns, grants: bool| {
             if grants {
                 patterns.substitute(&AllowValues {
@@ -41,10 +42,11 @@ impl Compiled {
                 patterns.substitute(&DenyValues { values })
             }
         };
-        let inverted = rules.inverted.iter().map(|one| InvertedPatterns {
-            allow: one.allow,
-            included: substitute(&one.included, one.allow),
-            excluded: substitute(&one.excluded, !one.allow),
+
+        let inverted = rules.inverted.iter().map(|rule| InvertedPatterns {
+            allow: rule.allow,
+            included: substitute(&rule.included, rule.allow),
+            excluded: substitute(&rule.excluded, !rule.allow),
         });
         ReceiveRules {
             deny: substitute(&rules.deny, false),
@@ -66,12 +68,13 @@ impl From<ReceiveRules> for Compiled {
             }
             rules
                 .inverted
-                .extend(receive.inverted.into_iter().map(|one| Inverted {
-                    allow: one.allow,
-                    included: one.included.into_iter().collect(),
-                    excluded: one.excluded.into_iter().collect(),
+                .extend(receive.inverted.into_iter().map(|rule| Inverted {
+                    allow: rule.allow,
+                    included: rule.included.into_iter().collect(),
+                    excluded: rule.excluded.into_iter().collect(),
                 }));
         }
+
         Self {
             rules: Arc::new(RuleSet {
                 actions: actions.into(),

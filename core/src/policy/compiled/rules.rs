@@ -46,13 +46,13 @@ impl Rules {
             || self
                 .inverted
                 .iter()
-                .any(|one| !one.allow && denies(&one.included) && !grants(&one.excluded));
+                .any(|rule| !rule.allow && denies(&rule.included) && !grants(&rule.excluded));
         !is_denied
             && (grants(&self.allow)
                 || self
                     .inverted
                     .iter()
-                    .any(|one| one.allow && grants(&one.included) && !denies(&one.excluded)))
+                    .any(|rule| rule.allow && grants(&rule.included) && !denies(&rule.excluded)))
     }
 }
 
@@ -67,7 +67,7 @@ impl RuleSet {
         let mut rules = Rules::default();
         for statement in statements
             .iter()
-            .filter(|one| one.actions.contains(&action))
+            .filter(|statement| statement.actions.contains(&action))
         {
             let guard = statement.condition.clone().map(|condition| {
                 self.slot_index(Slot::Condition(condition, action == Action::Connect))
@@ -108,6 +108,7 @@ impl RuleSet {
                     );
                 }
             }
+
             // Cannot fail, because parsing validated the document.
             let tokens = tokens(&resource).unwrap_or_default();
             for rest in residuals_after(&tokens, kind.prefix()) {

@@ -68,44 +68,48 @@ const TYPES: [(&str, ValueType); 6] = [
 
 pub(crate) fn read(profile: &Spec<'_>) -> Result<BTreeMap<Name, CommandRule>, InvalidField> {
     let envelope = object_template(profile, "envelope", &vocabulary(&[]))?.map(Arc::new);
-    let all = parse_named_objects(profile, "commands", COMMANDS_MAX, |name, spec| {
+    let commands = parse_named_objects(profile, "commands", COMMANDS_MAX, |name, spec| {
         Ok((name.clone(), command(spec, envelope.as_ref())?))
     })?;
-    Ok(all.into_iter().collect())
+    Ok(commands.into_iter().collect())
 }
 
 /// Parses each field of an object with `read`.
 fn parse_named_objects<T>(
     parent: &Spec<'_>,
-    member: &str,
-    most: usize,
+    field: &str,
+    limit: usize,
     read: impl Fn(&Name, &Spec<'_>) -> Result<T, InvalidField>,
 ) -> Result<Vec<T>, InvalidField> {
-    let Some(all) = parent.object(member)? else {
+    let Some(objects) = parent.object(field)? else {
         return Ok(Vec::new());
     };
-    if all.fields().len() > most {
-        return Err(parent.error(member, format!("has more than {most} fields")));
+    if objects.fields().len() > limit {
+        return Err(parent.error(field, format!("has more than {limit} fields")));
     }
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
-    let each = all.fields().iter().map(|(key, _)| {
+
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+    let parsed = objects.fields().iter().map(|(key, _)| {
         let name = Name::parse(key).ok();
-        let name = name.filter(|_| key.len() <= NAME_BYTES_MAX && key.bytes().all(fits));
-        let wrong = || {
-            all.error(
+        let name = name.filter(|_| key.len() <= NAME_BYTES_MAX && key.bytes().all(is_allowed));
+        let invalid_name = || {
+            objects.error(
                 key,
                 format!("a name must have 1 to {NAME_BYTES_MAX} characters of a-z A-Z 0-9 _ -"),
             )
         };
-        read(&name.ok_or_else(wrong)?, &all.required(key, Spec::object)?)
+        read(
+            &name.ok_or_else(invalid_name)?,
+            &objects.required(key, Spec::object)?,
+        )
     });
-    each.collect()
+    parsed.collect()
 }
 
 fn vocabulary(parameters: &[Parameter]) -> Placeholders {
-    let own = parameters.iter().map(|one| one.name.clone());
+    let parameter_names = parameters.iter().map(|parameter| parameter.name.clone());
     Placeholders {
-        names: own
+        names: parameter_names
             .chain(BUILT_IN_PLACEHOLDERS.map(str::to_owned))
             .collect(),
         has_payload: false,
@@ -121,34 +125,43 @@ fn command(spec: &Spec<'_>, envelope: Option<&Arc<Template>>) -> Result<CommandR
             format!("`needed_if` names `{name}`, which is not a parameter of the command"),
         ));
     }
-    let known = &vocabulary(&parameters);
-    let topic = spec.required("topic", |spec, member| text_template(spec, member, known))?;
-    let written = spec.required("topic", Spec::text)?;
-    if written.starts_with('$') || written.contains(['+', '#']) || !written.contains("{device") {
+
+    let placeholders = &vocabulary(&parameters);
+    let topic = spec.required("topic", |spec, field| {
+        text_template(spec, field, placeholders)
+    })?;
+    let topic_text = spec.required("topic", Spec::text)?;
+    if topic_text.starts_with('$')
+        || topic_text.contains(['+', '#'])
+        || !topic_text.contains("{device")
+    {
         return Err(spec.error(
             "topic",
             "must contain `{device}`, and must not contain a wildcard or begin with `$`",
         ));
     }
+
     let body = match (
-        template(spec, "payload", known)?,
-        text_template(spec, "text", known)?,
+        template(spec, "payload", placeholders)?,
+        text_template(spec, "text", placeholders)?,
     ) {
         (None, None) => Body::Empty,
         (None, Some(text)) => Body::Text(text),
         (Some(payload), None) => Body::Json(payload, envelope.cloned()),
         (Some(_), Some(_)) => return Err(spec.error("text", "cannot be combined with `payload`")),
     };
+
     let timeout = spec.duration("timeout")?.unwrap_or(DEFAULT_TIMEOUT);
     if timeout > COMMAND_RETENTION {
         return Err(spec.error("timeout", "must be at most `7d`"));
     }
+
     Ok(CommandRule {
         description: spec.text("description")?.map(str::to_owned),
         topic,
         body,
         desired: desired(spec)?,
-        answer: text_template(spec, "answer", known)?,
+        answer: text_template(spec, "answer", placeholders)?,
         timeout,
         qos: match spec.integer("qos", 0..=2_u8)? {
             Some(0) => Qos::AtMostOnce,
@@ -161,11 +174,13 @@ fn command(spec: &Spec<'_>, envelope: Option<&Arc<Template>>) -> Result<CommandR
 }
 
 fn unknown_condition(parameters: &[Parameter]) -> Option<&str> {
-    let conditions = parameters.iter().filter_map(|one| one.needed_if.as_ref());
-    let mut named = conditions
+    let conditions = parameters
+        .iter()
+        .filter_map(|parameter| parameter.needed_if.as_ref());
+    let mut names = conditions
         .flat_map(JsonObject::iter)
         .map(|(name, _)| &**name);
-    named.find(|name| !parameters.iter().any(|one| one.name == *name))
+    names.find(|name| !parameters.iter().any(|parameter| parameter.name == *name))
 }
 
 fn desired(spec: &Spec<'_>) -> Result<Option<Desired>, InvalidField> {
@@ -173,8 +188,8 @@ fn desired(spec: &Spec<'_>) -> Result<Option<Desired>, InvalidField> {
         None | Some(Json::Bool(false)) => Ok(None),
         Some(Json::Bool(true)) => Ok(Some(Desired::Top)),
         Some(Json::Text(_)) => {
-            let member = spec.text("desired")?;
-            Ok(member.map(|member| Desired::Below(member.to_owned())))
+            let field = spec.text("desired")?;
+            Ok(field.map(|field| Desired::Below(field.to_owned())))
         },
         Some(_) => Err(spec.error("desired", "must be `true`, or the name of a shadow field")),
     }
@@ -184,13 +199,14 @@ fn parameter(name: &Name, spec: &Spec<'_>) -> Result<Parameter, InvalidField> {
     spec.deny_unknown_fields(&PARAMETER_FIELDS)?;
     spec.text("description")?;
     if BUILT_IN_PLACEHOLDERS.contains(&name.as_str()) {
-        let place = spec.pointer("");
+        let pointer = spec.pointer("");
         let detail = format!("`{{{name}}}` is reserved: rename the parameter");
-        return Err(InvalidField::new(place.trim_end_matches('/'), detail));
+        return Err(InvalidField::new(pointer.trim_end_matches('/'), detail));
     }
-    let members =
-        |member| Ok::<_, InvalidField>(spec.object(member)?.map(|one| one.fields().clone()));
-    let always = (!spec.flag("optional")?).then(JsonObject::default);
+
+    let fields_of =
+        |field| Ok::<_, InvalidField>(spec.object(field)?.map(|object| object.fields().clone()));
+    let always_required = (!spec.flag("optional")?).then(JsonObject::default);
     let mut parameter = Parameter {
         name: name.to_string(),
         of_type: spec.choice("type", &TYPES)?.unwrap_or(ValueType::Text),
@@ -199,8 +215,9 @@ fn parameter(name: &Name, spec: &Spec<'_>) -> Result<Parameter, InvalidField> {
         min: bound(spec, "min")?,
         max: bound(spec, "max")?,
         default: None,
-        needed_if: members("needed_if")?.or(always),
+        needed_if: fields_of("needed_if")?.or(always_required),
     };
+
     let is_number = matches!(parameter.of_type, ValueType::Integer | ValueType::Number);
     if !is_number && (parameter.min.is_some() || parameter.max.is_some()) {
         return Err(spec.error(
@@ -208,29 +225,32 @@ fn parameter(name: &Name, spec: &Spec<'_>) -> Result<Parameter, InvalidField> {
             "must be `integer` or `number` if `min` or `max` is set",
         ));
     }
+
     let values = spec.list("values", VALUES_MAX)?.iter();
     let values: Result<_, _> = values.map(|value| parameter.check(value)).collect();
-    parameter.values = values.map_err(|why| spec.error("values", why))?;
-    let aliases = members("aliases")?.unwrap_or_default();
+    parameter.values = values.map_err(|reason| spec.error("values", reason))?;
+
+    let aliases = fields_of("aliases")?.unwrap_or_default();
     let aliases = aliases
         .iter()
-        .map(|(word, value)| Ok((Arc::clone(word), parameter.check(value)?)));
+        .map(|(alias, value)| Ok((Arc::clone(alias), parameter.check(value)?)));
     let aliases: Result<_, String> = aliases.collect();
-    parameter.aliases = aliases.map_err(|why| spec.error("aliases", why))?;
+    parameter.aliases = aliases.map_err(|reason| spec.error("aliases", reason))?;
+
     let default = spec
         .fields()
         .get("default")
         .map(|value| parameter.check(value));
     parameter.default = default
         .transpose()
-        .map_err(|why| spec.error("default", why))?;
+        .map_err(|reason| spec.error("default", reason))?;
     Ok(parameter)
 }
 
-fn bound(spec: &Spec<'_>, member: &str) -> Result<Option<f64>, InvalidField> {
-    match spec.fields().get(member) {
+fn bound(spec: &Spec<'_>, field: &str) -> Result<Option<f64>, InvalidField> {
+    match spec.fields().get(field) {
         None => Ok(None),
         Some(Json::Number(number)) => Ok(Some(number.as_f64())),
-        Some(_) => Err(spec.error(member, "must be a number")),
+        Some(_) => Err(spec.error(field, "must be a number")),
     }
 }

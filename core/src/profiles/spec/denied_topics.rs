@@ -11,11 +11,12 @@ pub(crate) fn check_commands(
     profile: &Spec<'_>,
     subscribe: &[TopicPattern],
 ) -> Result<(), InvalidField> {
-    let Some(all) = profile.object("commands")? else {
+    let Some(commands) = profile.object("commands")? else {
         return Ok(());
     };
-    for (name, _) in all.fields().iter() {
-        let command = all.required(name, Spec::object)?;
+
+    for (name, _) in commands.fields().iter() {
+        let command = commands.required(name, Spec::object)?;
         if is_denied(command.required("topic", Spec::text)?, subscribe) {
             let detail = "is outside `policy.subscribe`: no device would receive it";
             return Err(command.error("topic", detail));
@@ -43,18 +44,24 @@ pub(crate) fn check_messages(
 }
 
 /// An empty list defers to the certificates' policies.
-fn is_denied(topic: &str, open: &[TopicPattern]) -> bool {
-    !open.is_empty() && !open.iter().any(|one| may_overlap(topic, &one.text))
+fn is_denied(topic: &str, allowed: &[TopicPattern]) -> bool {
+    !allowed.is_empty()
+        && !allowed
+            .iter()
+            .any(|pattern| may_overlap(topic, &pattern.text))
 }
 
 /// Returns whether some topic could match both patterns.
 fn may_overlap(topic: &str, filter: &str) -> bool {
-    let (mut levels, mut allowed) = (topic.split('/'), filter.split('/'));
+    let mut levels = topic.split('/');
+    let mut allowed = filter.split('/');
     loop {
         match (levels.next(), allowed.next()) {
             (None, None) | (Some("#"), _) | (_, Some("#")) => return true,
-            (Some(one), Some(other))
-                if one == other || level_may_match(one, other) || level_may_match(other, one) => {},
+            (Some(level), Some(allowed_level))
+                if level == allowed_level
+                    || level_may_match(level, allowed_level)
+                    || level_may_match(allowed_level, level) => {},
             _ => return false,
         }
     }
@@ -64,5 +71,5 @@ fn may_overlap(topic: &str, filter: &str) -> bool {
 /// it.
 fn level_may_match(level: &str, other: &str) -> bool {
     let parts = level.split_once(['+', '{']);
-    parts.is_some_and(|(before, _)| other.starts_with(before))
+    parts.is_some_and(|(prefix, _)| other.starts_with(prefix))
 }

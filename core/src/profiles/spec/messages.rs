@@ -82,16 +82,22 @@ fn rule(
     if topics.is_empty() {
         return Err(spec.error("topics", "is required"));
     }
-    let before = vocabulary(&topics, &[]);
-    let known = &vocabulary(&topics, &BUILT_IN_PLACEHOLDERS);
-    let device = template_or_pointer(spec, "device", &before)?;
-    if device.is_some() && before.names.iter().any(|name| name == "device") {
+
+    let topic_placeholders = vocabulary(&topics, &[]);
+    let placeholders = &vocabulary(&topics, &BUILT_IN_PLACEHOLDERS);
+    let device = template_or_pointer(spec, "device", &topic_placeholders)?;
+    if device.is_some() && topic_placeholders.names.iter().any(|name| name == "device") {
         return Err(spec.error("device", "applies only to topics without `{device}`"));
     }
+
     let format = spec.choice("format", &FORMATS)?;
     let (payload, is_metrics) = format.unwrap_or((PayloadKind::Json, false));
-    let when = spec.object("when")?.map(|when| condition(&when, &before));
-    let event = spec.object("event")?.map(|one| event(&one, known));
+    let when = spec
+        .object("when")?
+        .map(|when| condition(&when, &topic_placeholders));
+    let event = spec
+        .object("event")?
+        .map(|event_spec| event(&event_spec, placeholders));
     let zone = spec
         .text("time_zone")?
         .map_or_else(|| profile.time_zone(), |_| spec.time_zone())?;
@@ -101,16 +107,18 @@ fn rule(
         payload,
         when: when.transpose()?,
         device,
-        time: template_or_pointer(spec, "time", &before)?,
-        presence: presence(spec, known)?,
-        shadow: object_template(spec, "shadow", known)?,
-        registration: object_template(spec, "registration", known)?,
+        time: template_or_pointer(spec, "time", &topic_placeholders)?,
+        presence: presence(spec, placeholders)?,
+        shadow: object_template(spec, "shadow", placeholders)?,
+        registration: object_template(spec, "registration", placeholders)?,
         metrics: metrics(spec, is_metrics, &zone)?,
         zone,
-        metric_prefix: text_template(spec, "metric_prefix", known)?,
+        metric_prefix: text_template(spec, "metric_prefix", placeholders)?,
         event: event.transpose()?,
-        answers: parse_one_or_many(spec, "answers", |text| TextTemplate::parse(text, known))?,
-        failure: text_template(spec, "failure", known)?,
+        answers: parse_one_or_many(spec, "answers", |text| {
+            TextTemplate::parse(text, placeholders)
+        })?,
+        failure: text_template(spec, "failure", placeholders)?,
         restore: restore(spec, commands)?,
         topics,
     })
@@ -128,10 +136,13 @@ fn is_ignored(spec: &Spec<'_>) -> Result<bool, InvalidField> {
 fn template_or_pointer(
     spec: &Spec<'_>,
     field: &str,
-    known: &Placeholders,
+    placeholders: &Placeholders,
 ) -> Result<Option<TextTemplate>, InvalidField> {
     let alias = format!("{field}_pointer");
-    match (text_template(spec, field, known)?, spec.text(&alias)?) {
+    match (
+        text_template(spec, field, placeholders)?,
+        spec.text(&alias)?,
+    ) {
         (template, None) => Ok(template),
         (None, Some(pointer)) if pointer.starts_with('/') => {
             Ok(Some(TextTemplate::pointer(pointer)))
@@ -141,10 +152,10 @@ fn template_or_pointer(
     }
 }
 
-fn vocabulary(topics: &[TopicPattern], more: &[&str]) -> Placeholders {
+fn vocabulary(topics: &[TopicPattern], extra_names: &[&str]) -> Placeholders {
     let names = topics.iter().flat_map(TopicPattern::names);
     let mut names: Vec<_> = names.map(str::to_owned).collect();
-    names.extend(more.iter().map(|name| (*name).to_owned()));
+    names.extend(extra_names.iter().map(|name| (*name).to_owned()));
     names.sort_unstable();
     names.dedup();
     Placeholders {
@@ -153,15 +164,20 @@ fn vocabulary(topics: &[TopicPattern], more: &[&str]) -> Placeholders {
     }
 }
 
-fn condition(spec: &Spec<'_>, known: &Placeholders) -> Result<Condition, InvalidField> {
+fn condition(spec: &Spec<'_>, placeholders: &Placeholders) -> Result<Condition, InvalidField> {
     spec.deny_unknown_fields(&["value", "is"])?;
     Ok(Condition {
-        value: spec.required("value", |spec, member| text_template(spec, member, known))?,
+        value: spec.required("value", |spec, field| {
+            text_template(spec, field, placeholders)
+        })?,
         words: words(spec, "is")?,
     })
 }
 
-fn presence(rule: &Spec<'_>, known: &Placeholders) -> Result<Option<PresenceRule>, InvalidField> {
+fn presence(
+    rule: &Spec<'_>,
+    placeholders: &Placeholders,
+) -> Result<Option<PresenceRule>, InvalidField> {
     if rule
         .fields()
         .get("presence")
@@ -175,18 +191,23 @@ fn presence(rule: &Spec<'_>, known: &Placeholders) -> Result<Option<PresenceRule
             otherwise: rule.choice("presence", &STATES)?,
         }));
     }
+
     let Some(spec) = rule.object("presence")? else {
         return Ok(None);
     };
     spec.deny_unknown_fields(&["value", "online", "offline", "otherwise"])?;
-    let value = spec.required("value", |spec, member| text_template(spec, member, known))?;
-    let (online, offline) = (words(&spec, "online")?, words(&spec, "offline")?);
+    let value = spec.required("value", |spec, field| {
+        text_template(spec, field, placeholders)
+    })?;
+    let online = words(&spec, "online")?;
+    let offline = words(&spec, "offline")?;
     if online.is_empty() && offline.is_empty() {
         return Err(spec.error(
             "online",
             "`online` or `offline` is required: the values that indicate that state",
         ));
     }
+
     Ok(Some(PresenceRule {
         value: Some(value),
         online,
@@ -203,18 +224,18 @@ fn metrics(
 ) -> Result<Option<Decoder>, InvalidField> {
     let field = |name: &str| Some((Arc::<str>::from(name), spec.fields().get(name)?.clone()));
     let format = field("format").filter(|_| is_metrics);
-    let selecting = [
+    let selectors = [
         format,
         field("metrics"),
         field("frame_pointer"),
         field("base_name"),
     ];
-    if selecting.iter().all(Option::is_none) {
+    if selectors.iter().all(Option::is_none) {
         return Ok(None);
     }
 
     let pointers = [field("time_pointer"), field("device_pointer")];
-    let fields: JsonObject = selecting.into_iter().chain(pointers).flatten().collect();
+    let fields: JsonObject = selectors.into_iter().chain(pointers).flatten().collect();
     let mut format = streams::spec::format(&spec.with(&fields))?;
     if matches!(
         format,
@@ -225,24 +246,27 @@ fn metrics(
             "must be `keep` or `drop`, because a message of a profile has one device",
         ));
     }
+
     if let Format::Json { zone, .. } = &mut format {
         zone.clone_from(rule_zone);
     }
     Ok(Some(Decoder(format)))
 }
 
-fn event(spec: &Spec<'_>, known: &Placeholders) -> Result<EventRule, InvalidField> {
+fn event(spec: &Spec<'_>, placeholders: &Placeholders) -> Result<EventRule, InvalidField> {
     spec.deny_unknown_fields(&["id", "unique", "kind", "phase", "confidence", "data"])?;
-    let texts = |member| parse_one_or_many(spec, member, |text| TextTemplate::parse(text, known));
+    let texts =
+        |field| parse_one_or_many(spec, field, |text| TextTemplate::parse(text, placeholders));
     let is_stop = spec.choice("phase", &[("start", false), ("stop", true)])?;
     let rule = EventRule {
         id: texts("id")?,
         kind: texts("kind")?,
-        unique: text_template(spec, "unique", known)?,
+        unique: text_template(spec, "unique", placeholders)?,
         is_stop: is_stop.unwrap_or(false),
-        confidence: text_template(spec, "confidence", known)?,
-        data: object_template(spec, "data", known)?,
+        confidence: text_template(spec, "confidence", placeholders)?,
+        data: object_template(spec, "data", placeholders)?,
     };
+
     if rule.is_stop && rule.id.is_empty() {
         return Err(spec.error("id", "is required to identify the event that ends"));
     }
@@ -254,9 +278,10 @@ fn restore(
     commands: &BTreeMap<Name, CommandRule>,
 ) -> Result<Vec<Name>, InvalidField> {
     parse_one_or_many(spec, "restore", |name| {
-        let mut all = commands.iter();
-        let found = all.find(|(known, rule)| known.as_str() == name && rule.desired.is_some());
+        let mut entries = commands.iter();
+        let command = entries
+            .find(|(command_name, rule)| command_name.as_str() == name && rule.desired.is_some());
         let missing = || "must be a command of this profile that has `desired`".to_owned();
-        found.map(|(name, _)| name.clone()).ok_or_else(missing)
+        command.map(|(name, _)| name.clone()).ok_or_else(missing)
     })
 }

@@ -60,8 +60,9 @@ const CASES: [(&str, Case); 3] = [
 impl Catalog {
     /// All profiles that this release can read.
     pub fn profiles(&self) -> Profiles {
-        let all = self.list(Kind::Profile, None);
-        all.filter_map(|(name, stored)| Profile::from_spec(name, &stored.fields()).ok())
+        let resources = self.list(Kind::Profile, None);
+        resources
+            .filter_map(|(name, stored)| Profile::from_spec(name, &stored.fields()).ok())
             .collect()
     }
 
@@ -72,7 +73,7 @@ impl Catalog {
 
 pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, InvalidField> {
     Profile::from_spec(name, spec.fields())?;
-    let used = |name| ResourceRef {
+    let to_reference = |name| ResourceRef {
         kind: Kind::Sink,
         name,
         pointer: spec.pointer("sinks"),
@@ -80,7 +81,7 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, In
     Ok(spec
         .names("sinks", SINKS_MAX)?
         .into_iter()
-        .map(used)
+        .map(to_reference)
         .collect())
 }
 
@@ -100,7 +101,8 @@ pub(crate) fn needs_0_4(text: &str) -> Option<&'static str> {
         .unwrap_or_default();
     parts.extend(spec.object("device").unwrap_or_default());
     parts.push(spec);
-    let added = [
+
+    let new_fields = [
         "time_zone",
         "units",
         "escape",
@@ -110,7 +112,7 @@ pub(crate) fn needs_0_4(text: &str) -> Option<&'static str> {
         "device_pointer",
         "base_name",
     ];
-    added
+    new_fields
         .into_iter()
         .find(|name| parts.iter().any(|part| part.fields().get(name).is_some()))
 }
@@ -126,18 +128,22 @@ impl Profile {
             let detail = format!("a profile name can have at most {NAME_BYTES_MAX} characters");
             return Err(InvalidField::new("/name", detail));
         }
+
         let heartbeat = spec.duration("heartbeat")?;
-        if heartbeat.is_some_and(|every| every > HEARTBEAT_MAX) {
+        if heartbeat.is_some_and(|interval| interval > HEARTBEAT_MAX) {
             return Err(spec.error("heartbeat", "must be at most `31d`"));
         }
+
         let naming = spec.object("device")?.as_ref().map(naming).transpose()?;
         let naming = naming.unwrap_or_default();
         let certificate = certificate(&spec, &naming)?;
         let (publish, subscribe) = topic_permissions(&spec, certificate.is_some())?;
+
         let commands = commands::read(&spec)?;
         let messages = messages::read(&spec, &commands)?;
         denied_topics::check_commands(&spec, &subscribe)?;
         denied_topics::check_messages(&spec, &publish)?;
+
         let device_type = spec.text_up_to("type", FACT_BYTES_MAX)?;
         Ok(Self {
             name: name.clone(),
@@ -182,7 +188,7 @@ fn relay(profile: &Spec<'_>, naming: &Naming) -> Result<RelayOptions, InvalidFie
         is_persistent: spec.flag("persistent")?,
         status_device: device
             .transpose()
-            .map_err(|why| spec.error("status_device", why))?,
+            .map_err(|reason| spec.error("status_device", reason))?,
     })
 }
 
@@ -192,6 +198,7 @@ fn naming(spec: &Spec<'_>) -> Result<Naming, InvalidField> {
     if prefix.is_some_and(|prefix| DeviceId::parse(prefix).is_err()) {
         return Err(spec.error("prefix", "can contain only a-z A-Z 0-9 : _ -"));
     }
+
     let naming = Naming {
         prefix: prefix.unwrap_or_default().to_owned(),
         case: spec.choice("case", &CASES)?.unwrap_or_default(),
@@ -218,6 +225,7 @@ fn certificate(
     if naming.escapes {
         return Err(profile.error("certificate", "cannot be used with `device.escape`"));
     }
+
     spec.deny_unknown_fields(&["shared", "client_ids", "other_clients"])?;
     let form = |text: &str| match Affixes::parse(text)? {
         Some(form) if form.name == "device" => Ok(form),
@@ -231,6 +239,7 @@ fn certificate(
     if rule.client_ids.is_empty() {
         rule.client_ids.extend(form("{device}"));
     }
+
     if rule.shared.is_empty() && naming.prefix.is_empty() && naming.hex_digits.is_none() {
         let detail = "would match every certificate: list the `shared` certificates, or restrict the common names with \
                       `device.prefix` or `device.hex_digits`";
@@ -255,7 +264,8 @@ fn topic_permissions(
         return Err(profile.error("policy", "requires `certificate`"));
     }
     spec.deny_unknown_fields(&["publish", "subscribe"])?;
-    let read = |text: &str| {
+
+    let parse_pattern = |text: &str| {
         let pattern = TopicPattern::parse(text)?;
         if text.contains(MULTI_LEVEL_DEVICE) || pattern.names().any(|name| name != "device") {
             return Err(
@@ -271,9 +281,10 @@ fn topic_permissions(
         }
         Ok(pattern)
     };
+
     Ok((
-        parse_one_or_many(&spec, "publish", read)?,
-        parse_one_or_many(&spec, "subscribe", read)?,
+        parse_one_or_many(&spec, "publish", parse_pattern)?,
+        parse_one_or_many(&spec, "subscribe", parse_pattern)?,
     ))
 }
 
@@ -293,71 +304,79 @@ fn aliases(profile: &Spec<'_>) -> Result<JsonObject, InvalidField> {
 /// Parses a value or a list of values with `read`. Numbers and booleans are read as their text.
 fn parse_one_or_many<T>(
     spec: &Spec<'_>,
-    member: &str,
+    field: &str,
     read: impl Fn(&str) -> Result<T, String>,
 ) -> Result<Vec<T>, InvalidField> {
-    let one = |value: &Json| read(&scalar(value).ok_or_else(|| NOT_A_STRING.to_owned())?);
-    match spec.fields().get(member) {
+    let parse_item = |value: &Json| read(&scalar(value).ok_or_else(|| NOT_A_STRING.to_owned())?);
+    match spec.fields().get(field) {
         None | Some(Json::Array(_)) => {},
-        Some(value) => return Ok(vec![one(value).map_err(|why| spec.error(member, why))?]),
+        Some(value) => {
+            return Ok(vec![
+                parse_item(value).map_err(|why| spec.error(field, why))?,
+            ]);
+        },
     }
-    let items = spec.list(member, LIST_MAX)?.iter().enumerate();
-    let place = |at: usize| format!("{}/{at}", spec.pointer(member));
+
+    let items = spec.list(field, LIST_MAX)?.iter().enumerate();
+    let pointer = |index: usize| format!("{}/{index}", spec.pointer(field));
     items
-        .map(|(at, item)| one(item).map_err(|why| InvalidField::new(place(at), why)))
+        .map(|(index, item)| {
+            parse_item(item).map_err(|reason| InvalidField::new(pointer(index), reason))
+        })
         .collect()
 }
 
 const NOT_A_STRING: &str = "must be a string; in YAML it needs quotes if it begins with `{`";
 
-fn words(spec: &Spec<'_>, member: &str) -> Result<Vec<String>, InvalidField> {
-    parse_one_or_many(spec, member, |word| Ok(word.to_owned()))
+fn words(spec: &Spec<'_>, field: &str) -> Result<Vec<String>, InvalidField> {
+    parse_one_or_many(spec, field, |word| Ok(word.to_owned()))
 }
 
 fn text_template(
     spec: &Spec<'_>,
-    member: &str,
-    known: &Placeholders,
+    field: &str,
+    placeholders: &Placeholders,
 ) -> Result<Option<TextTemplate>, InvalidField> {
-    let read = spec.fields().get(member).map(|value| {
+    let parsed = spec.fields().get(field).map(|value| {
         let text = scalar(value).ok_or_else(|| NOT_A_STRING.to_owned());
-        let read = text.and_then(|text| TextTemplate::parse(&text, known));
-        read.map_err(|why| spec.error(member, why))
+        let parsed = text.and_then(|text| TextTemplate::parse(&text, placeholders));
+        parsed.map_err(|reason| spec.error(field, reason))
     });
-    read.transpose()
+    parsed.transpose()
 }
 
 fn template(
     spec: &Spec<'_>,
-    member: &str,
-    known: &Placeholders,
+    field: &str,
+    placeholders: &Placeholders,
 ) -> Result<Option<Template>, InvalidField> {
-    let read = spec
+    let parsed = spec
         .fields()
-        .get(member)
-        .map(|value| Template::parse(value, known));
-    read.transpose()
-        .map_err(|(place, why)| InvalidField::new(format!("{}{place}", spec.pointer(member)), why))
+        .get(field)
+        .map(|value| Template::parse(value, placeholders));
+    parsed.transpose().map_err(|(pointer, reason)| {
+        InvalidField::new(format!("{}{pointer}", spec.pointer(field)), reason)
+    })
 }
 
 /// Reads a template for an object: either a literal object or a placeholder.
 fn object_template(
     spec: &Spec<'_>,
-    member: &str,
-    known: &Placeholders,
+    field: &str,
+    placeholders: &Placeholders,
 ) -> Result<Option<Template>, InvalidField> {
     let is_placeholder = |text: &str| text.starts_with('{') && text.ends_with('}');
-    let value = spec.fields().get(member);
+    let value = spec.fields().get(field);
     if !value.and_then(Json::as_str).is_some_and(is_placeholder) {
-        let object = spec.object(member)?;
+        let object = spec.object(field)?;
         // YAML reads `on: {/on}` as an object with a null field, which the catalog would drop.
-        let mut members = object.iter().flat_map(|object| object.fields().iter());
-        let is_hollow = |value: &Json| {
-            let members = value.as_object();
-            members.is_some_and(|members| members.iter().all(|(_, value)| *value == Json::Null))
+        let mut fields = object.iter().flat_map(|object| object.fields().iter());
+        let has_only_nulls = |value: &Json| {
+            let fields = value.as_object();
+            fields.is_some_and(|fields| fields.iter().all(|(_, value)| *value == Json::Null))
         };
         if let (Some((name, _)), Some(object)) =
-            (members.find(|(_, value)| is_hollow(value)), &object)
+            (fields.find(|(_, value)| has_only_nulls(value)), &object)
         {
             return Err(object.error(
                 name,
@@ -365,5 +384,6 @@ fn object_template(
             ));
         }
     }
-    template(spec, member, known)
+
+    template(spec, field, placeholders)
 }

@@ -88,6 +88,7 @@ fn description(field: &Field) -> String {
         Some((only, [])) => format!("For `{only}`: "),
         Some((last, others)) => format!("For `{}` and `{last}`: ", others.join("`, `")),
     };
+
     let storage = if field.is_secret {
         " Stored encrypted and shown as `set`."
     } else {

@@ -21,10 +21,16 @@ impl Fixture {
         world
     }
 
-    fn send_command(&mut self, id: &str, command: &str, given: &Value) -> Result<Status, String> {
-        let given = crate::json::Json::Object(crate::json::members(&given.to_string()).unwrap());
+    fn send_command(
+        &mut self,
+        id: &str,
+        command: &str,
+        parameters: &Value,
+    ) -> Result<Status, String> {
+        let parameters =
+            crate::json::Json::Object(crate::json::members(&parameters.to_string()).unwrap());
         let invocation = Invocation {
-            command: Catalog::default().command(&name(command), Some(&given)),
+            command: Catalog::default().command(&name(command), Some(&parameters)),
             delivery: Delivery::UntilAnswered,
             expires: 10 * MINUTE,
             timeout: None,
@@ -34,7 +40,7 @@ impl Fixture {
         let reply = self.request(Request::Invoke(name(id), Box::new(invocation)));
         reply
             .map(|reply| reply.executions[0].status)
-            .map_err(|why| why.message)
+            .map_err(|error| error.message)
     }
 
     fn answer(&mut self, key: &str) {

@@ -21,17 +21,17 @@ fn fetch(cloud: &mut Fixture, site: &str) -> Vec<SiteCommand> {
 }
 
 fn run(site: &mut Fixture, command: &SiteCommand) -> Option<SiteReport> {
-    let mut ask = |request| {
+    let mut send = |request| {
         site.request(request)
             .map(|mut reply| reply.executions.remove(0))
     };
-    let mut outcome = ask(command.request());
+    let mut outcome = send(command.request());
     if let Some(cancel) = outcome
         .as_ref()
         .ok()
-        .and_then(|one| command.cancellation(one))
+        .and_then(|execution| command.cancellation(execution))
     {
-        outcome = ask(cancel);
+        outcome = send(cancel);
     }
     command.report(outcome)
 }

@@ -4,8 +4,8 @@ use super::{Parsed, Parser, is_word};
 use crate::json::truncate_for_display;
 
 impl<'a> Parser<'a> {
-    pub(super) fn error(&self, at: &str, message: &str) -> String {
-        let before = self.text.strip_suffix(at).unwrap_or_default();
+    pub(super) fn error(&self, rest: &str, message: &str) -> String {
+        let before = self.text.strip_suffix(rest).unwrap_or_default();
         let column = before
             .rsplit('\n')
             .next()
@@ -19,12 +19,12 @@ impl<'a> Parser<'a> {
         }
     }
 
-    pub(super) fn expected(&self, what: &str) -> String {
+    pub(super) fn expected(&self, expected: &str) -> String {
         let found = self.rest.split_whitespace().next().map_or_else(
             || "the end".to_owned(),
             |word| format!("`{}`", truncate_for_display(word)),
         );
-        self.error(self.rest, &format!("expected {what}, found {found}"))
+        self.error(self.rest, &format!("expected {expected}, found {found}"))
     }
 
     /// Skips blanks and comments.
@@ -78,17 +78,17 @@ impl<'a> Parser<'a> {
 
     /// Consumes a symbol, or a keyword in any case.
     pub(super) fn eat(&mut self, token: &str) -> bool {
-        let found = self
+        let split = self
             .peek()
             .split_at_checked(token.len())
             .filter(|(head, rest)| {
                 head.eq_ignore_ascii_case(token)
                     && !(token.starts_with(is_word) && rest.starts_with(is_word))
             });
-        if let Some((_, rest)) = found {
+        if let Some((_, rest)) = split {
             self.advance(rest);
         }
-        found.is_some()
+        split.is_some()
     }
 
     pub(super) fn expect(&mut self, token: &str) -> Parsed<()> {
@@ -115,6 +115,7 @@ impl<'a> Parser<'a> {
         let Some(quote @ ('\'' | '"')) = characters.next() else {
             return Ok(None);
         };
+
         let mut text = String::new();
         while let Some(character) = characters.next() {
             let next = characters.clone().next();
@@ -129,6 +130,7 @@ impl<'a> Parser<'a> {
                 text.push(character);
             }
         }
+
         Err(self.error(self.rest, "the string has no closing quote"))
     }
 

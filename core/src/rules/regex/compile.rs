@@ -34,6 +34,7 @@ impl Regex {
         let ast = parser
             .parse(pattern)
             .map_err(|error| error.kind().to_string())?;
+
         let mut compiler = Compiler {
             regex: Self::default(),
             flags: Flags::default(),
@@ -41,6 +42,7 @@ impl Regex {
             class_indices: BTreeMap::new(),
         };
         compiler.compile(&ast)?;
+
         compiler.regex.program.shrink_to_fit();
         compiler.regex.required = required_text(&compiler.regex.program);
         Ok(compiler.regex)
@@ -73,6 +75,7 @@ impl Compiler {
             Ast::Alternation(alternation) => self.alternation(&alternation.asts)?,
             Ast::Concat(concat) => concat.asts.iter().try_for_each(|part| self.compile(part))?,
         }
+
         if self.regex.size() == start {
             self.emit(Instruction::Jump(start + 1))?;
         }
@@ -130,6 +133,7 @@ impl Compiler {
         if let Some(flags) = group.flags() {
             self.set_flags(flags);
         }
+
         if let Some(index) = group.capture_index().map(|index| index as usize) {
             if let GroupKind::CaptureName { name, .. } = &group.kind
                 && index > self.regex.groups
@@ -143,6 +147,7 @@ impl Compiler {
         } else {
             self.compile(&group.ast)?;
         }
+
         self.flags = outer_flags;
         Ok(())
     }
@@ -151,6 +156,7 @@ impl Compiler {
         let Some((last, others)) = branches.split_last() else {
             return Ok(());
         };
+
         let mut exits = Vec::new();
         for branch in others {
             let split = self.split(0, false)?;
@@ -159,6 +165,7 @@ impl Compiler {
             self.emit(Instruction::Jump(0))?;
             self.patch(&[split]);
         }
+
         self.compile(last)?;
         self.patch(&exits);
         Ok(())
@@ -184,6 +191,7 @@ impl Compiler {
             last_copy = self.regex.size();
             self.compile(&repetition.ast)?;
         }
+
         if max.is_none() {
             self.split(last_copy, is_greedy)?;
         }
@@ -197,6 +205,7 @@ impl Compiler {
             .class_indices
             .entry(item.span().start.offset)
             .or_insert(next);
+
         if index == next {
             let mut class = class_of(item)?;
             if self.flags.ignores_case {
@@ -211,6 +220,7 @@ impl Compiler {
             }
             self.regex.classes.push(class);
         }
+
         self.emit(Instruction::Class(index))
     }
 }
@@ -219,6 +229,7 @@ impl Compiler {
 fn required_text(program: &[Instruction]) -> Option<RequiredText> {
     let mut optional_until = None;
     let mut offset_max = 0;
+
     for (position, instruction) in program.iter().enumerate() {
         match instruction {
             Instruction::Jump(target) | Instruction::Split { target, .. } => {
@@ -296,6 +307,7 @@ fn ascii_class(kind: &ClassAsciiKind, is_negated: bool) -> ClassUnicode {
         ClassAsciiKind::Word => "09AZ__az",
         ClassAsciiKind::Xdigit => "09AFaf",
     };
+
     let ranges = bounds.as_bytes().as_chunks().0.iter();
     let mut class = ClassUnicode::new(
         ranges.map(|&[first, last]| ClassUnicodeRange::new(first.into(), last.into())),

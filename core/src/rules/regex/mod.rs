@@ -110,13 +110,14 @@ impl Regex {
         let mut result = String::new();
         let mut last_end = None;
         let mut from = 0;
-        while let Some(found) = search.find(from) {
-            from = found.end + usize::from(found.is_empty());
+
+        while let Some(range) = search.find(from) {
+            from = range.end + usize::from(range.is_empty());
             // An empty match directly after another match does not count.
-            if last_end != Some(found.end) {
-                result.push_str(text.get(last_end.unwrap_or(0)..found.start)?);
+            if last_end != Some(range.end) {
+                result.push_str(text.get(last_end.unwrap_or(0)..range.start)?);
                 search.expand(replacement, &mut result)?;
-                last_end = Some(found.end);
+                last_end = Some(range.end);
             }
         }
         Some(result + text.get(last_end.unwrap_or(0)..)?)
@@ -150,6 +151,7 @@ impl<'a> Search<'a> {
                 starts = self.possible_starts(starts.end)?;
                 continue;
             };
+
             // All recorded positions lie behind the search.
             if (start - self.visited_from) * self.regex.splits >= self.visited.len() * 64 {
                 self.visited.clear();
@@ -164,41 +166,49 @@ impl<'a> Search<'a> {
 
     /// Returns the next positions at which a match can start.
     fn possible_starts(&self, from: usize) -> Option<Range<usize>> {
-        let from = (from..=self.text.len()).find(|at| self.text.is_char_boundary(*at))?;
+        let from = (from..=self.text.len()).find(|offset| self.text.is_char_boundary(*offset))?;
         let Some(required) = &self.regex.required else {
             return Some(from..self.text.len() + 1);
         };
+
         let rest = self.text.get(from..)?;
-        let found = rest.find(&required.text);
-        let scanned = found.unwrap_or(rest.len()) + required.text.len();
+        let match_offset = rest.find(&required.text);
+        let scanned = match_offset.unwrap_or(rest.len()) + required.text.len();
         self.budget.charge(STEP_COST + INSTRUCTION_COST * scanned)?;
 
-        let found = found?;
-        let before = rest.get(..found)?.char_indices().rev();
+        let match_offset = match_offset?;
+        let before = rest.get(..match_offset)?.char_indices().rev();
         let first = before
             .take(required.offset_max)
             .last()
-            .map_or(found, |(at, _)| at);
-        Some(from + first..from + found + 1)
+            .map_or(match_offset, |(offset, _)| offset);
+        Some(from + first..from + match_offset + 1)
     }
 
-    fn matches_at(&mut self, mut at: usize) -> Option<bool> {
+    fn matches_at(&mut self, mut offset: usize) -> Option<bool> {
         let mut next = 0;
         while let Some(instruction) = self.regex.program.get(next) {
             self.budget.charge(INSTRUCTION_COST)?;
             next += 1;
-            if self.execute(instruction, &mut next, &mut at)? {
+            if self.execute(instruction, &mut next, &mut offset)? {
                 continue;
             }
-            (next, at) = loop {
+
+            (next, offset) = loop {
                 match self.stack.pop() {
-                    Some(Backtrack::Resume { instruction, at }) => break (instruction, at),
-                    Some(Backtrack::Restore { slot, at }) => *self.slots.get_mut(slot)? = at,
+                    Some(Backtrack::Resume {
+                        instruction,
+                        at: offset,
+                    }) => break (instruction, offset),
+                    Some(Backtrack::Restore { slot, at: offset }) => {
+                        *self.slots.get_mut(slot)? = offset
+                    },
                     None => return Some(false),
                 }
             };
         }
-        *self.slots.get_mut(1)? = at;
+
+        *self.slots.get_mut(1)? = offset;
         Some(true)
     }
 
@@ -207,14 +217,15 @@ impl<'a> Search<'a> {
         &mut self,
         instruction: &Instruction,
         next: &mut usize,
-        at: &mut usize,
+        offset: &mut usize,
     ) -> Option<bool> {
         let text = self.text;
         let mut read = || {
-            let character = text.get(*at..)?.chars().next()?;
-            *at += character.len_utf8();
+            let character = text.get(*offset..)?.chars().next()?;
+            *offset += character.len_utf8();
             Some(character)
         };
+
         Some(match instruction {
             Instruction::Literal(expected) => read() == Some(*expected),
             Instruction::AnyCase(expected) => {
@@ -227,10 +238,13 @@ impl<'a> Search<'a> {
             Instruction::Dot(flags) => {
                 read().is_some_and(|c| flags.dot_matches_all || !flags.ends_line(c))
             },
-            Instruction::Assert(kind, flags) => holds(kind, *flags, text, *at),
+            Instruction::Assert(kind, flags) => holds(kind, *flags, text, *offset),
             Instruction::Save(slot) => {
-                let at = std::mem::replace(self.slots.get_mut(*slot)?, *at);
-                self.push(Backtrack::Restore { slot: *slot, at })?;
+                let offset = std::mem::replace(self.slots.get_mut(*slot)?, *offset);
+                self.push(Backtrack::Restore {
+                    slot: *slot,
+                    at: offset,
+                })?;
                 true
             },
             Instruction::Jump(target) => {
@@ -242,16 +256,17 @@ impl<'a> Search<'a> {
                 prefers_target,
                 index,
             } => {
-                if !self.visit(*index, *at)? {
+                if !self.visit(*index, *offset)? {
                     return Some(false);
                 }
+
                 let mut instruction = *target;
                 if *prefers_target {
                     std::mem::swap(next, &mut instruction);
                 }
                 self.push(Backtrack::Resume {
                     instruction,
-                    at: *at,
+                    at: *offset,
                 })?;
                 true
             },
@@ -265,8 +280,8 @@ impl<'a> Search<'a> {
     }
 
     /// Returns whether this is the first visit.
-    fn visit(&mut self, split: usize, at: usize) -> Option<bool> {
-        let bit = (at - self.visited_from) * self.regex.splits + split;
+    fn visit(&mut self, split: usize, offset: usize) -> Option<bool> {
+        let bit = (offset - self.visited_from) * self.regex.splits + split;
         let missing = (bit / 64 + 1).saturating_sub(self.visited.len());
         if missing > 0 {
             self.budget.charge(missing * size_of::<u64>())?;
@@ -292,6 +307,7 @@ impl<'a> Search<'a> {
             out.extend([literal, value]);
             replacement = rest;
         }
+
         self.budget.allocate(replacement.len())?;
         out.push_str(replacement);
         Some(())
@@ -312,6 +328,7 @@ impl<'a> Search<'a> {
             },
             _ => return None,
         };
+
         Some((self.group(name).unwrap_or_default(), rest))
     }
 
@@ -352,14 +369,15 @@ const fn is_word(character: char) -> bool {
     character.is_ascii_alphanumeric() || character == '_'
 }
 
-fn holds(kind: &AssertionKind, flags: Flags, text: &str, at: usize) -> bool {
-    let byte = |at: usize| text.as_bytes().get(at).copied().map(char::from);
-    let before = at.checked_sub(1).and_then(byte);
-    let after = byte(at);
+fn holds(kind: &AssertionKind, flags: Flags, text: &str, offset: usize) -> bool {
+    let byte = |offset: usize| text.as_bytes().get(offset).copied().map(char::from);
+    let before = offset.checked_sub(1).and_then(byte);
+    let after = byte(offset);
     let is_inside_crlf = flags.is_crlf && before == Some('\r') && after == Some('\n');
     let ends_line = |c| flags.is_multi_line && flags.ends_line(c) && !is_inside_crlf;
     let follows_word = before.is_some_and(is_word);
     let precedes_word = after.is_some_and(is_word);
+
     match kind {
         AssertionKind::StartLine => before.is_none_or(ends_line),
         AssertionKind::EndLine => after.is_none_or(ends_line),

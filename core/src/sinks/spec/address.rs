@@ -23,65 +23,74 @@ pub(crate) fn url<'a>(
     spec: &Spec<'a>,
     schemes: &[(&'static str, u16)],
 ) -> Result<Url<'a>, InvalidField> {
-    let whole = spec.text("url")?.map(str::trim);
-    let wrong = |detail: &str| spec.error("url", detail);
-    let whole = whole.ok_or_else(|| wrong("is required"))?;
-    let known = whole.split_once("://").and_then(|(said, rest)| {
-        let is_said = |(scheme, _): &&(&str, u16)| scheme.eq_ignore_ascii_case(said);
-        Some((*schemes.iter().find(is_said)?, rest))
+    let text = spec.text("url")?.map(str::trim);
+    let invalid = |detail: &str| spec.error("url", detail);
+    let text = text.ok_or_else(|| invalid("is required"))?;
+
+    let parsed = text.split_once("://").and_then(|(prefix, rest)| {
+        let is_match = |(scheme, _): &&(&str, u16)| scheme.eq_ignore_ascii_case(prefix);
+        Some((*schemes.iter().find(is_match)?, rest))
     });
-    let Some(((scheme, port), rest)) = known else {
-        let all: Vec<_> = schemes
+    let Some(((scheme, port), rest)) = parsed else {
+        let prefixes: Vec<_> = schemes
             .iter()
-            .map(|(one, _)| format!("`{one}://`"))
+            .map(|(scheme, _)| format!("`{scheme}://`"))
             .collect();
-        return Err(wrong(&format!("must begin with {}", all.join(" or "))));
+        return Err(invalid(&format!(
+            "must begin with {}",
+            prefixes.join(" or ")
+        )));
     };
+
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     let (user, host) = authority.rsplit_once('@').unzip();
+
     if user.is_some_and(|user| user.contains(':')) {
-        return Err(wrong(
+        return Err(invalid(
             "contains a password, which every user who can read the sink would see: use the separate field for the secret",
         ));
     }
-    if !whole
+    if !text
         .bytes()
         .all(|byte| byte.is_ascii_graphic() && !b"#\"<>\\`".contains(&byte))
     {
-        return Err(wrong(
+        return Err(invalid(
             "must encode spaces, `#` and other special characters as `%XX`",
         ));
     }
+
     let user =
-        user.map(|user| percent_decode(user).ok_or_else(|| wrong("has an invalid `%XX` escape")));
+        user.map(|user| percent_decode(user).ok_or_else(|| invalid("has an invalid `%XX` escape")));
     Ok(Url {
-        whole,
+        whole: text,
         scheme,
         user: user.transpose()?,
-        address: address(host.unwrap_or(authority), port).map_err(|detail| wrong(&detail))?,
+        address: address(host.unwrap_or(authority), port).map_err(|detail| invalid(&detail))?,
         path,
         query,
     })
 }
 
 /// Reads `host`, `host:port` or `[::1]:port`.
-pub(crate) fn address(text: &str, usual_port: u16) -> Result<Address, String> {
+pub(crate) fn address(text: &str, default_port: u16) -> Result<Address, String> {
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) if !text.ends_with(']') => (host, port.parse().ok()),
-        Some(_) | None => (text, Some(usual_port)),
+        Some(_) | None => (text, Some(default_port)),
     };
+
     let is_name = |host: &str| {
-        let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-        (1..=253).contains(&host.len()) && host.bytes().all(is_letter)
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+        (1..=253).contains(&host.len()) && host.bytes().all(is_allowed)
     };
     let host = match host
         .strip_prefix('[')
         .and_then(|host| host.strip_suffix(']'))
     {
-        Some(inside) => inside.parse::<Ipv6Addr>().is_ok().then_some(inside),
+        Some(ipv6) => ipv6.parse::<Ipv6Addr>().is_ok().then_some(ipv6),
         None => is_name(host).then_some(host),
     };
+
     match (host, port) {
         (Some(host), Some(port @ 1..)) => Ok(Address {
             host: host.to_ascii_lowercase(),

@@ -23,6 +23,7 @@ fn read(spec: &Spec<'_>, service: AwsService) -> Result<(Target, bool), InvalidF
     if !region.bytes().all(is_allowed) || !region.ends_with(|c: char| c.is_ascii_digit()) {
         return Err(spec.error("region", "must be an AWS region, like `eu-central-1`"));
     }
+
     let resource = word(spec, "resource")?;
     if service == AwsService::Sqs
         && resource
@@ -43,6 +44,7 @@ fn read(spec: &Spec<'_>, service: AwsService) -> Result<(Target, bool), InvalidF
         secret_access_key: SecretText::new(&spec.required("secret_access_key", word)?),
         session_token: word(spec, "session_token")?.as_deref().map(SecretText::new),
     };
+
     let (url, has_tls) = endpoint(spec, &target)?;
     let webhook = Webhook {
         url,
@@ -71,6 +73,7 @@ fn endpoint(spec: &Spec<'_>, target: &AwsTarget) -> Result<(String, bool), Inval
         if explicit_tls(spec)? == Some(false) {
             return Err(spec.error("tls", "cannot be false without `url`: AWS requires TLS"));
         }
+
         let service = target.service.as_str();
         let region = &target.region;
         let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
@@ -85,6 +88,7 @@ fn endpoint(spec: &Spec<'_>, target: &AwsTarget) -> Result<(String, bool), Inval
         let detail = "must have only a host and a port: put the function or queue in `resource`";
         return Err(spec.error("url", detail));
     }
+
     let has_tls = tls_of_scheme(spec, &url, "https")?;
     Ok((url.whole.trim_end_matches('/').to_owned(), has_tls))
 }

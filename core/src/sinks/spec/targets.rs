@@ -37,8 +37,8 @@ const DAY: Duration = Duration::from_hours(24);
 pub(crate) fn kafka(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
     // Accept comma-separated lists, as Kafka's tools do.
     let lists = parse_one_or_many(spec, "brokers", |list| {
-        let all = list.split(',').map(|one| address(one.trim(), 9092));
-        all.collect::<Result<Vec<_>, _>>()
+        let addresses = list.split(',').map(|broker| address(broker.trim(), 9092));
+        addresses.collect::<Result<Vec<_>, _>>()
     })?;
     let brokers = lists.concat();
     if brokers.is_empty() {
@@ -47,14 +47,16 @@ pub(crate) fn kafka(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
             "is required, like `[kafka-1:9092, kafka-2:9092]`",
         ));
     }
+
     let topic = spec.required("topic", Spec::text)?;
-    let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    if !topic.bytes().all(is_letter) || [".", ".."].contains(&topic) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if !topic.bytes().all(is_allowed) || [".", ".."].contains(&topic) {
         return Err(spec.error(
             "topic",
             "a Kafka topic can contain only letters, digits and . _ -",
         ));
     }
+
     let format = spec.choice("format", &FORMATS)?.unwrap_or(Format::Umbel);
     let has_tls = explicit_tls(spec)?.unwrap_or_else(|| is_tls_default(spec, &brokers));
     let kafka = Kafka {
@@ -78,43 +80,52 @@ fn compression(spec: &Spec<'_>, format: Format) -> Result<&'static str, InvalidF
 }
 
 fn sasl(spec: &Spec<'_>) -> Result<Option<Sasl>, InvalidField> {
-    let (username, password) = (spec.text("username")?, secret(spec, "password")?);
-    let said = spec.text("sasl")?;
-    if said.is_none() && username.is_none() && password.is_none() {
+    let username = spec.text("username")?;
+    let password = secret(spec, "password")?;
+    let requested = spec.text("sasl")?;
+    if requested.is_none() && username.is_none() && password.is_none() {
         return Ok(None);
     }
-    let is_said = |one: &&str| said.is_some_and(|said| said.eq_ignore_ascii_case(one));
-    let Some(mechanism) = MECHANISMS.into_iter().find(is_said) else {
+
+    let is_requested = |mechanism: &&str| {
+        requested.is_some_and(|requested| requested.eq_ignore_ascii_case(mechanism))
+    };
+    let Some(mechanism) = MECHANISMS.into_iter().find(is_requested) else {
         let detail = format!("must be one of {} to log in", MECHANISMS.join(", "));
         return Err(spec.error("sasl", detail));
     };
-    let needed = |member| spec.error(member, "is required with `sasl`");
+
+    let missing = |field| spec.error(field, "is required with `sasl`");
     Ok(Some(Sasl {
         mechanism,
-        username: username.ok_or_else(|| needed("username"))?.to_owned(),
-        password: password.ok_or_else(|| needed("password"))?,
+        username: username.ok_or_else(|| missing("username"))?.to_owned(),
+        password: password.ok_or_else(|| missing("password"))?,
     }))
 }
 
 fn ids(spec: &Spec<'_>, format: Format) -> Result<Option<NumericIds>, InvalidField> {
     let ids = match (spec.object("ids")?, format == Format::F2Processed) {
-        (None, is_wanted) => return Ok(is_wanted.then(NumericIds::default)),
+        (None, uses_ids) => return Ok(uses_ids.then(NumericIds::default)),
         (Some(_), false) => {
             return Err(spec.error("ids", "applies only to the format `f2-processed`"));
         },
         (Some(ids), true) => ids,
     };
     ids.deny_unknown_fields(&IDS.names())?;
-    let numbers = |member| -> Result<BTreeMap<String, i32>, InvalidField> {
-        let Some(all) = ids.object(member)? else {
+
+    let numbers = |field| -> Result<BTreeMap<String, i32>, InvalidField> {
+        let Some(section) = ids.object(field)? else {
             return Ok(BTreeMap::new());
         };
-        let number = |name: &str| all.required(name, |all, name| all.integer(name, 0..=i32::MAX));
-        let names = all.fields().iter();
+        let number = |name: &str| {
+            section.required(name, |section, name| section.integer(name, 0..=i32::MAX))
+        };
+        let names = section.fields().iter();
         names
             .map(|(name, _)| Ok((name.as_ref().to_owned(), number(name)?)))
             .collect()
     };
+
     Ok(Some(NumericIds {
         devices: numbers("devices")?,
         datapoints: numbers("datapoints")?,
@@ -123,7 +134,7 @@ fn ids(spec: &Spec<'_>, format: Format) -> Result<Option<NumericIds>, InvalidFie
 
 pub(crate) fn postgres(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
     let url = url(spec, &[("postgres", 5432), ("postgresql", 5432)])?;
-    let in_url = match url.query {
+    let url_tls = match url.query {
         "" => None,
         "sslmode=disable" => Some(false),
         "sslmode=require" | "sslmode=verify-ca" | "sslmode=verify-full" => Some(true),
@@ -132,21 +143,24 @@ pub(crate) fn postgres(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> 
             return Err(spec.error("url", detail));
         },
     };
-    let has_tls = match (in_url, explicit_tls(spec)?) {
-        (Some(one), Some(other)) if one != other => {
+
+    let has_tls = match (url_tls, explicit_tls(spec)?) {
+        (Some(from_url), Some(explicit)) if from_url != explicit => {
             return Err(spec.error("tls", "contradicts `sslmode` of `url`"));
         },
-        (one, other) => one.or(other),
+        (from_url, explicit) => from_url.or(explicit),
     };
-    let usual = is_tls_default(spec, std::slice::from_ref(&url.address));
+    let default_tls = is_tls_default(spec, std::slice::from_ref(&url.address));
+
     let database = percent_decode(url.path).filter(|name| !name.is_empty());
     let schema = spec.required("schema", Spec::text)?;
-    let is_letter = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
-    if !schema.bytes().all(is_letter) || schema.starts_with("pg_") {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
+    if !schema.bytes().all(is_allowed) || schema.starts_with("pg_") {
         let detail =
             "must contain only lowercase letters, digits and `_`, and must not begin with `pg_`";
         return Err(spec.error("schema", detail));
     }
+
     let format = spec.choice("format", FORMATS.split_at(2).0)?;
     let postgres = Postgres {
         username: username(spec, &url)?.ok_or_else(|| spec.error("username", "is required"))?,
@@ -163,15 +177,15 @@ pub(crate) fn postgres(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> 
         retention: days(spec, "retention")?,
         compress_after: spec.required("compress_after", days)?,
     };
-    Ok((Target::Postgres(postgres), has_tls.unwrap_or(usual)))
+    Ok((Target::Postgres(postgres), has_tls.unwrap_or(default_tls)))
 }
 
 /// Reads a duration of at least a day, which applies to whole partitions or chunks. `13m` means
 /// minutes and would delete nearly everything.
-fn days(spec: &Spec<'_>, member: &str) -> Result<Option<Duration>, InvalidField> {
-    match spec.duration(member)? {
+fn days(spec: &Spec<'_>, field: &str) -> Result<Option<Duration>, InvalidField> {
+    match spec.duration(field)? {
         Some(span) if !(DAY..=DAY * 36_500).contains(&span) => {
-            Err(spec.error(member, "must be from `1d` to `36500d`"))
+            Err(spec.error(field, "must be from `1d` to `36500d`"))
         },
         span => Ok(span),
     }
@@ -185,6 +199,7 @@ pub(crate) fn webhook(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
             "must not contain credentials: put them in `authorization`",
         ));
     }
+
     let authorization = secret(spec, "authorization")?;
     let is_header = |text: &str| {
         text.bytes()
@@ -195,6 +210,7 @@ pub(crate) fn webhook(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
         let detail = "must be one line of ASCII, like `Bearer TOKEN`";
         return Err(spec.error("authorization", detail));
     }
+
     let protocol = match spec.text("format")? {
         None => WebhookProtocol::CloudEvents,
         Some("plain") => WebhookProtocol::Plain,
@@ -219,6 +235,7 @@ pub(crate) fn mqtt(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
     if !url.path.is_empty() || !url.query.is_empty() {
         return Err(spec.error("url", "must end after the port"));
     }
+
     let has_tls = tls_of_scheme(spec, &url, "mqtts")?;
     let bridge = Bridge {
         version: mqtt_version(spec)?,
@@ -230,6 +247,7 @@ pub(crate) fn mqtt(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
         inbound: mappings(spec, "in")?,
         address: url.address,
     };
+
     if bridge.outbound.is_empty() && bridge.inbound.is_empty() {
         let detail = "a bridge requires `out` or `in`, like `[{filter: \"sensors/#\"}]`";
         return Err(spec.error("out", detail));
@@ -237,6 +255,7 @@ pub(crate) fn mqtt(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
     if bridge.password.is_some() && bridge.username.is_none() {
         return Err(spec.error("username", "is required with `password`"));
     }
+
     if bridge.version == MqttVersion::V311
         && let Some(filter) = echoing_filter(&bridge)
     {
@@ -269,78 +288,84 @@ fn echoing_filter(bridge: &Bridge) -> Option<&str> {
     })
 }
 
-fn mappings(spec: &Spec<'_>, member: &str) -> Result<Vec<Mapping>, InvalidField> {
-    let read = |one: Spec<'_>| {
-        one.deny_unknown_fields(&MAPPING.names())?;
-        let said = one.text("filter")?;
-        let said = said.ok_or_else(|| one.error("filter", "is required"))?;
-        let filter = filter(said).map_err(|detail| one.error("filter", detail))?;
-        let part = |member| match one.text(member)?.unwrap_or_default() {
+fn mappings(spec: &Spec<'_>, field: &str) -> Result<Vec<Mapping>, InvalidField> {
+    let read = |entry: Spec<'_>| {
+        entry.deny_unknown_fields(&MAPPING.names())?;
+        let filter_text = entry.text("filter")?;
+        let filter_text = filter_text.ok_or_else(|| entry.error("filter", "is required"))?;
+        let filter = filter(filter_text).map_err(|detail| entry.error("filter", detail))?;
+
+        let part = |field| match entry.text(field)?.unwrap_or_default() {
             text if text.contains(['+', '#']) || text.contains(char::is_control) => {
-                Err(one.error(member, "must be a topic prefix without wildcards"))
+                Err(entry.error(field, "must be a topic prefix without wildcards"))
             },
             text => Ok(text.to_owned()),
         };
-        let (strip, prefix) = (part("strip")?, part("prefix")?);
-        if !said.starts_with(&strip) {
-            return Err(one.error("strip", "must be a prefix of `filter`"));
+        let strip = part("strip")?;
+        let prefix = part("prefix")?;
+        if !filter_text.starts_with(&strip) {
+            return Err(entry.error("strip", "must be a prefix of `filter`"));
         }
-        if said == strip && prefix.is_empty() {
-            return Err(one.error("strip", "would leave the topic empty: add a `prefix`"));
+        if filter_text == strip && prefix.is_empty() {
+            return Err(entry.error("strip", "would leave the topic empty: add a `prefix`"));
         }
+
         Ok(Mapping {
             filter,
             strip,
             prefix,
         })
     };
-    spec.objects(member, LIST_MAX)?
+
+    spec.objects(field, LIST_MAX)?
         .into_iter()
         .map(read)
         .collect()
 }
 
 /// Reads a secret and strips the trailing newline that a file or YAML block leaves.
-fn secret(spec: &Spec<'_>, member: &str) -> Result<Option<SecretText>, InvalidField> {
-    let said = spec.secret(member)?;
-    Ok(said.map(|text| SecretText::new(text.trim_end_matches(['\r', '\n']))))
+fn secret(spec: &Spec<'_>, field: &str) -> Result<Option<SecretText>, InvalidField> {
+    let secret = spec.secret(field)?;
+    Ok(secret.map(|text| SecretText::new(text.trim_end_matches(['\r', '\n']))))
 }
 
 fn username(spec: &Spec<'_>, url: &Url<'_>) -> Result<Option<String>, InvalidField> {
     match (spec.text("username")?, &url.user) {
-        (Some(one), Some(other)) if one != other => {
+        (Some(explicit), Some(from_url)) if explicit != from_url => {
             Err(spec.error("username", "differs from the user name in `url`"))
         },
-        (one, other) => Ok(one.map(str::to_owned).or_else(|| other.clone())),
+        (explicit, from_url) => Ok(explicit.map(str::to_owned).or_else(|| from_url.clone())),
     }
 }
 
 pub(super) fn explicit_tls(spec: &Spec<'_>) -> Result<Option<bool>, InvalidField> {
-    let said = spec.fields().get("tls").map(|_| spec.flag("tls"));
-    said.transpose()
+    let flag = spec.fields().get("tls").map(|_| spec.flag("tls"));
+    flag.transpose()
 }
 
 /// TLS is the default for remote servers, and whenever a certificate is configured.
 fn is_tls_default(spec: &Spec<'_>, servers: &[Address]) -> bool {
-    let has = |member| spec.fields().get(member).is_some();
+    let has = |field| spec.fields().get(field).is_some();
     has("ca") || has("certificate") || !servers.iter().all(Address::is_loopback)
 }
 
 pub(super) fn tls_of_scheme(
     spec: &Spec<'_>,
     url: &Url<'_>,
-    secure: &str,
+    tls_scheme: &str,
 ) -> Result<bool, InvalidField> {
-    let is_on = url.scheme == secure;
+    let has_tls = url.scheme == tls_scheme;
     match explicit_tls(spec)? {
-        Some(said) if said != is_on => Err(spec.error("tls", "contradicts the scheme of `url`")),
-        None if !is_on && !url.address.is_loopback() => {
+        Some(explicit) if explicit != has_tls => {
+            Err(spec.error("tls", "contradicts the scheme of `url`"))
+        },
+        None if !has_tls && !url.address.is_loopback() => {
             let detail = format!(
-                "is not encrypted: use `{secure}://`, or set `tls: false` if the network is trusted"
+                "is not encrypted: use `{tls_scheme}://`, or set `tls: false` if the network is trusted"
             );
             Err(spec.error("url", detail))
         },
-        Some(_) | None => Ok(is_on),
+        Some(_) | None => Ok(has_tls),
     }
 }
 
@@ -354,9 +379,11 @@ fn authorization_header(spec: &Spec<'_>) -> Result<Option<String>, InvalidField>
         "user-agent",
         "webhook-",
     ];
+
     let Some(name) = spec.text("authorization_header")? else {
         return Ok(None);
     };
+
     let name = name.to_ascii_lowercase();
     let is_token = (1..=64).contains(&name.len())
         && name

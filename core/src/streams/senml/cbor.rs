@@ -24,6 +24,7 @@ pub(super) fn read<'a>(bytes: &'a [u8], pack: &mut Pack<'a, '_>) -> Result<(), D
         }
         pack.end_record();
     }
+
     if decoder.position() < bytes.len() {
         return Err(malformed_senml("there are bytes after the pack"));
     }
@@ -31,10 +32,10 @@ pub(super) fn read<'a>(bytes: &'a [u8], pack: &mut Pack<'a, '_>) -> Result<(), D
 }
 
 /// Whether an array or map has another item. `left` is `None` for indefinite length.
-fn has_next_item(decoder: &mut Decoder<'_>, left: &mut Option<u64>) -> Result<bool, Error> {
-    match left {
+fn has_next_item(decoder: &mut Decoder<'_>, remaining: &mut Option<u64>) -> Result<bool, Error> {
+    match remaining {
         Some(0) => return Ok(false),
-        Some(left) => *left -= 1,
+        Some(remaining) => *remaining -= 1,
         None if decoder.datatype()? == Type::Break => {
             decoder.set_position(decoder.position() + 1);
             return Ok(false);
@@ -48,9 +49,9 @@ fn label<'a>(decoder: &mut Decoder<'a>) -> Result<&'a str, Error> {
     if decoder.datatype()? == Type::String {
         return decoder.str();
     }
-    let at = usize::try_from(decoder.i64()?.saturating_add(6)).ok();
-    Ok(at
-        .and_then(|at| LABELS.get(at))
+    let index = usize::try_from(decoder.i64()?.saturating_add(6)).ok();
+    Ok(index
+        .and_then(|index| LABELS.get(index))
         .copied()
         .unwrap_or_default())
 }
@@ -100,11 +101,12 @@ fn value<'a>(decoder: &mut Decoder<'a>) -> Result<Value<'a>, Error> {
 /// Decodes an IEEE 754 half-precision float. The CBOR library would need an extra dependency for
 /// this.
 fn read_f16(decoder: &mut Decoder<'_>) -> Result<f64, Error> {
-    let at = decoder.position();
-    let Some(&[_, high, low]) = decoder.input().get(at..at + 3) else {
+    let offset = decoder.position();
+    let Some(&[_, high, low]) = decoder.input().get(offset..offset + 3) else {
         return Err(Error::end_of_input());
     };
-    decoder.set_position(at + 3);
+    decoder.set_position(offset + 3);
+
     let fraction = f64::from(u16::from_be_bytes([high & 0b11, low]));
     let magnitude = match i32::from(high >> 2 & 0b1_1111) {
         0 => fraction * 2_f64.powi(-24),

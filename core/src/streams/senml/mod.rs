@@ -72,17 +72,19 @@ pub(super) fn decode_json(
     text: &str,
     base_name: BaseName,
     now: Timestamp,
-    take: OnSample<'_>,
-    flaw: &mut FirstError,
+    on_sample: OnSample<'_>,
+    first_error: &mut FirstError,
 ) -> Result<(), DecodeError> {
     if !text.starts_with('[') {
         return Err(malformed_senml("a pack must be an array of records"));
     }
-    let mut pack = Pack::new(base_name, now, flaw);
+
+    let mut pack = Pack::new(base_name, now, first_error);
     json::for_each_entry(text, &mut |_, record| {
         if !record.starts_with('{') {
             return Err(malformed_senml("a record must be an object"));
         }
+
         json::for_each_entry(record, &mut |label, value| {
             let value = match value {
                 "true" | "false" => Value::Bool(value == "true"),
@@ -94,7 +96,8 @@ pub(super) fn decode_json(
         pack.end_record();
         Ok(())
     })?;
-    pack.emit_samples(take);
+
+    pack.emit_samples(on_sample);
     Ok(())
 }
 
@@ -102,12 +105,12 @@ pub(super) fn decode_cbor(
     bytes: &[u8],
     base_name: BaseName,
     now: Timestamp,
-    take: OnSample<'_>,
-    flaw: &mut FirstError,
+    on_sample: OnSample<'_>,
+    first_error: &mut FirstError,
 ) -> Result<(), DecodeError> {
-    let mut pack = Pack::new(base_name, now, flaw);
+    let mut pack = Pack::new(base_name, now, first_error);
     cbor::read(bytes, &mut pack)?;
-    pack.emit_samples(take);
+    pack.emit_samples(on_sample);
     Ok(())
 }
 
@@ -116,7 +119,7 @@ fn malformed_senml(cause: impl std::fmt::Display) -> DecodeError {
 }
 
 impl<'a, 'f> Pack<'a, 'f> {
-    fn new(base_name: BaseName, now: Timestamp, flaw: &'f mut FirstError) -> Self {
+    fn new(base_name: BaseName, now: Timestamp, first_error: &'f mut FirstError) -> Self {
         Self {
             base_name,
             now,
@@ -124,7 +127,7 @@ impl<'a, 'f> Pack<'a, 'f> {
             record: Record::default(),
             samples: BTreeMap::new(),
             units: BTreeMap::new(),
-            flaw,
+            flaw: first_error,
         }
     }
 
@@ -161,6 +164,7 @@ impl<'a, 'f> Pack<'a, 'f> {
             },
             _ => {},
         }
+
         Ok(())
     }
 
@@ -171,9 +175,11 @@ impl<'a, 'f> Pack<'a, 'f> {
         if value.is_none() && record.sum.is_none() {
             return;
         }
+
         // If only one of base sum and sum is present, the other counts as zero (4.5.4).
         let sum = self.base.sum.into_iter().chain(record.sum);
         let sum = sum.reduce(|base, own| base + own);
+
         // Truncate the base name. A longer one would be copied for every record and is not a valid
         // metric name or device ID anyway.
         let base = &self.base.name;
@@ -184,13 +190,15 @@ impl<'a, 'f> Pack<'a, 'f> {
             (BaseName::Drop | BaseName::Device, "") => "value".to_owned(),
             (BaseName::Drop | BaseName::Device, name) => name.to_owned(),
         };
+
         let unit = record.unit.as_ref().unwrap_or(&self.base.unit);
         let unit = unit.get(..unit.ceil_char_boundary(METRIC_BYTES_MAX));
         let unit = unit.unwrap_or_default();
-        let first = self.units.entry(format!("{base}{}", record.name));
-        if first.or_insert_with(|| unit.to_owned()) != unit && !unit.is_empty() {
+        let first_unit = self.units.entry(format!("{base}{}", record.name));
+        if first_unit.or_insert_with(|| unit.to_owned()) != unit && !unit.is_empty() {
             name = format!("{name}.{unit}");
         }
+
         let device = base.trim_end_matches([':', '/']);
         let is_named = self.base_name == BaseName::Device && !device.is_empty();
         let key = (is_named.then(|| device.to_owned()), self.time(record.time));
@@ -198,6 +206,7 @@ impl<'a, 'f> Pack<'a, 'f> {
             self.flaw.record(|| DecodeError::TooManyReports);
             return;
         }
+
         let readings = self.samples.entry(key).or_default();
         if let Some(value) = value {
             self.flaw.check(&name, readings.push(&name, value));
@@ -209,23 +218,23 @@ impl<'a, 'f> Pack<'a, 'f> {
     }
 
     #[expect(clippy::cast_precision_loss, reason = "times are far below 2^53")]
-    fn time(&mut self, of_record: f64) -> Timestamp {
-        let seconds = self.base.time + of_record;
-        let from = if seconds < RELATIVE_BELOW {
+    fn time(&mut self, record_time: f64) -> Timestamp {
+        let seconds = self.base.time + record_time;
+        let origin_millis = if seconds < RELATIVE_BELOW {
             self.now.millis() as f64
         } else {
             0.0
         };
-        time::from_unix_millis(from + seconds * 1e3, self.now).unwrap_or_else(|| {
+        time::from_unix_millis(origin_millis + seconds * 1e3, self.now).unwrap_or_else(|| {
             self.flaw
                 .record(|| DecodeError::Time(truncate_for_display(&seconds.to_string())));
             self.now
         })
     }
 
-    fn emit_samples(self, take: OnSample<'_>) {
+    fn emit_samples(self, on_sample: OnSample<'_>) {
         for ((device, at), readings) in self.samples {
-            take(Sample {
+            on_sample(Sample {
                 device: device.map(Cow::Owned),
                 at: Some(at),
                 readings,
