@@ -42,58 +42,62 @@ fn main() -> Result<(), Failure> {
 
 fn seconds() -> u64 {
     let mut arguments = std::env::args().skip_while(|argument| argument != "--seconds");
-    let given = arguments.nth(1).and_then(|text| text.parse().ok());
-    given.unwrap_or(5)
+    let seconds = arguments.nth(1).and_then(|text| text.parse().ok());
+    seconds.unwrap_or(5)
 }
 
 #[expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 async fn run(seconds: u64) -> Result<(), Failure> {
-    let span = Duration::from_secs(seconds);
+    let duration = Duration::from_secs(seconds);
     let nodes = cluster().await?;
     let (Some(first), Some(other)) = (nodes.first(), nodes.get(1)) else {
         return Ok(());
     };
-    let counted = Arc::new(AtomicU64::new(0));
+    let received = Arc::new(AtomicU64::new(0));
     for service in Service::ALL {
-        other.serve(service, Arc::new(CountingHandler(Arc::clone(&counted))));
+        other.serve(service, Arc::new(CountingHandler(Arc::clone(&received))));
     }
 
-    let before = cpu()?;
-    tokio::time::sleep(span).await;
-    let idle = since(before)?.as_secs_f64() / span.as_secs_f64();
+    let cpu_before = cpu()?;
+    tokio::time::sleep(duration).await;
+    let idle = since(cpu_before)?.as_secs_f64() / duration.as_secs_f64();
     println!(
         "idle: {NODES} nodes together take {:.2} % of a core",
         idle * 100.0
     );
 
-    for askers in [1, 64, 512] {
-        let (asked, took, used) = bench_requests(first, askers, span).await?;
-        let rate = f64::from(asked) / took.as_secs_f64();
-        let micros = used.as_secs_f64() * 1e6 / f64::from(asked);
-        let way = took.as_secs_f64() * 1e6 * f64::from(askers) / f64::from(asked);
+    for concurrency in [1, 64, 512] {
+        let (requests, elapsed, cpu_used) = bench_requests(first, concurrency, duration).await?;
+        let rate = f64::from(requests) / elapsed.as_secs_f64();
+        let micros = cpu_used.as_secs_f64() * 1e6 / f64::from(requests);
+        let latency_micros =
+            elapsed.as_secs_f64() * 1e6 * f64::from(concurrency) / f64::from(requests);
         println!(
-            "requests of 256 bytes, {askers} at once: {rate:.0}/s, {way:.0} us each, {micros:.1} us of CPU"
+            "requests of 256 bytes, {concurrency} at once: {rate:.0}/s, {latency_micros:.0} us each, {micros:.1} us of CPU"
         );
     }
 
-    let (told, took, used) = bench_notifications(first, &counted, span).await?;
-    let rate = f64::from(told) / took.as_secs_f64();
-    let micros = used.as_secs_f64() * 1e6 / f64::from(told);
+    let (notifications, elapsed, cpu_used) =
+        bench_notifications(first, &received, duration).await?;
+    let rate = f64::from(notifications) / elapsed.as_secs_f64();
+    let micros = cpu_used.as_secs_f64() * 1e6 / f64::from(notifications);
     println!("notices of 256 bytes: {rate:.0}/s, {micros:.1} us of CPU");
 
     let body = Bytes::from(vec![7; 1 << 20]);
-    let (began, mut mebibytes) = (Instant::now(), 0_u32);
-    while began.elapsed() < span {
-        let sent: Vec<_> = (0..8)
+    let started_at = Instant::now();
+    let mut mebibytes = 0_u32;
+    while started_at.elapsed() < duration {
+        let responses: Vec<_> = (0..8)
             .map(|_| first.request(NodeId(2), Service::Bulk, body.clone(), REQUEST_TIMEOUT))
             .collect();
-        for answer in sent {
-            answer.await?;
+        for response in responses {
+            response.await?;
             mebibytes += 1;
         }
     }
-    let rate = f64::from(mebibytes) / began.elapsed().as_secs_f64();
+    let rate = f64::from(mebibytes) / started_at.elapsed().as_secs_f64();
     println!("bodies of 1 MiB: {rate:.0} MiB/s");
+
     for node in nodes {
         node.shutdown().await;
     }
@@ -103,52 +107,59 @@ async fn run(seconds: u64) -> Result<(), Failure> {
 /// Sends requests from `askers` tasks, each with one request in flight.
 async fn bench_requests(
     node: &Arc<TcpTransport>,
-    askers: u32,
-    span: Duration,
+    concurrency: u32,
+    duration: Duration,
 ) -> Result<(u32, Duration, Duration), Failure> {
     let body = Bytes::from(vec![1; 256]);
-    let (began, before) = (Instant::now(), cpu()?);
+    let started_at = Instant::now();
+    let cpu_before = cpu()?;
+
     let mut tasks = Vec::new();
-    for _ in 0..askers {
-        let (node, body) = (Arc::clone(node), body.clone());
+    for _ in 0..concurrency {
+        let node = Arc::clone(node);
+        let body = body.clone();
         tasks.push(tokio::spawn(async move {
-            let mut asked = 0_u32;
-            while began.elapsed() < span {
+            let mut requests = 0_u32;
+            while started_at.elapsed() < duration {
                 node.request(NodeId(2), Service::Fleet, body.clone(), REQUEST_TIMEOUT)
                     .await?;
-                asked += 1;
+                requests += 1;
             }
-            Ok::<u32, Failure>(asked)
+            Ok::<u32, Failure>(requests)
         }));
     }
-    let mut asked = 0;
+
+    let mut requests = 0;
     for task in tasks {
-        asked += task.await??;
+        requests += task.await??;
     }
-    Ok((asked, began.elapsed(), since(before)?))
+    Ok((requests, started_at.elapsed(), since(cpu_before)?))
 }
 
 /// Sends notifications as fast as the link accepts them.
 async fn bench_notifications(
     node: &Arc<TcpTransport>,
-    counted: &AtomicU64,
-    span: Duration,
+    received: &AtomicU64,
+    duration: Duration,
 ) -> Result<(u32, Duration, Duration), Failure> {
     let body = Bytes::from(vec![1; 256]);
-    counted.store(0, Ordering::Relaxed);
-    let (began, before) = (Instant::now(), cpu()?);
-    let mut told = 0_u32;
-    while began.elapsed() < span {
+    received.store(0, Ordering::Relaxed);
+    let started_at = Instant::now();
+    let cpu_before = cpu()?;
+
+    let mut sent = 0_u32;
+    while started_at.elapsed() < duration {
         if node.notify(NodeId(2), Service::Raft, body.clone()).is_ok() {
-            told += 1;
+            sent += 1;
         } else {
             tokio::task::yield_now().await;
         }
     }
-    while counted.load(Ordering::Relaxed) < u64::from(told) {
+
+    while received.load(Ordering::Relaxed) < u64::from(sent) {
         tokio::task::yield_now().await;
     }
-    Ok((told, began.elapsed(), since(before)?))
+    Ok((sent, started_at.elapsed(), since(cpu_before)?))
 }
 
 struct CountingHandler(Arc<AtomicU64>);
@@ -168,35 +179,39 @@ async fn cluster() -> Result<Vec<Arc<TcpTransport>>, Failure> {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     let key = KeyPair::generate()?;
-    let authority = params.self_signed(&key)?.der().clone();
+    let ca = params.self_signed(&key)?.der().clone();
     let issuer = Issuer::new(params, key);
+
     let mut nodes = Vec::new();
     for node in (1..=NODES).map(NodeId) {
         let bind = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let credentials = credentials(&authority, &issuer, node)?;
+        let credentials = credentials(&ca, &issuer, node)?;
         let config = TcpConfig::new(node, Boot(1), bind, CLUSTER.to_owned(), credentials);
         nodes.push(TcpTransport::start(config).await?);
     }
-    let book: BTreeMap<NodeId, Vec<String>> = nodes
+
+    let addresses: BTreeMap<NodeId, Vec<String>> = nodes
         .iter()
         .map(|node| (node.me(), vec![node.local_addr().to_string()]))
         .collect();
     for node in &nodes {
-        node.set_address_book(&book);
+        node.set_address_book(&addresses);
     }
+
     for node in &nodes {
         let mut peers = node.peers();
-        let all = |peers: &Vec<_>| {
-            let up = |peer: &umbel_storage::nodes::Peer| peer.reach == Reachability::Connected;
-            peers.len() + 1 == book.len() && peers.iter().all(up)
+        let all_connected = |peers: &Vec<_>| {
+            let is_connected =
+                |peer: &umbel_storage::nodes::Peer| peer.reach == Reachability::Connected;
+            peers.len() + 1 == addresses.len() && peers.iter().all(is_connected)
         };
-        peers.wait_for(all).await?;
+        peers.wait_for(all_connected).await?;
     }
     Ok(nodes)
 }
 
 fn credentials(
-    authority: &CertificateDer<'static>,
+    ca: &CertificateDer<'static>,
     issuer: &Issuer<'_, KeyPair>,
     node: NodeId,
 ) -> Result<Credentials, Failure> {
@@ -204,7 +219,7 @@ fn credentials(
     let key = KeyPair::generate()?;
     let certificate = params.signed_by(&key, issuer)?;
     Ok(Credentials {
-        ca: vec![authority.clone()],
+        ca: vec![ca.clone()],
         chain: vec![certificate.der().clone()],
         key: PrivateKeyDer::try_from(key.serialize_der())?,
     })

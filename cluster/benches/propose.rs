@@ -51,6 +51,7 @@ impl Options {
             seconds: 5,
             dir: PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("propose"),
         };
+
         let mut arguments = std::env::args().skip(1);
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
@@ -71,11 +72,11 @@ async fn run(options: &Options, counters: &Counters) -> Result<(), Box<dyn std::
     if options.dir.exists() {
         std::fs::remove_dir_all(&options.dir)?;
     }
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let shards = start(&options.dir).await?;
     print(&format!(
         "{SHARDS} new shards owned after {:.0?}",
-        begun.elapsed()
+        started_at.elapsed()
     ));
 
     let cpu = cpu_time();
@@ -90,11 +91,11 @@ async fn run(options: &Options, counters: &Counters) -> Result<(), Box<dyn std::
     shards.shutdown().await;
     drop(shards);
 
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let shards = start(&options.dir).await?;
     print(&format!(
         "\n{SHARDS} old shards owned after {:.0?}",
-        begun.elapsed()
+        started_at.elapsed()
     ));
     shards.shutdown().await;
     Ok(())
@@ -123,35 +124,41 @@ async fn measure(
 ) -> String {
     let before = counters.read();
     let cpu = cpu_time();
-    let begun = Instant::now();
-    let until = begun + Duration::from_secs(seconds);
+    let started_at = Instant::now();
+    let deadline = started_at + Duration::from_secs(seconds);
+
     let mut tasks = tokio::task::JoinSet::new();
     for proposer in 0..proposers {
-        tasks.spawn(propose(Arc::clone(shards), proposer, until));
+        tasks.spawn(propose(Arc::clone(shards), proposer, deadline));
     }
-    let mut took: Vec<Duration> = tasks.join_all().await.into_iter().flatten().collect();
-    let elapsed = begun.elapsed().as_secs_f64();
+    let mut latencies: Vec<Duration> = tasks.join_all().await.into_iter().flatten().collect();
+
+    let elapsed = started_at.elapsed().as_secs_f64();
     let cpu = cpu_time().saturating_sub(cpu).as_secs_f64();
     let after = counters.read();
-    took.sort_unstable();
+
+    latencies.sort_unstable();
     let rate = |count: u64| float(count) / elapsed;
-    let at = |part: f64| {
+    let percentile = |quantile: f64| {
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
             reason = "an index"
         )]
-        let index = (part * (float(took.len() as u64) - 1.0)) as usize;
-        took.get(index)
-            .map_or(0.0, |took| took.as_secs_f64() * 1000.0)
+        let index = (quantile * (float(latencies.len() as u64) - 1.0)) as usize;
+        latencies
+            .get(index)
+            .map_or(0.0, |latencies| latencies.as_secs_f64() * 1000.0)
     };
-    let (proposals, entries) = (took.len() as u64, after.entries - before.entries);
+    let proposals = latencies.len() as u64;
+    let entries = after.entries - before.entries;
+
     format!(
         "{proposers:>9}  {:>11.0}  {:>6.2}  {:>6.2}  {:>6.1}  {:>9.0}  {:>9.1}  {:>7.0}  {:>6.1}",
         rate(proposals),
-        at(0.5),
-        at(0.99),
-        at(1.0),
+        percentile(0.5),
+        percentile(0.99),
+        percentile(1.0),
         rate(entries),
         float(proposals) / float(entries),
         rate(after.flushes - before.flushes),
@@ -160,22 +167,23 @@ async fn measure(
 }
 
 /// Writes keys of its own, spread over all shards, until the time is over.
-async fn propose(shards: Arc<Shards>, proposer: usize, until: Instant) -> Vec<Duration> {
-    let mut took = Vec::new();
-    while Instant::now() < until {
-        let key = format!("device-{proposer}-{}", took.len() % 1000);
+async fn propose(shards: Arc<Shards>, proposer: usize, deadline: Instant) -> Vec<Duration> {
+    let mut latencies = Vec::new();
+    while Instant::now() < deadline {
+        let key = format!("device-{proposer}-{}", latencies.len() % 1000);
         let shard = ShardId::for_key(&key, SHARDS);
         let Some(term) = shards.term(shard) else {
             exit(2)
         };
         let write = Write::put(Table::Device, key, vec![b'v'; VALUE_BYTES]);
-        let begun = Instant::now();
+
+        let started_at = Instant::now();
         if shards.propose(shard, term, vec![write]).await.is_err() {
             exit(2);
         }
-        took.push(begun.elapsed());
+        latencies.push(started_at.elapsed());
     }
-    took
+    latencies
 }
 
 /// The log's metric counters.

@@ -16,10 +16,11 @@ use crate::{codec::Batch, metrics::ShardMetrics, queue::Proposal, shard::Shard};
 /// Serves a shard's queue until it is closed and empty.
 pub(crate) async fn run(shard: Arc<Shard>, log: Arc<dyn GroupLog>, meters: Arc<ShardMetrics>) {
     while let Some(mut batch) = shard.queue.take().await {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let outcome = commit(&shard, log.as_ref(), &mut batch).await;
-        log.observe_commit(begun.elapsed());
-        meters.batch(batch.len(), begun.elapsed(), outcome);
+        log.observe_commit(started_at.elapsed());
+        meters.batch(batch.len(), started_at.elapsed(), outcome);
+
         for proposal in batch {
             meters.settled(outcome, proposal.since.elapsed());
             if proposal.answer.send(outcome).is_err() {
@@ -41,6 +42,7 @@ async fn commit(
     if group.is_quarantined() {
         return Err(ProposeError::Quarantined);
     }
+
     // Check again: the disk may have filled since `propose`, and openraft treats a failed append as
     // fatal.
     if log.admit().is_err() {

@@ -44,18 +44,18 @@ impl BootInstant {
     }
 
     #[must_use]
-    pub(crate) fn plus(self, span: Duration) -> Self {
+    pub(crate) fn plus(self, duration: Duration) -> Self {
         Self(
             self.0
-                .saturating_add(u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)),
+                .saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)),
         )
     }
 
     #[must_use]
-    pub(crate) fn minus(self, span: Duration) -> Self {
+    pub(crate) fn minus(self, duration: Duration) -> Self {
         Self(
             self.0
-                .saturating_sub(u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)),
+                .saturating_sub(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)),
         )
     }
 

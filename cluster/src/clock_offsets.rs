@@ -67,17 +67,18 @@ impl ClockOffsets {
         transport: Arc<dyn Transport>,
         nodes: Arc<dyn Nodes>,
         control: &Control,
-        (wall, shared): (Clock, Arc<SharedTime>),
+        (wall_clock, shared): (Clock, Arc<SharedTime>),
     ) -> Arc<Self> {
-        control.register(Kind::Clock, Arc::new(ClockHandler(Arc::clone(&wall))));
+        control.register(Kind::Clock, Arc::new(ClockHandler(Arc::clone(&wall_clock))));
         let offsets = Arc::new(Self {
             transport,
             nodes,
-            wall,
+            wall: wall_clock,
             shared,
             known: Mutex::default(),
             task: Mutex::default(),
         });
+
         let task = tokio::spawn(critical("clock_offsets", measure(Arc::downgrade(&offsets))));
         *offsets.task.lock() = Some(task);
         offsets
@@ -85,11 +86,11 @@ impl ClockOffsets {
 
     /// The clocks of all nodes that answer.
     pub fn all(&self) -> Vec<ClockOffset> {
-        let known = self.known.lock();
-        let found = known
+        let by_node = self.known.lock();
+        let offsets = by_node
             .iter()
-            .filter_map(|(node, answers)| answers.offset(*node));
-        found.collect()
+            .filter_map(|(node, samples)| samples.offset(*node));
+        offsets.collect()
     }
 
     /// Returns the largest skew for which this node's clock is at least as likely to be wrong as
@@ -106,28 +107,32 @@ impl ClockOffsets {
             .filter(|peer| peer.reach == Reachability::Connected)
             .map(|peer| peer.node)
             .collect();
-        let mut known = self.known.lock();
-        known.retain(|node, _| connected.contains(node));
+
+        let mut samples = self.known.lock();
+        samples.retain(|node, _| connected.contains(node));
         let Some(round) = round else {
-            connected.retain(|node| !known.contains_key(node));
+            connected.retain(|node| !samples.contains_key(node));
             connected.truncate(PEERS_PER_ROUND);
             return connected;
         };
+
         let rounds = connected.len().div_ceil(PEERS_PER_ROUND).max(1);
-        let turn = connected.into_iter().skip(round % rounds);
-        turn.step_by(rounds).collect()
+        let selected = connected.into_iter().skip(round % rounds);
+        selected.step_by(rounds).collect()
     }
 
     async fn sample_all(self: &Arc<Self>, nodes: Vec<NodeId>) {
         if self.nodes.oldest_release() < Release::V0_2 {
             return;
         }
-        let mut asking = JoinSet::new();
+
+        let mut tasks = JoinSet::new();
         for node in nodes {
             let offsets = Arc::clone(self);
-            asking.spawn(async move { offsets.sample(node).await });
+            tasks.spawn(async move { offsets.sample(node).await });
         }
-        while asking.join_next().await.is_some() {}
+        while tasks.join_next().await.is_some() {}
+
         let others = self.nodes.peers().into_iter().map(|peer| peer.node);
         let members: Vec<NodeId> = others.chain([self.nodes.me()]).collect();
         self.shared
@@ -135,23 +140,27 @@ impl ClockOffsets {
     }
 
     async fn sample(&self, node: NodeId) {
-        let (question, asked) = (Control::frame(Kind::Clock, &[]), BootInstant::now());
-        let answer = self
+        let request = Control::frame(Kind::Clock, &[]);
+        let sent_at = BootInstant::now();
+        let response = self
             .transport
-            .request(node, Service::Control, question, SAMPLE_TIMEOUT)
+            .request(node, Service::Control, request, SAMPLE_TIMEOUT)
             .await;
-        let (answered, ours) = (BootInstant::now(), (self.wall)());
-        let took = answered.since(asked);
-        let theirs = answer.map_err(|error| error.to_string());
-        let theirs = theirs
+        let received_at = BootInstant::now();
+        let local_time = (self.wall)();
+        let round_trip = received_at.since(sent_at);
+
+        let peer_time = response.map_err(|error| error.to_string());
+        let peer_time = peer_time
             .and_then(|bytes| wire::decode::<Timestamp>(&bytes).map_err(|error| error.to_string()));
-        match theirs {
-            Ok(theirs) => {
-                self.shared.add_sample(node, theirs, asked.plus(took / 2));
-                let mut known = self.known.lock();
-                let answers = known.entry(node).or_default();
-                answers.add(OffsetSample::new(theirs, ours, took));
-                answers.update_skew(self.nodes.me(), node);
+        match peer_time {
+            Ok(peer_time) => {
+                self.shared
+                    .add_sample(node, peer_time, sent_at.plus(round_trip / 2));
+                let mut by_node = self.known.lock();
+                let samples = by_node.entry(node).or_default();
+                samples.add(OffsetSample::new(peer_time, local_time, round_trip));
+                samples.update_skew(self.nodes.me(), node);
             },
             Err(error) => tracing::trace!(node = node.0, %error, "cannot read a node's clock"),
         }
@@ -173,6 +182,7 @@ async fn measure(offsets: Weak<ClockOffsets>) {
     let Some(mut changes) = offsets.upgrade().map(|offsets| offsets.nodes.changes()) else {
         return;
     };
+
     let mut rounds = 0..;
     loop {
         // Sample a new peer immediately, before it can vote for this node. An owner needs the
@@ -184,6 +194,7 @@ async fn measure(offsets: Weak<ClockOffsets>) {
         let Some(offsets) = offsets.upgrade() else {
             return;
         };
+
         let due = offsets.due(round);
         if round.is_some() || !due.is_empty() {
             offsets.sample_all(due).await;
@@ -212,11 +223,11 @@ struct OffsetSample {
 
 impl OffsetSample {
     /// Assumes that the peer read its clock halfway through the round trip.
-    fn new(theirs: Timestamp, ours: Timestamp, took: Duration) -> Self {
+    fn new(peer_time: Timestamp, local_time: Timestamp, round_trip: Duration) -> Self {
         let millis = |time: Timestamp| i64::try_from(time.millis()).unwrap_or(i64::MAX);
-        let error = took / 2;
+        let error = round_trip / 2;
         Self {
-            ahead_ms: millis(theirs + error).saturating_sub(millis(ours)),
+            ahead_ms: millis(peer_time + error).saturating_sub(millis(local_time)),
             error,
         }
     }
@@ -230,9 +241,9 @@ struct OffsetSamples {
 }
 
 impl OffsetSamples {
-    fn add(&mut self, answer: OffsetSample) {
+    fn add(&mut self, sample: OffsetSample) {
         self.last.truncate(SAMPLES_MAX - 1);
-        self.last.push_front(answer);
+        self.last.push_front(sample);
     }
 
     fn median(&self) -> Option<OffsetSample> {
@@ -257,8 +268,9 @@ impl OffsetSamples {
         let Some(OffsetSample { ahead_ms, error }) = self.median() else {
             return;
         };
-        let away = Duration::from_millis(ahead_ms.unsigned_abs());
-        if !self.differs && away > TOLERANCE + error {
+
+        let skew = Duration::from_millis(ahead_ms.unsigned_abs());
+        if !self.differs && skew > TOLERANCE + error {
             self.differs = true;
             tracing::warn!(
                 node = me.0,
@@ -267,7 +279,7 @@ impl OffsetSamples {
                 error_ms = error.as_millis(),
                 "the clocks of two nodes differ: timestamps in shadows and logs are wrong, and certificates and logins can be accepted too early or too long; synchronize the clocks with chrony or NTP"
             );
-        } else if self.differs && away + error <= TOLERANCE {
+        } else if self.differs && skew + error <= TOLERANCE {
             self.differs = false;
             tracing::info!(
                 node = me.0,
@@ -281,16 +293,16 @@ impl OffsetSamples {
 
 /// Of two skewed clocks, blames the one that disagrees with more nodes. In a tie, both are suspect.
 fn local_skew(offsets: &[ClockOffset]) -> Option<ClockOffset> {
-    let apart = |one: i64, other: i64| Duration::from_millis(one.abs_diff(other)) > TOLERANCE;
-    let differing = |ahead_ms: i64| {
+    let skewed = |a: i64, other: i64| Duration::from_millis(a.abs_diff(other)) > TOLERANCE;
+    let disagreements = |ahead_ms: i64| {
         let others = offsets.iter().map(|offset| offset.ahead_ms);
         let with_me = std::iter::once(0).chain(others);
-        with_me.filter(|other| apart(*other, ahead_ms)).count()
+        with_me.filter(|other| skewed(*other, ahead_ms)).count()
     };
-    let mine = differing(0);
-    let apart = offsets.iter().filter(|offset| offset.differs);
-    let as_wrong = apart.filter(|offset| differing(offset.ahead_ms) <= mine);
-    as_wrong.copied().max_by_key(|offset| offset.ahead_ms.abs())
+    let own_disagreements = disagreements(0);
+    let skewed = offsets.iter().filter(|offset| offset.differs);
+    let no_worse = skewed.filter(|offset| disagreements(offset.ahead_ms) <= own_disagreements);
+    no_worse.copied().max_by_key(|offset| offset.ahead_ms.abs())
 }
 
 #[cfg(test)]

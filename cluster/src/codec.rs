@@ -84,8 +84,8 @@ impl Batch {
         commands: impl Iterator<Item = &'a [Write]>,
     ) -> Result<Vec<u8>, EncodeError> {
         let commands: Vec<Rows<'_>> = commands.map(Rows).collect();
-        let at_most = commands.iter().map(|Rows(writes)| weight(writes)).sum();
-        encode(BATCH_FORMAT, at_most, (term, commands))
+        let capacity = commands.iter().map(|Rows(writes)| weight(writes)).sum();
+        encode(BATCH_FORMAT, capacity, (term, commands))
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
@@ -101,11 +101,11 @@ impl Batch {
 /// Size of a command as counted against the queue and batch limits.
 pub(crate) fn weight(writes: &[Write]) -> usize {
     writes.iter().fold(WRITE_OVERHEAD_BYTES, |sum, write| {
-        let value = match &write.operation {
-            Operation::Put(value) => value.len(),
+        let value_bytes = match &write.operation {
+            Operation::Put(value_bytes) => value_bytes.len(),
             Operation::Delete | Operation::DeletePrefix => 0,
         };
-        sum.saturating_add(WRITE_OVERHEAD_BYTES + write.key.len() + value)
+        sum.saturating_add(WRITE_OVERHEAD_BYTES + write.key.len() + value_bytes)
     })
 }
 
@@ -151,11 +151,11 @@ const BODY_MEMBERSHIP: u8 = 2;
 
 impl StoredEntry {
     pub(crate) fn encode(&self) -> Result<Vec<u8>, EncodeError> {
-        let body = match &self.body {
+        let body_bytes = match &self.body {
             StoredBody::Batch(batch) => batch.len(),
             StoredBody::Blank | StoredBody::Membership(_) => 0,
         };
-        encode(ENTRY_FORMAT, ENTRY_OVERHEAD_BYTES + body, self)
+        encode(ENTRY_FORMAT, ENTRY_OVERHEAD_BYTES + body_bytes, self)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
@@ -170,30 +170,42 @@ pub(crate) fn encode_meta(value: impl Encode) -> Result<Vec<u8>, EncodeError> {
 
 /// Decodes a metadata record.
 pub(crate) fn decode_meta<T: Decode<()>>(
-    what: &'static str,
+    label: &'static str,
     bytes: &[u8],
 ) -> Result<T, CodecError> {
-    decode(what, META_FORMAT, bytes)
+    decode(label, META_FORMAT, bytes)
 }
 
 /// `expected` is a capacity hint that avoids reallocations.
-fn encode(format: u8, expected: usize, value: impl Encode) -> Result<Vec<u8>, EncodeError> {
-    let mut bytes = Vec::with_capacity(expected);
+fn encode(format: u8, capacity: usize, value: impl Encode) -> Result<Vec<u8>, EncodeError> {
+    let mut bytes = Vec::with_capacity(capacity);
     bytes.push(format);
     bincode::encode_into_std_write(value, &mut bytes, CONFIG)?;
     Ok(bytes)
 }
 
-fn decode<T: Decode<()>>(what: &'static str, known: u8, bytes: &[u8]) -> Result<T, CodecError> {
-    let (&found, body) = bytes.split_first().ok_or(CodecError::Empty { what })?;
-    if found != known {
-        return Err(CodecError::Format { what, found, known });
+fn decode<T: Decode<()>>(label: &'static str, expected: u8, bytes: &[u8]) -> Result<T, CodecError> {
+    let (&actual, body) = bytes
+        .split_first()
+        .ok_or(CodecError::Empty { what: label })?;
+    if actual != expected {
+        return Err(CodecError::Format {
+            what: label,
+            found: actual,
+            known: expected,
+        });
     }
-    let (value, read) = bincode::decode_from_slice(body, CONFIG)
-        .map_err(|source| CodecError::Content { what, source })?;
-    match body.len().saturating_sub(read) {
+    let (value, consumed) =
+        bincode::decode_from_slice(body, CONFIG).map_err(|source| CodecError::Content {
+            what: label,
+            source,
+        })?;
+    match body.len().saturating_sub(consumed) {
         0 => Ok(value),
-        left => Err(CodecError::Trailing { what, left }),
+        trailing => Err(CodecError::Trailing {
+            what: label,
+            left: trailing,
+        }),
     }
 }
 
@@ -241,6 +253,7 @@ impl<C> Decode<C> for Row {
                 )));
             },
         };
+
         Ok(Self(Write {
             table,
             key,

@@ -155,6 +155,7 @@ impl Config {
         let largest_entry = limits
             .batch_bytes_max
             .saturating_add(limits.command_bytes_max);
+
         let problem = if self.node.0 > NODE_MAX {
             Some(("node id", "is above 16777215"))
         } else if self.shards == 0 {
@@ -178,7 +179,13 @@ impl Config {
         } else {
             None
         };
-        problem.map_or(Ok(()), |(setting, what)| Err(ConfigError { setting, what }))
+
+        problem.map_or(Ok(()), |(setting, reason)| {
+            Err(ConfigError {
+                setting,
+                what: reason,
+            })
+        })
     }
 }
 

@@ -48,21 +48,23 @@ impl DuplicateNodes {
 
     /// Records the boot and returns `true` if a duplicate should be reported now.
     fn is_duplicate(&mut self, node: NodeId, boot: Boot, now: Instant) -> bool {
-        let seen = self.0.entry(node).or_default();
-        if seen.boots.last() == Some(&boot) {
+        let history = self.0.entry(node).or_default();
+        if history.boots.last() == Some(&boot) {
             return false;
         }
-        let came_back = seen.boots.contains(&boot);
-        seen.boots.retain(|known| *known != boot);
-        seen.boots.push(boot);
-        if seen.boots.len() > BOOTS_MAX {
-            seen.boots.remove(0);
+
+        let has_reappeared = history.boots.contains(&boot);
+        history.boots.retain(|other| *other != boot);
+        history.boots.push(boot);
+        if history.boots.len() > BOOTS_MAX {
+            history.boots.remove(0);
         }
-        let is_due = seen.told_at.is_none_or(|at| now - at >= LOG_INTERVAL);
-        if came_back && is_due {
-            seen.told_at = Some(now);
+
+        let is_due = history.told_at.is_none_or(|at| now - at >= LOG_INTERVAL);
+        if has_reappeared && is_due {
+            history.told_at = Some(now);
         }
-        came_back && is_due
+        has_reappeared && is_due
     }
 }
 

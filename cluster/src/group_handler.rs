@@ -28,60 +28,67 @@ pub(crate) struct GroupHandler {
 impl GroupHandler {
     /// Holds only weak references, because a transport never drops its handlers.
     pub(crate) fn new(
-        hosted: &Arc<LocalReplicas>,
+        replicas: &Arc<LocalReplicas>,
         mux: &Arc<Mux>,
-        lives: &Arc<RollbackGuard>,
+        rollback_guard: &Arc<RollbackGuard>,
     ) -> Self {
         Self {
-            hosted: Arc::downgrade(hosted),
+            hosted: Arc::downgrade(replicas),
             mux: Arc::downgrade(mux),
-            lives: Arc::downgrade(lives),
+            lives: Arc::downgrade(rollback_guard),
         }
     }
 
     fn dispatch(&self, from: NodeId, envelope: Envelope) {
-        let (Some(hosted), Some(mux)) = (self.hosted.upgrade(), self.mux.upgrade()) else {
+        let (Some(replicas), Some(mux)) = (self.hosted.upgrade(), self.mux.upgrade()) else {
             return;
         };
         let Envelope {
             id, group, body, ..
         } = envelope;
-        let Ok(ask) = wire::decode::<RaftRequest>(&body) else {
+        let Ok(request) = wire::decode::<RaftRequest>(&body) else {
             return mux.reply(from, id, &RaftResponse::NotUnderstood);
         };
-        if let RaftRequest::Met { met, yours } = ask {
-            let Some(lives) = self.lives.upgrade() else {
+
+        if let RaftRequest::Met {
+            met: last_seen_boot,
+            yours,
+        } = request
+        {
+            let Some(rollback_guard) = self.lives.upgrade() else {
                 return;
             };
             tokio::spawn(async move {
-                let done = lives
-                    .handle_boot_check(from, met.map(Boot), Boot(yours))
+                let result = rollback_guard
+                    .handle_boot_check(from, last_seen_boot.map(Boot), Boot(yours))
                     .await;
-                mux.reply(from, id, &RaftResponse::Done(done));
+                mux.reply(from, id, &RaftResponse::Done(result));
             });
             return;
         }
-        let appends = matches!(ask, RaftRequest::Append(_));
-        let sound = |shard: &Arc<Shard>| {
-            if appends && shard.is_quarantined() {
+
+        let is_append = matches!(request, RaftRequest::Append(_));
+        let group_of = |shard: &Arc<Shard>| {
+            if is_append && shard.is_quarantined() {
                 shard.wanted_by(from);
             }
             shard.group()
         };
         let group = u16::try_from(group)
             .ok()
-            .and_then(|number| hosted.with(ShardId(number), sound))
+            .and_then(|number| replicas.with(ShardId(number), group_of))
             .flatten();
         let Some(group) = group else {
             return mux.reply(from, id, &RaftResponse::NoGroup);
         };
-        if let Some(answer) = group.handle_heartbeat(&ask) {
-            return mux.reply(from, id, &answer);
+
+        if let Some(response) = group.handle_heartbeat(&request) {
+            return mux.reply(from, id, &response);
         }
-        let vouched = mux.verified_peers().has(from);
+        let is_verified = mux.verified_peers().has(from);
         tokio::spawn(async move {
-            let answer = group.handle_rpc(from, ask, vouched).await;
-            mux.reply(from, id, &answer);
+            let response = group.handle_rpc(from, request, is_verified).await;
+            mux.reply(from, id, &response);
         });
     }
 }
@@ -99,6 +106,7 @@ impl Handler for GroupHandler {
                 return;
             },
         };
+
         for envelope in envelopes {
             if !envelope.answer {
                 self.dispatch(from, envelope);

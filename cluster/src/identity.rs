@@ -24,19 +24,19 @@ const GROUP: GroupId = GroupId(1 << 32);
 
 /// Returns the stored identity, or `None` for a new data directory.
 pub fn stored_identity(log: &dyn GroupLog) -> Result<Option<Identity>, StartError> {
-    let unknown = |error: &dyn Display| StartError::IdentityUnknown(error.to_string());
-    let found = log.read(GROUP, 0..1, 1).map_err(|error| unknown(&error))?;
-    let Some((_, bytes)) = found.first() else {
+    let to_error = |error: &dyn Display| StartError::IdentityUnknown(error.to_string());
+    let entries = log.read(GROUP, 0..1, 1).map_err(|error| to_error(&error))?;
+    let Some((_, bytes)) = entries.first() else {
         return Ok(None);
     };
-    let (node, shards) = decode_meta("identity", bytes).map_err(|error| unknown(&error))?;
+    let (node, shards) = decode_meta("identity", bytes).map_err(|error| to_error(&error))?;
     let node = NodeId(node);
     Ok(Some(Identity { node, shards }))
 }
 
 /// Checks the configured identity against the stored one, or stores it on first start.
 pub(crate) async fn check(configured: Identity, log: &dyn GroupLog) -> Result<(), StartError> {
-    let unknown = |error: &dyn Display| StartError::IdentityUnknown(error.to_string());
+    let to_error = |error: &dyn Display| StartError::IdentityUnknown(error.to_string());
     if let Some(stored) = stored_identity(log)? {
         return if stored == configured {
             Ok(())
@@ -44,13 +44,14 @@ pub(crate) async fn check(configured: Identity, log: &dyn GroupLog) -> Result<()
             Err(StartError::Identity { stored, configured })
         };
     }
+
     let bytes =
-        encode_meta((configured.node.0, configured.shards)).map_err(|error| unknown(&error))?;
+        encode_meta((configured.node.0, configured.shards)).map_err(|error| to_error(&error))?;
     let (sender, receiver) = oneshot::channel();
-    let done = Box::new(move |outcome| drop(sender.send(outcome)));
-    log.append(GROUP, vec![(0, bytes.into())], done);
-    let outcome = receiver.await.map_err(|error| unknown(&error))?;
-    outcome.map_err(|error| unknown(&error))
+    let on_done = Box::new(move |outcome| drop(sender.send(outcome)));
+    log.append(GROUP, vec![(0, bytes.into())], on_done);
+    let outcome = receiver.await.map_err(|error| to_error(&error))?;
+    outcome.map_err(|error| to_error(&error))
 }
 
 /// Random bits in a [`Boot`]. They distinguish boots when a restored disk reuses a counter value.
@@ -60,13 +61,13 @@ const RANDOM_BITS: u32 = 20;
 ///
 /// A counter that is not above the highest one that peers have seen reveals a disk rollback.
 pub async fn begin_boot(log: &dyn GroupLog) -> Result<Boot, StartError> {
-    let unknown = |error: &dyn Display| StartError::IdentityUnknown(error.to_string());
-    let life = load_boot_count(log).map_err(|error| unknown(&error))? + 1;
-    store_boot_count(log, life)
+    let to_error = |error: &dyn Display| StartError::IdentityUnknown(error.to_string());
+    let boot_count = load_boot_count(log).map_err(|error| to_error(&error))? + 1;
+    store_boot_count(log, boot_count)
         .await
-        .map_err(|error| unknown(&error))?;
-    let chance = rand::random::<u64>() & ((1 << RANDOM_BITS) - 1);
-    Ok(Boot((life << RANDOM_BITS) | chance))
+        .map_err(|error| to_error(&error))?;
+    let random_bits = rand::random::<u64>() & ((1 << RANDOM_BITS) - 1);
+    Ok(Boot((boot_count << RANDOM_BITS) | random_bits))
 }
 
 /// Returns the counter part of a boot, which grows by one per start.
@@ -81,18 +82,18 @@ pub(crate) fn load_boot_count(log: &dyn GroupLog) -> Result<u64, CodecError> {
 }
 
 /// Durably stores the boot counter.
-pub(crate) async fn store_boot_count(log: &dyn GroupLog, lives: u64) -> Result<(), String> {
-    let bytes = encode_meta(lives).map_err(|error| error.to_string())?;
+pub(crate) async fn store_boot_count(log: &dyn GroupLog, count: u64) -> Result<(), String> {
+    let bytes = encode_meta(count).map_err(|error| error.to_string())?;
     set(log, GROUP, Meta::Lives, bytes).await
 }
 
 /// Reads the latest boot seen from each peer.
 pub(crate) fn load_peer_boots(log: &dyn GroupLog) -> Result<BTreeMap<NodeId, Boot>, CodecError> {
     let bytes = log.meta(GROUP, Meta::Met);
-    let met: Vec<(u64, u64)> = bytes.map_or(Ok(Vec::new()), |bytes| {
+    let boots: Vec<(u64, u64)> = bytes.map_or(Ok(Vec::new()), |bytes| {
         decode_meta("lives of other nodes", &bytes)
     })?;
-    Ok(met
+    Ok(boots
         .into_iter()
         .map(|(node, boot)| (NodeId(node), Boot(boot)))
         .collect())
@@ -101,10 +102,10 @@ pub(crate) fn load_peer_boots(log: &dyn GroupLog) -> Result<BTreeMap<NodeId, Boo
 /// Durably stores the latest boot seen from each peer.
 pub(crate) async fn store_peer_boots(
     log: &dyn GroupLog,
-    met: &BTreeMap<NodeId, Boot>,
+    boots: &BTreeMap<NodeId, Boot>,
 ) -> Result<(), String> {
-    let met: Vec<(u64, u64)> = met.iter().map(|(node, boot)| (node.0, boot.0)).collect();
-    let bytes = encode_meta(met).map_err(|error| error.to_string())?;
+    let boots: Vec<(u64, u64)> = boots.iter().map(|(node, boot)| (node.0, boot.0)).collect();
+    let bytes = encode_meta(boots).map_err(|error| error.to_string())?;
     set(log, GROUP, Meta::Met, bytes).await
 }
 
@@ -116,8 +117,8 @@ pub(crate) async fn set(
     bytes: Vec<u8>,
 ) -> Result<(), String> {
     let (sender, receiver) = oneshot::channel();
-    let done = Box::new(move |outcome| drop(sender.send(outcome)));
-    log.set_meta(group, key, bytes.into(), done);
+    let on_done = Box::new(move |outcome| drop(sender.send(outcome)));
+    log.set_meta(group, key, bytes.into(), on_done);
     match receiver.await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(error.to_string()),

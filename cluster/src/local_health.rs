@@ -37,8 +37,8 @@ impl LocalHealth {
     /// Returns the factor for silence timeouts. A single stall, such as a paused process, leaves it
     /// at 1.
     pub(crate) fn multiplier(&self, now: BootInstant) -> u32 {
-        let left = self.clear_at.lock().since(now);
-        let stalls = left.as_nanos().div_ceil(STALL_DECAY.as_nanos());
+        let remaining = self.clear_at.lock().since(now);
+        let stalls = remaining.as_nanos().div_ceil(STALL_DECAY.as_nanos());
         u32::try_from(stalls)
             .unwrap_or(u32::MAX)
             .clamp(1, MULTIPLIER_MAX)

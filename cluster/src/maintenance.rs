@@ -63,7 +63,8 @@ impl MaintenanceTask {
 
     fn update_metrics(&self) {
         // Polling is required to detect a hung sync.
-        let _looked = self.parts.log.sync_stats();
+        let _stats = self.parts.log.sync_stats();
+
         let mut totals = Totals::default();
         for shard in self.hosted.all().values() {
             totals.queued += shard.queue.len();
@@ -79,6 +80,7 @@ impl MaintenanceTask {
                 totals.other += 1;
             }
         }
+
         self.meters.totals(totals);
     }
 
@@ -88,13 +90,14 @@ impl MaintenanceTask {
         if self.parts.log.admits(WritePurpose::Replication).is_err() {
             return;
         }
-        let hosted = self.hosted.all();
-        let mut waiting: Vec<_> = hosted
+
+        let replicas = self.hosted.all();
+        let mut waiting: Vec<_> = replicas
             .values()
             .filter(|shard| shard.needs_disk_space())
             .collect();
         if self.parts.state.is_stalled() {
-            let running = hosted.values().filter(|shard| shard.group().is_some());
+            let running = replicas.values().filter(|shard| shard.group().is_some());
             let running: Vec<_> = running.collect();
             // Stop the groups first, so that no owner reads rolled-back rows.
             let mut stopping = JoinSet::new();
@@ -102,12 +105,14 @@ impl MaintenanceTask {
                 stopping.spawn(async move { shard.stop(AFTER_FULL_DISK.to_owned()).await });
             }
             while stopping.join_next().await.is_some() {}
+
             let state = Arc::clone(&self.parts.state);
             if let Err(error) = umbel_storage::spawn_blocking(move || state.resume()).await {
                 tracing::error!(%error, "cannot reopen the state store");
             }
             waiting.extend(running);
         }
+
         for shard in waiting {
             shard.restart(AFTER_FULL_DISK, self.parts.clone()).await;
         }
@@ -123,28 +128,29 @@ impl MaintenanceTask {
             if shard.group().is_none() {
                 continue;
             }
+
             let rebuilds = self.rebuilds.entry(id).or_default();
             if *rebuilds < REBUILDS_MAX {
                 *rebuilds += 1;
                 shard.restart(REBUILDING, self.parts.clone()).await;
                 self.meters.rebuilt();
             } else {
-                let why = format!("its state was damaged again after {REBUILDS_MAX} rebuilds");
-                shard.stop(why).await;
+                let reason = format!("its state was damaged again after {REBUILDS_MAX} rebuilds");
+                shard.stop(reason).await;
             }
         }
     }
 
     /// Transfers shard ownership away while the disk is full, because this node rejects all writes.
     fn leave_full_disk(&mut self) {
-        let full = matches!(self.parts.log.admit(), Err(LogError::Full));
-        if !full || self.parts.mux.is_none() || Instant::now() < self.leave_at {
+        let is_full = matches!(self.parts.log.admit(), Err(LogError::Full));
+        if !is_full || self.parts.mux.is_none() || Instant::now() < self.leave_at {
             return;
         }
         self.leave_at = Instant::now() + HANDOVER_RETRY_INTERVAL;
         for shard in self.hosted.all().values() {
-            let owned = shard.term().is_some();
-            if let Some(group) = shard.group().filter(|_| owned) {
+            let is_owned = shard.term().is_some();
+            if let Some(group) = shard.group().filter(|_| is_owned) {
                 tokio::spawn(group.transfer_to_any());
             }
         }
@@ -161,6 +167,7 @@ impl MaintenanceTask {
         if self.parts.log.admits(WritePurpose::Maintenance).is_err() {
             return;
         }
+
         for (id, shard) in self.hosted.all().iter() {
             let Some(leader) = shard.take_wanted() else {
                 continue;
@@ -169,6 +176,7 @@ impl MaintenanceTask {
             if !shard.is_quarantined() || *rebuilds > REBUILDS_MAX {
                 continue;
             }
+
             if *rebuilds == REBUILDS_MAX {
                 // Log only once.
                 *rebuilds += 1;
@@ -179,6 +187,7 @@ impl MaintenanceTask {
                 );
                 continue;
             }
+
             if !shard.is_replaceable() {
                 if shard.group().is_some() {
                     *rebuilds += 1;
@@ -187,11 +196,13 @@ impl MaintenanceTask {
                 }
                 continue;
             }
-            let within = self.parts.config.election_max;
-            let asked = mux.call(leader, u64::from(id.0), &RaftRequest::Speaks, None, within);
-            if !matches!(asked.await, Ok(RaftResponse::Done(true))) {
+
+            let timeout = self.parts.config.election_max;
+            let response = mux.call(leader, u64::from(id.0), &RaftRequest::Speaks, None, timeout);
+            if !matches!(response.await, Ok(RaftResponse::Done(true))) {
                 continue;
             }
+
             *rebuilds += 1;
             tracing::warn!(
                 shard = %id,
@@ -213,26 +224,27 @@ impl MaintenanceTask {
     }
 
     async fn take_snapshots(&mut self) {
-        let asked = self.parts.log.groups_to_purge();
+        let to_purge = self.parts.log.groups_to_purge();
         for shard in self.hosted.all().values() {
             let Some(group) = shard.group() else { continue };
-            let wanted = asked.contains(&GroupId(u64::from(shard.id.0)));
-            if self.is_due(shard.id, &group, wanted).await {
-                self.take_snapshot(shard.id, &group, wanted).await;
+            let needs_purge = to_purge.contains(&GroupId(u64::from(shard.id.0)));
+            if self.is_due(shard.id, &group, needs_purge).await {
+                self.take_snapshot(shard.id, &group, needs_purge).await;
             }
         }
     }
 
-    async fn is_due(&self, shard: ShardId, group: &Group, wanted: bool) -> bool {
+    async fn is_due(&self, shard: ShardId, group: &Group, needs_purge: bool) -> bool {
         let policy = self.parts.config.snapshots;
         let progress = group.progress();
         let fresh_entries = progress
             .applied
             .saturating_sub(progress.snapshot.unwrap_or(0));
         let is_due_at = |size| policy.is_due(fresh_entries, progress.fresh_bytes, size);
+
         // The size is read from the disk only if it can change the result.
         let due = group.take_snapshot_request()
-            || (wanted && fresh_entries > policy.tail_entries)
+            || (needs_purge && fresh_entries > policy.tail_entries)
             || (is_due_at(0) && is_due_at(group.snapshot_bytes().await));
         due && !group.is_quarantined()
             && self
@@ -241,19 +253,20 @@ impl MaintenanceTask {
                 .is_none_or(|at| *at <= Instant::now())
     }
 
-    async fn take_snapshot(&mut self, shard: ShardId, group: &Group, wanted: bool) {
-        let begun = Instant::now();
-        let outcome = group.snapshot(wanted).await;
-        self.meters.snapshot(outcome.is_ok(), begun.elapsed());
+    async fn take_snapshot(&mut self, shard: ShardId, group: &Group, needs_purge: bool) {
+        let started_at = Instant::now();
+        let outcome = group.snapshot(needs_purge).await;
+        self.meters.snapshot(outcome.is_ok(), started_at.elapsed());
+
         match outcome {
             Ok(()) => {
                 self.retry_at.remove(&shard);
-                tracing::debug!(%shard, took = ?begun.elapsed(), "snapshot taken");
+                tracing::debug!(%shard, took = ?started_at.elapsed(), "snapshot taken");
             },
-            Err(damage) => {
+            Err(error) => {
                 self.retry_at
                     .insert(shard, Instant::now() + self.parts.config.snapshots.retry);
-                tracing::warn!(%shard, %damage, "snapshot failed; the Raft log is not compacted");
+                tracing::warn!(%shard, damage = %error, "snapshot failed; the Raft log is not compacted");
             },
         }
     }

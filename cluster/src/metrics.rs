@@ -64,6 +64,7 @@ pub fn describe() {
         CATALOG_STALE,
         "1 while this node cannot confirm that its catalog is current"
     );
+
     describe_counter!(
         JOINS,
         "Join requests from new nodes, by outcome (admitted, refused, limited)"
@@ -72,14 +73,17 @@ pub fn describe() {
     for outcome in ["admitted", "refused", "limited"] {
         counter!(JOINS, "outcome" => outcome).increment(0);
     }
+
     describe_counter!(ORDERS, "Meta leader orders to Raft groups, by outcome");
     describe_gauge!(
         MOVING,
         "Shards that have not reached their target placement, according to the meta group leader"
     );
     describe_gauge!(NODES, "Nodes in the cluster map, by state");
+
     crate::gossip::metrics::describe();
     crate::link::metrics::describe();
+
     describe_gauge!(
         GROUPS,
         "Shard Raft groups on this node, by state (owned, other, quarantined)"
@@ -97,8 +101,10 @@ pub fn describe() {
         Unit::Seconds,
         "Time from proposing a command to its response"
     );
+
     describe_counter!(SNAPSHOTS, "Shard snapshots, by result");
     describe_histogram!(SNAPSHOT, Unit::Seconds, "Time to take one shard snapshot");
+
     describe_counter!(
         ELECTIONS,
         "Shard elections in which this node was a candidate, by outcome (won, lost, denied)"
@@ -111,6 +117,7 @@ pub fn describe() {
         LEASES_LOST,
         "Times this node's lease as shard owner expired because no quorum responded in time"
     );
+
     describe_histogram!(
         TICK_DELAY,
         Unit::Seconds,
@@ -120,6 +127,7 @@ pub fn describe() {
         LOCAL_HEALTH,
         "Factor (1 to 6) by which this node extends its failure-detection timeouts because it is running slowly itself"
     );
+
     describe_counter!(TRANSFERS, "Outgoing shard ownership transfers, by result");
     describe_counter!(SNAPSHOTS_SENT, "Snapshots sent to replicas, by result");
     describe_gauge!(
@@ -180,30 +188,35 @@ impl ShardMetrics {
     }
 
     /// Counts a command that was rejected before queuing.
-    pub(crate) fn refused(&self, refusal: ProposeError) {
-        self.outcome(Err(refusal)).increment(1);
+    pub(crate) fn refused(&self, error: ProposeError) {
+        self.outcome(Err(error)).increment(1);
     }
 
     /// Records the outcome and latency of a queued command.
-    pub(crate) fn settled(&self, outcome: Result<(), ProposeError>, took: Duration) {
+    pub(crate) fn settled(&self, outcome: Result<(), ProposeError>, elapsed: Duration) {
         self.outcome(outcome).increment(1);
-        self.proposal.record(took);
+        self.proposal.record(elapsed);
     }
 
     /// Counts an entry.
-    pub(crate) fn batch(&self, commands: usize, took: Duration, outcome: Result<(), ProposeError>) {
+    pub(crate) fn batch(
+        &self,
+        commands: usize,
+        elapsed: Duration,
+        outcome: Result<(), ProposeError>,
+    ) {
         if outcome.is_ok() {
-            self.commit.record(took);
+            self.commit.record(elapsed);
             self.batch_commands
                 .record(u32::try_from(commands).unwrap_or(u32::MAX));
         }
     }
 
     /// Counts a snapshot.
-    pub(crate) fn snapshot(&self, done: bool, took: Duration) {
-        if done {
+    pub(crate) fn snapshot(&self, succeeded: bool, elapsed: Duration) {
+        if succeeded {
             self.snapshots_done.increment(1);
-            self.snapshot.record(took);
+            self.snapshot.record(elapsed);
         } else {
             self.snapshots_failed.increment(1);
         }

@@ -84,8 +84,10 @@ impl Owners {
             map: OnceLock::new(),
             oldest: Mutex::default(),
         });
-        let ear = AnnouncementHandler(Arc::downgrade(&owners));
-        control.register(Kind::Ownership, Arc::new(ear));
+
+        let handler = AnnouncementHandler(Arc::downgrade(&owners));
+        control.register(Kind::Ownership, Arc::new(handler));
+
         let peers = owners.transport.peers();
         let task = tokio::spawn(critical(
             "owner_announcements",
@@ -105,39 +107,41 @@ impl Owners {
 
     /// Announces changes in local ownership to all connected peers.
     fn announce_changes(&self) {
-        let now = self.owned();
-        let mut known = self.known.lock();
-        if known.own == now {
+        let owned = self.owned();
+        let mut state = self.known.lock();
+        if state.own == owned {
             return;
         }
-        let differs = |from: &BTreeMap<ShardId, Term>, to: &BTreeMap<ShardId, Term>| {
+
+        let difference = |from: &BTreeMap<ShardId, Term>, to: &BTreeMap<ShardId, Term>| {
             from.iter()
                 .filter(|(shard, term)| to.get(shard) != Some(term))
                 .map(|(shard, term)| (*shard, *term))
                 .collect::<Vec<_>>()
         };
-        let notice = Announcement::Changed {
-            gained: differs(&now, &known.own),
-            lost: differs(&known.own, &now),
+        let announcement = Announcement::Changed {
+            gained: difference(&owned, &state.own),
+            lost: difference(&state.own, &owned),
         };
-        known.own = now;
-        drop(known);
+        state.own = owned;
+        drop(state);
+
         for peer in self.connected() {
-            self.announce(peer, &notice);
+            self.announce(peer, &announcement);
         }
         self.changed();
     }
 
     fn announce_all(&self, peers: impl IntoIterator<Item = NodeId>) {
-        let own = self.known.lock().own.clone();
-        let notice = Announcement::All(own.into_iter().collect());
+        let owned = self.known.lock().own.clone();
+        let announcement = Announcement::All(owned.into_iter().collect());
         for peer in peers {
-            self.announce(peer, &notice);
+            self.announce(peer, &announcement);
         }
     }
 
-    fn announce(&self, peer: NodeId, notice: &Announcement) {
-        let body = Control::frame(Kind::Ownership, &wire::encode(notice));
+    fn announce(&self, peer: NodeId, announcement: &Announcement) {
+        let body = Control::frame(Kind::Ownership, &wire::encode(announcement));
         // A lost announcement is repeated within two seconds.
         if let Err(error) = self.transport.notify(peer, Service::Control, body) {
             tracing::trace!(node = peer.0, %error, "an ownership notice is lost");
@@ -162,27 +166,28 @@ impl Owners {
             .collect()
     }
 
-    fn handle_announcement(&self, from: NodeId, notice: Announcement) {
-        let mut known = self.known.lock();
-        let changed = match notice {
-            Announcement::All(all) => {
-                let named: BTreeSet<ShardId> = all.iter().map(|(shard, _)| *shard).collect();
-                let before = known.told.len();
-                known
+    fn handle_announcement(&self, from: NodeId, announcement: Announcement) {
+        let mut state = self.known.lock();
+        let changed = match announcement {
+            Announcement::All(owned) => {
+                let shards: BTreeSet<ShardId> = owned.iter().map(|(shard, _)| *shard).collect();
+                let count_before = state.told.len();
+                state
                     .told
-                    .retain(|shard, owner| owner.node != from || named.contains(shard));
-                let fewer = known.told.len() < before;
-                known.gained(from, all) || fewer
+                    .retain(|shard, owner| owner.node != from || shards.contains(shard));
+                let any_removed = state.told.len() < count_before;
+                state.gained(from, owned) || any_removed
             },
             Announcement::Changed { gained, lost } => {
                 let mut changed = false;
                 for (shard, term) in lost {
-                    changed |= known.lost(from, shard, term);
+                    changed |= state.lost(from, shard, term);
                 }
-                known.gained(from, gained) || changed
+                state.gained(from, gained) || changed
             },
         };
-        drop(known);
+        drop(state);
+
         if changed {
             self.changed();
         }
@@ -190,14 +195,14 @@ impl Owners {
 
     /// Drops the announcements of peers that are gone.
     fn forget(&self, peers: &[Peer]) {
-        let gone = |node: NodeId| {
+        let is_gone = |node: NodeId| {
             peers
                 .iter()
                 .find(|peer| peer.node == node)
                 .is_none_or(|peer| peer.reach == Reachability::Gone)
         };
-        let mut known = self.known.lock();
-        known.told.retain(|_, owner| !gone(owner.node));
+        let mut state = self.known.lock();
+        state.told.retain(|_, owner| !is_gone(owner.node));
     }
 
     fn changed(&self) {
@@ -209,8 +214,11 @@ impl OwnershipState {
     fn gained(&mut self, from: NodeId, shards: Vec<(ShardId, Term)>) -> bool {
         let mut changed = false;
         for (shard, term) in shards {
-            let older = self.told.get(&shard).is_some_and(|now| term <= now.term);
-            if !older {
+            let is_stale = self
+                .told
+                .get(&shard)
+                .is_some_and(|current| term <= current.term);
+            if !is_stale {
                 self.told.insert(shard, Owner { node: from, term });
                 changed = true;
             }
@@ -219,8 +227,8 @@ impl OwnershipState {
     }
 
     fn lost(&mut self, from: NodeId, shard: ShardId, term: Term) -> bool {
-        let known = self.told.get(&shard);
-        if known.is_some_and(|known| known.node == from && known.term <= term) {
+        let owner = self.told.get(&shard);
+        if owner.is_some_and(|owner| owner.node == from && owner.term <= term) {
             self.told.remove(&shard);
             return true;
         }
@@ -238,41 +246,46 @@ impl Drop for Owners {
 }
 
 async fn announce_loop(owners: Weak<Owners>, mut peers: watch::Receiver<Vec<Peer>>) {
-    let Some(attention) = owners
+    let Some(poll_rate) = owners
         .upgrade()
         .and_then(|owners| owners.shards.poll_rate())
     else {
         return;
     };
-    let mut looks = attention.interval(FAST_POLL_INTERVAL, IDLE_POLL_INTERVAL);
+
+    let mut ticks = poll_rate.interval(FAST_POLL_INTERVAL, IDLE_POLL_INTERVAL);
     let mut repeat_at = Instant::now();
-    let mut linked = BTreeMap::new();
+    let mut previous_links = BTreeMap::new();
+
     loop {
         let changed = tokio::select! {
-            _ = looks.tick() => false,
+            _ = ticks.tick() => false,
             changed = peers.changed() => changed.is_ok(),
         };
         let Some(owners) = owners.upgrade() else {
             return;
         };
+
         owners.announce_changes();
         let has_replicas = owners.shards.has_replicas();
         owners.transport.set_fast_failure_detection(has_replicas);
+
         if changed {
-            let now = peers.borrow_and_update().clone();
-            owners.forget(&now);
-            let links: BTreeMap<NodeId, Option<Boot>> = now
+            let current_peers = peers.borrow_and_update().clone();
+            owners.forget(&current_peers);
+            let links: BTreeMap<NodeId, Option<Boot>> = current_peers
                 .iter()
                 .filter(|peer| peer.reach == Reachability::Connected)
                 .map(|peer| (peer.node, peer.boot))
                 .collect();
-            let fresh = links
+            let new_links = links
                 .iter()
-                .filter(|(node, boot)| linked.get(*node) != Some(*boot));
-            owners.announce_all(fresh.map(|(node, _)| *node).collect::<Vec<_>>());
-            linked = links;
+                .filter(|(node, boot)| previous_links.get(*node) != Some(*boot));
+            owners.announce_all(new_links.map(|(node, _)| *node).collect::<Vec<_>>());
+            previous_links = links;
             owners.changed();
         }
+
         if Instant::now() >= repeat_at {
             repeat_at = Instant::now() + ANNOUNCE_INTERVAL;
             // A node without replicas has nothing to announce.
@@ -296,7 +309,7 @@ impl Handler for AnnouncementHandler {
             return;
         };
         match wire::decode(&body) {
-            Ok(notice) => owners.handle_announcement(from, notice),
+            Ok(announcement) => owners.handle_announcement(from, announcement),
             Err(error) => {
                 tracing::warn!(node = from.0, %error, "cannot decode a shard ownership notification");
             },
@@ -316,8 +329,8 @@ impl Nodes for Owners {
     fn owner(&self, shard: ShardId) -> Option<Owner> {
         let local = self.shards.owner(shard);
         // Local knowledge wins unless an announcement has a later term.
-        let told = self.known.lock().told.get(&shard).copied();
-        later(local, told)
+        let announced = self.known.lock().told.get(&shard).copied();
+        later(local, announced)
     }
 
     fn peers(&self) -> Vec<Peer> {
@@ -334,7 +347,7 @@ impl Nodes for Owners {
         };
         let mut oldest = self.oldest.lock();
         match &*oldest {
-            Some((asked, release)) if Arc::ptr_eq(asked, &map) => *release,
+            Some((cached_map, release)) if Arc::ptr_eq(cached_map, &map) => *release,
             Some(_) | None => oldest.insert((Arc::clone(&map), map.oldest_release())).1,
         }
     }
@@ -344,10 +357,10 @@ impl Nodes for Owners {
     }
 }
 
-fn later(one: Option<Owner>, other: Option<Owner>) -> Option<Owner> {
-    match (one, other) {
-        (Some(one), Some(other)) if other.term > one.term => Some(other),
-        (one, other) => one.or(other),
+fn later(first: Option<Owner>, second: Option<Owner>) -> Option<Owner> {
+    match (first, second) {
+        (Some(first), Some(second)) if second.term > first.term => Some(second),
+        (first, second) => first.or(second),
     }
 }
 

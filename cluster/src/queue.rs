@@ -63,11 +63,13 @@ impl Queue {
         {
             return Err(ProposeError::Busy);
         }
+
         waiting.bytes = bytes;
         waiting.proposals.push_back(proposal);
-        let first = waiting.proposals.len() == 1;
+        let is_first = waiting.proposals.len() == 1;
         drop(waiting);
-        if first {
+
+        if is_first {
             self.arrived.notify_one();
         }
         Ok(())
@@ -117,6 +119,7 @@ impl Waiting {
             bytes += next.weight;
             batch.extend(self.proposals.pop_front());
         }
+
         self.bytes = self.bytes.saturating_sub(bytes);
         batch
     }

@@ -21,25 +21,27 @@ impl LocalReplicas {
     }
 
     /// Calls `then` with a replica. Cheaper than [`LocalReplicas::get`].
-    pub(crate) fn with<T>(&self, shard: ShardId, then: impl FnOnce(&Arc<Shard>) -> T) -> Option<T> {
-        self.0.load().get(&shard).map(then)
+    pub(crate) fn with<T>(&self, shard: ShardId, f: impl FnOnce(&Arc<Shard>) -> T) -> Option<T> {
+        self.0.load().get(&shard).map(f)
     }
 
     /// Adds a replica unless the shard already has one.
     pub(crate) fn add(&self, shard: &Arc<Shard>) {
-        self.0.rcu(|all| {
-            let mut all = BTreeMap::clone(all);
-            all.entry(shard.id).or_insert_with(|| Arc::clone(shard));
-            all
+        self.0.rcu(|replicas| {
+            let mut replicas = BTreeMap::clone(replicas);
+            replicas
+                .entry(shard.id)
+                .or_insert_with(|| Arc::clone(shard));
+            replicas
         });
     }
 
     pub(crate) fn remove(&self, shard: ShardId) -> Option<Arc<Shard>> {
-        let before = self.0.rcu(|all| {
-            let mut all = BTreeMap::clone(all);
-            all.remove(&shard);
-            all
+        let previous = self.0.rcu(|replicas| {
+            let mut replicas = BTreeMap::clone(replicas);
+            replicas.remove(&shard);
+            replicas
         });
-        before.get(&shard).cloned()
+        previous.get(&shard).cloned()
     }
 }

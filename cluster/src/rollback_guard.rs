@@ -75,16 +75,17 @@ impl RollbackGuard {
     pub(crate) fn new(
         boot: Boot,
         log: Arc<dyn GroupLog>,
-        hosted: Arc<LocalReplicas>,
+        replicas: Arc<LocalReplicas>,
         mux: &Arc<Mux>,
     ) -> Result<Self, String> {
-        let met = identity::load_peer_boots(log.as_ref()).map_err(|error| error.to_string())?;
+        let peer_boots =
+            identity::load_peer_boots(log.as_ref()).map_err(|error| error.to_string())?;
         Ok(Self {
             boot,
             log,
-            hosted,
+            hosted: replicas,
             mux: Arc::downgrade(mux),
-            met: Mutex::new(met),
+            met: Mutex::new(peer_boots),
             vouched: Arc::clone(mux.verified_peers()),
             regressing: AsyncMutex::default(),
             duplicates: Mutex::default(),
@@ -95,32 +96,35 @@ impl RollbackGuard {
     pub(crate) async fn handle_boot_check(
         &self,
         from: NodeId,
-        met: Option<Boot>,
-        yours: Boot,
+        last_seen_boot: Option<Boot>,
+        target_boot: Boot,
     ) -> bool {
-        let done = yours == self.boot && self.handle_rollback(met).await;
-        if done {
+        let is_verified = target_boot == self.boot && self.handle_rollback(last_seen_boot).await;
+        if is_verified {
             self.vouched.mark_verified_by(from);
         }
-        done
+        is_verified
     }
 
     /// Starts probation if `met`, the last boot of this node that a peer saw, reveals a rollback.
-    async fn handle_rollback(&self, met: Option<Boot>) -> bool {
-        let _only = self.regressing.lock().await;
-        let lived = match identity::load_boot_count(self.log.as_ref()) {
-            Ok(lived) => lived,
+    async fn handle_rollback(&self, last_seen_boot: Option<Boot>) -> bool {
+        let _rollback_guard = self.regressing.lock().await;
+        let boot_count = match identity::load_boot_count(self.log.as_ref()) {
+            Ok(boot_count) => boot_count,
             Err(error) => {
                 tracing::error!(%error, "cannot read this node's boot counter");
                 return false;
             },
         };
-        let Some(met) = met.filter(|met| *met != self.boot && boot_counter(*met) >= lived) else {
+        let Some(last_seen_boot) = last_seen_boot.filter(|last_seen_boot| {
+            *last_seen_boot != self.boot && boot_counter(*last_seen_boot) >= boot_count
+        }) else {
             return true;
         };
+
         tracing::error!(
-            lived,
-            met = boot_counter(met),
+            lived = boot_count,
+            met = boot_counter(last_seen_boot),
             "this node's disk was rolled back to an older state: its replicas do not vote until they have caught up"
         );
         for shard in self.hosted.all().values() {
@@ -129,8 +133,10 @@ impl RollbackGuard {
                 return false;
             }
         }
-        let counted = identity::store_boot_count(self.log.as_ref(), boot_counter(met) + 1).await;
-        counted.is_ok()
+
+        let stored =
+            identity::store_boot_count(self.log.as_ref(), boot_counter(last_seen_boot) + 1).await;
+        stored.is_ok()
     }
 
     /// Sends a boot check to a peer and marks the peer as verified when it responds.
@@ -138,29 +144,33 @@ impl RollbackGuard {
         let Some(mux) = self.mux.upgrade() else {
             return;
         };
-        let met = self.met.lock().get(&node).copied();
-        let ask = RaftRequest::Met {
-            met: met.map(|met| met.0),
+
+        let last_seen_boot = self.met.lock().get(&node).copied();
+        let request = RaftRequest::Met {
+            met: last_seen_boot.map(|last_seen_boot| last_seen_boot.0),
             yours: boot.0,
         };
-        let within = mux.transport().timeout_scale().apply(CHECK_TIMEOUT);
-        let answer = mux.call(node, NO_GROUP, &ask, None, within).await;
-        if !matches!(answer, Ok(RaftResponse::Done(true))) {
+        let timeout = mux.transport().timeout_scale().apply(CHECK_TIMEOUT);
+        let response = mux.call(node, NO_GROUP, &request, None, timeout).await;
+        if !matches!(response, Ok(RaftResponse::Done(true))) {
             return;
         }
+
         let newer = {
-            let mut all = self.met.lock();
-            let newer = met.is_none_or(|met| boot_counter(boot) > boot_counter(met));
+            let mut peer_boots = self.met.lock();
+            let newer = last_seen_boot
+                .is_none_or(|last_seen_boot| boot_counter(boot) > boot_counter(last_seen_boot));
             newer.then(|| {
-                all.insert(node, boot);
-                all.clone()
+                peer_boots.insert(node, boot);
+                peer_boots.clone()
             })
         };
-        if let Some(all) = newer
-            && let Err(error) = identity::store_peer_boots(self.log.as_ref(), &all).await
+        if let Some(peer_boots) = newer
+            && let Err(error) = identity::store_peer_boots(self.log.as_ref(), &peer_boots).await
         {
             tracing::warn!(%error, "cannot store the boot counters of other nodes");
         }
+
         // Persist the boot first, so that this node never counts a vote from a boot it could
         // forget.
         self.vouched.mark_verified(node, boot);
@@ -180,17 +190,18 @@ impl RollbackGuard {
 }
 
 /// Sends boot checks to unverified peers until aborted.
-pub(crate) async fn run(lives: Arc<RollbackGuard>, mut peers: watch::Receiver<Vec<Peer>>) {
+pub(crate) async fn run(guard: Arc<RollbackGuard>, mut peers: watch::Receiver<Vec<Peer>>) {
     let mut attempt = 0;
     loop {
-        let now = peers.borrow_and_update().clone();
-        let open = lives.unverified_peers(&now);
-        let nobody = open.is_empty();
-        for (node, boot) in open {
-            let lives = Arc::clone(&lives);
-            tokio::spawn(async move { lives.send_boot_check(node, boot).await });
+        let current_peers = peers.borrow_and_update().clone();
+        let unverified = guard.unverified_peers(&current_peers);
+        let all_verified = unverified.is_empty();
+        for (node, boot) in unverified {
+            let guard = Arc::clone(&guard);
+            tokio::spawn(async move { guard.send_boot_check(node, boot).await });
         }
-        if nobody {
+
+        if all_verified {
             attempt = 0;
             if peers.changed().await.is_err() {
                 return;

@@ -50,9 +50,9 @@ enum Remedy {
 }
 
 impl Slot {
-    fn down(why: String) -> Self {
+    fn down(reason: String) -> Self {
         Self::Down {
-            why,
+            why: reason,
             remedy: Remedy::None,
         }
     }
@@ -64,8 +64,8 @@ impl Shard {
     pub(crate) async fn start(
         id: ShardId,
         limits: Limits,
-        parts: GroupDeps,
-        begin: StartMode,
+        deps: GroupDeps,
+        mode: StartMode,
     ) -> Self {
         let shard = Self {
             id,
@@ -75,51 +75,51 @@ impl Shard {
             wanted: Mutex::default(),
             moving: AsyncMutex::new(false),
         };
-        shard.start_group(parts, begin).await;
+        shard.start_group(deps, mode).await;
         shard
     }
 
     /// Stops the group, checks and rebuilds what is on disk, and starts it again, in a new term.
-    pub(crate) async fn restart(&self, why: &str, parts: GroupDeps) {
-        let ended = self.moving.lock().await;
-        if !*ended {
-            self.halt(why.to_owned()).await;
-            let begin = StartMode::for_restart(&parts);
-            self.start_group(parts, begin).await;
+    pub(crate) async fn restart(&self, reason: &str, deps: GroupDeps) {
+        let is_retired = self.moving.lock().await;
+        if !*is_retired {
+            self.halt(reason.to_owned()).await;
+            let mode = StartMode::for_restart(&deps);
+            self.start_group(deps, mode).await;
         }
     }
 
     /// Erases the local data and restarts empty, to be restored by the leader. The replica cannot
     /// vote until it has caught up.
-    pub(crate) async fn erase_and_restart(&self, parts: GroupDeps) -> Result<(), String> {
-        let ended = self.moving.lock().await;
-        if *ended {
+    pub(crate) async fn erase_and_restart(&self, deps: GroupDeps) -> Result<(), String> {
+        let is_retired = self.moving.lock().await;
+        if *is_retired {
             return Ok(());
         }
         self.halt("the replica is being replaced".to_owned()).await;
-        parts.erase(self.id).await?;
-        self.start_group(parts, StartMode::Waiting).await;
+        deps.erase(self.id).await?;
+        self.start_group(deps, StartMode::Waiting).await;
         Ok(())
     }
 
     /// Stops the group; from now on the shard serves nothing.
-    pub(crate) async fn stop(&self, why: String) {
-        let _moving = self.moving.lock().await;
-        self.halt(why).await;
+    pub(crate) async fn stop(&self, reason: String) {
+        let _lifecycle_guard = self.moving.lock().await;
+        self.halt(reason).await;
     }
 
-    async fn halt(&self, why: String) {
+    async fn halt(&self, reason: String) {
         if let Some(group) = self.group() {
-            tracing::warn!(shard = %self.id, %why, "shard stopped");
-            self.set(Slot::down(why));
+            tracing::warn!(shard = %self.id, why = %reason, "shard stopped");
+            self.set(Slot::down(reason));
             group.shutdown().await;
         }
     }
 
     /// Stops the group permanently.
     pub(crate) async fn end(&self) {
-        let mut ended = self.moving.lock().await;
-        *ended = true;
+        let mut is_retired = self.moving.lock().await;
+        *is_retired = true;
         let group = self.group();
         self.set(Slot::down("the replica has left this node".to_owned()));
         if let Some(group) = group {
@@ -155,10 +155,10 @@ impl Shard {
     /// the flag. Fails during a start or stop, and the caller must retry.
     pub(crate) async fn begin_probation(&self, log: &dyn GroupLog) -> Result<(), String> {
         // Do not block: a rebuild can be slow and would delay the boot check for all other shards.
-        let Ok(ended) = self.moving.try_lock() else {
+        let Ok(is_retired) = self.moving.try_lock() else {
             return Err("the replica is being started".to_owned());
         };
-        if *ended {
+        if *is_retired {
             return Ok(());
         }
         match self.group() {
@@ -167,8 +167,8 @@ impl Shard {
         }
     }
 
-    async fn start_group(&self, parts: GroupDeps, begin: StartMode) {
-        match Group::start(self.id, parts, begin, self.applied.clone()).await {
+    async fn start_group(&self, deps: GroupDeps, mode: StartMode) {
+        match Group::start(self.id, deps, mode, self.applied.clone()).await {
             Ok(group) => self.set(Slot::Running(Arc::new(group))),
             Err(damage) => self.quarantine(&damage),
         }
@@ -191,6 +191,7 @@ impl Shard {
                 Remedy::None
             }
         };
+
         self.set(Slot::Down {
             why: damage.to_string(),
             remedy,
@@ -228,7 +229,7 @@ impl Shard {
     pub(crate) fn quarantined(&self) -> Option<String> {
         match &*self.slot.read() {
             Slot::Running(group) => group.quarantined(),
-            Slot::Down { why, .. } => Some(why.clone()),
+            Slot::Down { why: reason, .. } => Some(reason.clone()),
         }
     }
 
@@ -242,6 +243,7 @@ impl Shard {
             },
             |group| group.progress(),
         );
+
         ShardStatus {
             shard: self.id,
             term: self.term(),

@@ -48,9 +48,9 @@ struct TimeMapping {
 
 impl TimeMapping {
     fn at(self, now: BootInstant) -> i64 {
-        let since = now.since(self.from);
-        let slewed = nanos(since.min(SLEW_PERIOD)) * self.slew / nanos(SLEW_PERIOD);
-        self.at + nanos(since) + slewed
+        let elapsed = now.since(self.from);
+        let slewed = nanos(elapsed.min(SLEW_PERIOD)) * self.slew / nanos(SLEW_PERIOD);
+        self.at + nanos(elapsed) + slewed
     }
 }
 
@@ -61,53 +61,65 @@ impl SharedTime {
     }
 
     fn at(&self, now: BootInstant) -> Option<Timestamp> {
-        let line = self.line.load();
-        let millis = line.as_ref()?.at(now) / (SECOND / 1_000);
+        let mapping = self.line.load();
+        let millis = mapping.as_ref()?.at(now) / (SECOND / 1_000);
         Some(Timestamp::from_millis(u64::try_from(millis).unwrap_or(0)))
     }
 
     /// Records a sample of a peer's clock.
-    pub(crate) fn add_sample(&self, node: NodeId, theirs: Timestamp, at: BootInstant) {
-        let mut others = self.others.lock();
-        let answers = others.entry(node).or_default();
-        answers.truncate(SAMPLES_MAX - 1);
-        answers.push_front(at_start(theirs, at));
+    pub(crate) fn add_sample(&self, node: NodeId, peer_time: Timestamp, sampled_at: BootInstant) {
+        let mut peer_samples = self.others.lock();
+        let samples = peer_samples.entry(node).or_default();
+        samples.truncate(SAMPLES_MAX - 1);
+        samples.push_front(at_start(peer_time, sampled_at));
     }
 
     /// Recomputes the time from the clocks of `members`, including this node.
-    pub(crate) fn adjust(&self, members: &[NodeId], ours: Timestamp, now: BootInstant) {
+    pub(crate) fn adjust(&self, members: &[NodeId], local_time: Timestamp, now: BootInstant) {
         let clocks = {
-            let mut others = self.others.lock();
-            others.retain(|node, _| members.contains(node));
-            let others = others.values().filter_map(median);
-            let mut clocks: Vec<i64> = others.collect();
-            clocks.push(at_start(ours, now));
+            let mut peer_clocks = self.others.lock();
+            peer_clocks.retain(|node, _| members.contains(node));
+            let peer_clocks = peer_clocks.values().filter_map(median);
+            let mut clocks: Vec<i64> = peer_clocks.collect();
+            clocks.push(at_start(local_time, now));
             clocks
         };
-        let before = self.line.load().as_ref().map(|line| line.at(now));
+
+        let current = self.line.load().as_ref().map(|mapping| mapping.at(now));
         // Wait for enough clocks. A node owns no shard until most peers respond anyway.
-        let enough = (members.len() / 2 + 1).clamp(2, SUFFICIENT_CLOCKS);
-        if before.is_none() && clocks.len() < enough {
+        let clocks_min = (members.len() / 2 + 1).clamp(2, SUFFICIENT_CLOCKS);
+        if current.is_none() && clocks.len() < clocks_min {
             return;
         }
-        let Some(right) = median(&clocks) else { return };
-        let right = right + since_start(now);
-        let (at, slew) = match before {
-            Some(before) if (right - before).abs() < STEP => {
-                (before, (right - before).clamp(-SLEW_MAX, SLEW_MAX))
+
+        let Some(target) = median(&clocks) else {
+            return;
+        };
+        let target = target + since_start(now);
+        let (base_nanos, slew) = match current {
+            Some(current) if (target - current).abs() < STEP => {
+                (current, (target - current).clamp(-SLEW_MAX, SLEW_MAX))
             },
-            Some(before) => {
-                let by_ms = (right - before) / (SECOND / 1_000);
+            Some(current) => {
+                let jump_ms = (target - current) / (SECOND / 1_000);
                 tracing::warn!(
-                    by_ms,
+                    by_ms = jump_ms,
                     "most clocks in the cluster jumped: expiry times shift by the same amount"
                 );
-                (right, 0)
+                (target, 0)
             },
-            None => (right, 0),
+            None => (target, 0),
         };
-        let from = now;
-        self.line.store(Some(TimeMapping { from, at, slew }.into()));
+
+        let base_instant = now;
+        self.line.store(Some(
+            TimeMapping {
+                from: base_instant,
+                at: base_nanos,
+                slew,
+            }
+            .into(),
+        ));
     }
 }
 
@@ -122,8 +134,8 @@ fn since_start(now: BootInstant) -> i64 {
 }
 
 /// Saturates at 146 years, so that sums do not overflow.
-fn nanos(span: Duration) -> i64 {
-    i64::try_from(span.as_nanos()).map_or(i64::MAX / 2, |nanos| nanos.min(i64::MAX / 2))
+fn nanos(duration: Duration) -> i64 {
+    i64::try_from(duration.as_nanos()).map_or(i64::MAX / 2, |nanos| nanos.min(i64::MAX / 2))
 }
 
 /// For an even count the later clock wins, because most wrong clocks stopped during a power loss.
@@ -186,13 +198,14 @@ mod tests {
 
         /// Offset of each node's shared time from the true time.
         fn offsets(&self) -> Vec<Option<i64>> {
-            let truth = NOW + i64::try_from(self.seconds).unwrap() * 1_000;
-            let told = self.shared.iter().enumerate();
-            told.map(|(node, shared)| {
-                let now = shared.at(self.moment(node))?;
-                Some(i64::try_from(now.millis()).unwrap() - truth)
-            })
-            .collect()
+            let true_time = NOW + i64::try_from(self.seconds).unwrap() * 1_000;
+            let clocks = self.shared.iter().enumerate();
+            clocks
+                .map(|(node, shared)| {
+                    let now = shared.at(self.moment(node))?;
+                    Some(i64::try_from(now.millis()).unwrap() - true_time)
+                })
+                .collect()
         }
     }
 

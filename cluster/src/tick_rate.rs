@@ -30,12 +30,12 @@ impl PollRate {
     }
 
     /// Creates a timer with the fast interval `alert` and the slow interval `calm`.
-    pub(crate) fn interval(&self, alert: Duration, calm: Duration) -> AdaptiveInterval {
+    pub(crate) fn interval(&self, fast: Duration, idle: Duration) -> AdaptiveInterval {
         AdaptiveInterval {
             until: self.0.subscribe(),
             last: Instant::now(),
-            alert,
-            calm: calm.max(alert),
+            alert: fast,
+            calm: idle.max(fast),
         }
     }
 }
@@ -51,19 +51,20 @@ pub(crate) struct AdaptiveInterval {
 impl AdaptiveInterval {
     /// Waits for the next tick and returns its scheduled time.
     pub(crate) async fn tick(&mut self) -> Instant {
-        let soon = self.last + self.alert;
+        let fast_deadline = self.last + self.alert;
         if *self.until.borrow_and_update() <= self.last {
-            let late = self.last + self.calm;
+            let idle_deadline = self.last + self.calm;
             tokio::select! {
-                () = sleep_until(late) => {
+                () = sleep_until(idle_deadline) => {
                     self.last = Instant::now();
-                    return late;
+                    return idle_deadline;
                 },
                 // An error means that the sender was dropped.
-                changed = self.until.changed() => if changed.is_err() { sleep_until(late).await },
+                changed = self.until.changed() => if changed.is_err() { sleep_until(idle_deadline).await },
             }
         }
-        let due = soon.max(Instant::now());
+
+        let due = fast_deadline.max(Instant::now());
         sleep_until(due).await;
         self.last = Instant::now();
         due

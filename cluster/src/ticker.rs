@@ -31,48 +31,53 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Ticks all groups until aborted.
 pub(crate) async fn run(
-    hosted: Arc<LocalReplicas>,
+    replicas: Arc<LocalReplicas>,
     mux: Arc<Mux>,
     log: Arc<dyn GroupLog>,
     heartbeat: Duration,
 ) {
     let peers = mux.transport().peers();
-    let mut looks = mux.poll_rate().interval(FAST_TICK_INTERVAL, heartbeat);
-    let late = histogram!(names::TICK_DELAY);
-    let (mut beat_at, mut sweep_at) = (Instant::now(), Instant::now());
+    let mut ticks = mux.poll_rate().interval(FAST_TICK_INTERVAL, heartbeat);
+    let tick_delay = histogram!(names::TICK_DELAY);
+    let mut heartbeat_at = Instant::now();
+    let mut sweep_at = Instant::now();
     let health = mux.transport().local_health();
     let mut is_overloaded = false;
+
     loop {
-        let tick = looks.tick().await;
-        late.record(tick.elapsed());
+        let tick = ticks.tick().await;
+        tick_delay.record(tick.elapsed());
         if tick.elapsed() > STALL.max(heartbeat) {
             health.stalled(BootInstant::now());
         }
+
         let connected: BTreeSet<NodeId> = peers
             .borrow()
             .iter()
             .filter(|peer| peer.reach == Reachability::Connected)
             .map(|peer| peer.node)
             .collect();
-        let beats = tick >= beat_at;
-        if beats {
-            beat_at = tick + heartbeat;
+
+        let is_heartbeat_due = tick >= heartbeat_at;
+        if is_heartbeat_due {
+            heartbeat_at = tick + heartbeat;
             // Polling is required to detect a hung sync.
-            let _looked = log.sync_stats();
+            let _stats = log.sync_stats();
         }
         if tick >= sweep_at {
             sweep_at = tick + SWEEP_INTERVAL;
             mux.sweep();
             is_overloaded = report_health(health, is_overloaded);
         }
+
         let now = BootInstant::now();
-        for shard in hosted.all().values() {
+        for shard in replicas.all().values() {
             let Some(group) = shard.group() else { continue };
-            let act = group.tick(now, |node| !connected.contains(&node));
-            if act == TickAction::CampaignSoon {
+            let action = group.tick(now, |node| !connected.contains(&node));
+            if action == TickAction::CampaignSoon {
                 mux.poll_rate().boost();
             }
-            perform(act, group, beats).await;
+            perform(action, group, is_heartbeat_due).await;
         }
     }
 }
@@ -81,6 +86,7 @@ pub(crate) async fn run(
 fn report_health(health: &LocalHealth, was_overloaded: bool) -> bool {
     let multiplier = health.multiplier(BootInstant::now());
     gauge!(names::LOCAL_HEALTH).set(multiplier);
+
     let is_overloaded = multiplier == MULTIPLIER_MAX || (was_overloaded && multiplier > 1);
     if is_overloaded && !was_overloaded {
         tracing::warn!(
@@ -93,9 +99,9 @@ fn report_health(health: &LocalHealth, was_overloaded: bool) -> bool {
     is_overloaded
 }
 
-async fn perform(act: TickAction, group: Arc<Group>, beats: bool) {
-    match act {
-        TickAction::Heartbeat if beats => group.send_heartbeats().await,
+async fn perform(action: TickAction, group: Arc<Group>, is_heartbeat_due: bool) {
+    match action {
+        TickAction::Heartbeat if is_heartbeat_due => group.send_heartbeats().await,
         TickAction::Heartbeat | TickAction::Wait | TickAction::CampaignSoon => {},
         TickAction::StepDown => {
             tokio::spawn(async move { group.step_down().await });

@@ -35,11 +35,12 @@ impl VerifiedPeers {
 
     /// Returns `true` if both nodes have verified each other.
     pub(crate) fn has_mutually(&self, node: NodeId) -> bool {
-        let answered = self.there.lock().get(&node).copied();
+        let verified_by = self.there.lock().get(&node).copied();
         // The boot is unknown if the check arrived before the peer was listed. The peer repeats the
         // check after a restart.
-        let counts = answered.is_some_and(|boot| boot.is_none() || boot == self.boot_of(node));
-        counts && self.has(node)
+        let counts_our_vote =
+            verified_by.is_some_and(|boot| boot.is_none() || boot == self.boot_of(node));
+        counts_our_vote && self.has(node)
     }
 
     /// Records that a peer responded to this node's check.

@@ -59,15 +59,15 @@ pub fn encode<T: Serialize>(message: &T) -> Bytes {
 
 /// Decodes a message. Trailing bytes are an error.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
-    let (&found, body) = bytes.split_first().ok_or(WireError::Empty)?;
-    if found != FORMAT {
-        return Err(WireError::Format { found });
+    let (&format, body) = bytes.split_first().ok_or(WireError::Empty)?;
+    if format != FORMAT {
+        return Err(WireError::Format { found: format });
     }
-    let (message, read) =
+    let (message, bytes_read) =
         bincode::serde::decode_from_slice(body, CONFIG).map_err(WireError::Content)?;
-    match body.len().saturating_sub(read) {
+    match body.len().saturating_sub(bytes_read) {
         0 => Ok(message),
-        left => Err(WireError::Trailing { left }),
+        trailing => Err(WireError::Trailing { left: trailing }),
     }
 }
 
@@ -85,8 +85,8 @@ pub(crate) mod golden {
     ) {
         let bytes = encode(message);
         assert_eq!(hex::encode(&bytes), format!("01{golden}"), "{message:?}");
-        let read: T = decode(&bytes).expect("it reads what it writes");
-        assert_eq!(format!("{read:?}"), format!("{message:?}"));
+        let decoded: T = decode(&bytes).expect("it reads what it writes");
+        assert_eq!(format!("{decoded:?}"), format!("{message:?}"));
     }
 }
 

@@ -63,6 +63,7 @@ async fn clock_skew_is_detected_and_cleared() {
     let agree = |node: &Node| matches!(node.offsets.all()[..], [found] if !found.differs);
     until("they agree", || agree(&one) && agree(&two)).await;
     assert_eq!(one.offsets.local_skew(), None);
+
     two.clock.fetch_add(30_000, Ordering::Relaxed);
     until("they differ", || {
         one.offsets.local_skew().is_some() && two.offsets.local_skew().is_some()
@@ -73,13 +74,15 @@ async fn clock_skew_is_detected_and_cleared() {
     // Allow for the real round-trip time.
     assert!((30_000..31_000).contains(&ahead.ahead_ms), "{ahead:?}");
     assert!((-30_000..-29_000).contains(&behind.ahead_ms), "{behind:?}");
+
     until("they share a time all the same", || {
-        let told = [&one, &two].map(|node| node.shared.now().map(Timestamp::millis));
-        matches!(told, [Some(one), Some(two)] if one.abs_diff(two) < 1_000)
+        let times = [&one, &two].map(|node| node.shared.now().map(Timestamp::millis));
+        matches!(times, [Some(one), Some(two)] if one.abs_diff(two) < 1_000)
     })
     .await;
     one.clock.fetch_add(30_000, Ordering::Relaxed);
     until("they agree again", || agree(&one) && agree(&two)).await;
+
     one.nodes.set_peer(peer(OTHER, Reachability::Unreachable));
     until("nothing is known", || one.offsets.all().is_empty()).await;
 }

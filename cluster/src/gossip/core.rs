@@ -105,9 +105,10 @@ impl Core {
         })
     }
 
-    pub(super) fn set_contacts(&mut self, places: BTreeSet<SocketAddr>) {
-        self.known_at.retain(|place, _| places.contains(place));
-        self.places = places;
+    pub(super) fn set_contacts(&mut self, contacts: BTreeSet<SocketAddr>) {
+        self.known_at
+            .retain(|address, _| contacts.contains(address));
+        self.places = contacts;
         self.greet_at = self.now;
     }
 
@@ -134,6 +135,7 @@ impl Core {
         if (me.link, me.gossip) == (link, gossip) {
             return;
         }
+
         let Some(renewed) = foca::Identity::renew(me) else {
             return;
         };
@@ -142,6 +144,7 @@ impl Core {
             gossip,
             ..renewed
         };
+
         // The call fails only if the identity is unchanged.
         drop(self.foca.change_identity(moved, &mut self.foca_out));
         self.drain();
@@ -160,44 +163,51 @@ impl Core {
         now: Duration,
     ) -> Result<(), PacketError> {
         let (sender, boot, content) = match self.seal.decrypt(packet, now) {
-            Ok(opened) => opened,
-            Err(why) => {
-                if why == PacketError::Mirrored {
+            Ok(decrypted) => decrypted,
+            Err(error) => {
+                if error == PacketError::Mirrored {
                     // An address in the list of seeds is this node's own.
                     let me = self.foca.identity().node;
                     self.remember_contact(from, me);
                 }
-                return Err(why);
+                return Err(error);
             },
         };
+
         let content = wire::decode(content).map_err(|_error| PacketError::Content)?;
         match content {
-            Content::Hello { me: other, answer } => {
+            Content::Hello {
+                me: other,
+                answer: wants_reply,
+            } => {
                 let is_sender = (other.node, other.boot) == (sender, boot);
                 if !is_sender || wire::check(&other).is_err() {
                     return Err(PacketError::Content);
                 }
-                self.handle_hello(from, other, answer);
+                self.handle_hello(from, other, wants_reply);
             },
             Content::Suspects(links) => {
                 for (link, seconds) in links {
                     self.suspects.insert(link, seconds, now);
                 }
             },
-            Content::Member { boot: mine, .. } if mine != self.foca.identity().boot.0 => {
+            Content::Member {
+                boot: target_boot, ..
+            } if target_boot != self.foca.identity().boot.0 => {
                 return Err(PacketError::Stale);
             },
             Content::Member { message, .. } => {
                 let view = self.foca.iter_membership_state();
-                let screened = self.screen.filter(&message, (sender, boot), view, now)?;
-                if screened.doubted {
+                let filtered = self.screen.filter(&message, (sender, boot), view, now)?;
+                if filtered.doubted {
                     self.effects
                         .noticed
                         .push((MembershipEvent::Doubted, sender));
                 }
-                let handled = self.foca.handle_data(&screened.message, &mut self.foca_out);
+
+                let result = self.foca.handle_data(&filtered.message, &mut self.foca_out);
                 self.drain();
-                handled.map_err(|_error| PacketError::Content)?;
+                result.map_err(|_error| PacketError::Content)?;
             },
         }
         Ok(())
@@ -205,13 +215,14 @@ impl Core {
 
     /// Advances the clock and fires due timers.
     pub(super) fn advance(&mut self, now: Duration) {
-        let asleep = now.saturating_sub(self.now);
+        let elapsed = now.saturating_sub(self.now);
         self.now = now;
-        if asleep > PAUSE_THRESHOLD {
+        if elapsed > PAUSE_THRESHOLD {
             let timers = std::mem::take(&mut self.timers);
-            let late = |((due, n), timer)| ((due + asleep, n), timer);
-            self.timers = timers.into_iter().map(late).collect();
+            let postpone = |((due, n), timer)| ((due + elapsed, n), timer);
+            self.timers = timers.into_iter().map(postpone).collect();
         }
+
         while let Some(entry) = self.timers.first_entry() {
             if entry.key().0 > now {
                 break;
@@ -221,6 +232,7 @@ impl Core {
             drop(self.foca.handle_timer(timer, &mut self.foca_out));
             self.drain();
         }
+
         if now >= self.greet_at {
             self.greet_at = now + HELLO_INTERVAL;
             self.greet();
@@ -264,6 +276,7 @@ impl Core {
                     .insert(Link::new(me, member.node), LIFETIME_SECONDS, self.now);
             }
         }
+
         let reports = self.suspects.expire(self.now);
         if reports.is_empty() || addresses.is_empty() {
             return;
@@ -279,51 +292,64 @@ impl Core {
 
     /// Sends a hello to contact addresses without a live member.
     fn greet(&mut self) {
-        let mut here = BTreeSet::from([self.foca.identity().node]);
-        let mut reached = BTreeSet::from([self.foca.identity().gossip]);
+        let mut live_nodes = BTreeSet::from([self.foca.identity().node]);
+        let mut live_addresses = BTreeSet::from([self.foca.identity().gossip]);
         let mut missing = self.places.clone();
         for member in self.foca.iter_membership_state() {
             if member.state() == foca::State::Down {
                 missing.insert(member.id().gossip);
             } else {
-                here.insert(member.id().node);
-                reached.insert(member.id().gossip);
+                live_nodes.insert(member.id().node);
+                live_addresses.insert(member.id().gossip);
             }
         }
-        let known_at = &self.known_at;
-        let is_here = |place: &SocketAddr| known_at.get(place).is_some_and(|n| here.contains(n));
-        missing.retain(|place| !reached.contains(place) && !is_here(place));
+
+        let contact_nodes = &self.known_at;
+        let is_live = |address: &SocketAddr| {
+            contact_nodes
+                .get(address)
+                .is_some_and(|n| live_nodes.contains(n))
+        };
+        missing.retain(|address| !live_addresses.contains(address) && !is_live(address));
+
         let mut missing: Vec<SocketAddr> = missing.into_iter().collect();
         let first = self.greeted % missing.len().max(1);
         missing.rotate_left(first);
-        for place in missing.into_iter().take(GREETED_MAX) {
+        for address in missing.into_iter().take(GREETED_MAX) {
             self.greeted = self.greeted.wrapping_add(1);
-            self.send_hello(place, true);
+            self.send_hello(address, true);
         }
     }
 
-    fn send_hello(&mut self, to: SocketAddr, answer: bool) {
+    fn send_hello(&mut self, to: SocketAddr, wants_reply: bool) {
         let me = self.foca.identity().clone();
-        self.send(to, &Content::Hello { me, answer });
+        self.send(
+            to,
+            &Content::Hello {
+                me,
+                answer: wants_reply,
+            },
+        );
     }
 
     /// Handles a hello. Announces this node to the sender unless the sender is known to be alive.
-    fn handle_hello(&mut self, from: SocketAddr, other: Identity, answer: bool) {
+    fn handle_hello(&mut self, from: SocketAddr, other: Identity, wants_reply: bool) {
         self.remember_contact(from, other.node);
-        if answer {
+        if wants_reply {
             self.send_hello(from, false);
         }
-        let known = |m: &foca::Member<Identity>| m.id() == &other && m.state() != foca::State::Down;
-        let full = self.foca.iter_membership_state().len() >= MEMBERS_MAX;
-        if !full && !self.foca.iter_membership_state().any(known) {
+        let is_live_match =
+            |m: &foca::Member<Identity>| m.id() == &other && m.state() != foca::State::Down;
+        let is_full = self.foca.iter_membership_state().len() >= MEMBERS_MAX;
+        if !is_full && !self.foca.iter_membership_state().any(is_live_match) {
             drop(self.foca.announce(other, &mut self.foca_out));
             self.drain();
         }
     }
 
-    fn remember_contact(&mut self, place: SocketAddr, node: NodeId) {
-        if self.places.contains(&place) {
-            self.known_at.insert(place, node);
+    fn remember_contact(&mut self, address: SocketAddr, node: NodeId) {
+        if self.places.contains(&address) {
+            self.known_at.insert(address, node);
         }
     }
 
@@ -345,18 +371,20 @@ impl Core {
             };
             self.send(to.gossip, &content);
         }
-        while let Some((after, timer)) = self.foca_out.to_schedule() {
+
+        while let Some((delay, timer)) = self.foca_out.to_schedule() {
             self.timer_count += 1;
-            let due = self.now + after * self.multiplier;
+            let due = self.now + delay * self.multiplier;
             self.timers.insert((due, self.timer_count), timer);
         }
+
         while let Some(notification) = self.foca_out.to_notify() {
             self.handle_notification(&notification);
         }
     }
 
     fn handle_notification(&mut self, notification: &OwnedNotification<Identity>) {
-        let notice = match notification {
+        let event = match notification {
             OwnedNotification::MemberUp(id) => {
                 self.screen.appeared(id.node, self.now);
                 (MembershipEvent::Up, id.node)
@@ -372,6 +400,6 @@ impl Core {
                 return;
             },
         };
-        self.effects.noticed.push(notice);
+        self.effects.noticed.push(event);
     }
 }

@@ -31,17 +31,17 @@ pub(super) struct FilteredMessage {
 }
 
 impl UpdateFilter {
-    pub(super) fn new(settle: Duration) -> Self {
+    pub(super) fn new(settle_time: Duration) -> Self {
         Self {
-            settle,
+            settle: settle_time,
             appeared: BTreeMap::new(),
         }
     }
 
     /// Records that a member came up.
     pub(super) fn appeared(&mut self, node: NodeId, now: Duration) {
-        let settle = self.settle;
-        self.appeared.retain(|_, at| now < *at + settle);
+        let settle_time = self.settle;
+        self.appeared.retain(|_, at| now < *at + settle_time);
         self.appeared.insert(node, now);
     }
 
@@ -53,49 +53,57 @@ impl UpdateFilter {
         view: impl Iterator<Item = &'m foca::Member<Identity>>,
         now: Duration,
     ) -> Result<FilteredMessage, PacketError> {
-        let content = |_error| PacketError::Content;
+        let invalid = |_error| PacketError::Content;
         let mut rest = message;
-        let header = Wire.decode_header(&mut rest).map_err(content)?;
+        let header = Wire.decode_header(&mut rest).map_err(invalid)?;
         if (header.src.node, header.src.boot) != sender || header.message == Message::Broadcast {
             return Err(PacketError::Content);
         }
-        let head = message
+
+        let header_bytes = message
             .get(..message.len() - rest.len())
             .ok_or(PacketError::Content)?;
         if rest.is_empty() {
             return Ok(FilteredMessage {
-                message: head.to_vec(),
+                message: header_bytes.to_vec(),
                 doubted: false,
             });
         }
-        let known: BTreeMap<NodeId, bool> = view
+
+        let liveness: BTreeMap<NodeId, bool> = view
             .map(|member| (member.id().node, member.state() != State::Down))
             .collect();
-        let appeared = self.appeared.get(&sender.0);
-        let is_settled = known.get(&sender.0).is_some_and(|alive| *alive)
-            && appeared.is_none_or(|at| now >= *at + self.settle);
-        let (mut kept, mut doubted) = (Vec::new(), false);
+        let appeared_at = self.appeared.get(&sender.0);
+        let is_settled = liveness.get(&sender.0).is_some_and(|alive| *alive)
+            && appeared_at.is_none_or(|at| now >= *at + self.settle);
+
+        let mut updates = Vec::new();
+        let mut has_dropped_reports = false;
         let mut count = 0_u16;
         if rest.len() < 2 {
             return Err(PacketError::Content);
         }
         for _ in 0..rest.get_u16() {
-            let update = Wire.decode_member(&mut rest).map_err(content)?;
-            let is_death = update.state() == State::Down && update.id().node != sender.0;
-            let is_new = !known.contains_key(&update.id().node);
-            if is_death && !is_settled {
-                doubted = true;
-            } else if !is_new || known.len() < MEMBERS_MAX {
-                Wire.encode_member(&update, &mut kept).map_err(content)?;
+            let update = Wire.decode_member(&mut rest).map_err(invalid)?;
+            let is_down_report = update.state() == State::Down && update.id().node != sender.0;
+            let is_new = !liveness.contains_key(&update.id().node);
+            if is_down_report && !is_settled {
+                has_dropped_reports = true;
+            } else if !is_new || liveness.len() < MEMBERS_MAX {
+                Wire.encode_member(&update, &mut updates).map_err(invalid)?;
                 count += 1;
             }
         }
         if !rest.is_empty() {
             return Err(PacketError::Content);
         }
-        let mut message = head.to_vec();
+
+        let mut message = header_bytes.to_vec();
         message.put_u16(count);
-        message.append(&mut kept);
-        Ok(FilteredMessage { message, doubted })
+        message.append(&mut updates);
+        Ok(FilteredMessage {
+            message,
+            doubted: has_dropped_reports,
+        })
     }
 }

@@ -32,9 +32,12 @@ pub struct Keys {
 
 impl Keys {
     /// Encrypts with `current`. Decrypts with `current` and the first three of `also`.
-    pub fn new(current: Key, mut also: Vec<Key>) -> Self {
-        also.truncate(KEYS_MAX - 1);
-        Self { current, also }
+    pub fn new(current: Key, mut others: Vec<Key>) -> Self {
+        others.truncate(KEYS_MAX - 1);
+        Self {
+            current,
+            also: others,
+        }
     }
 
     pub(super) fn current(&self) -> (u32, &[u8]) {
@@ -42,7 +45,7 @@ impl Keys {
     }
 
     pub(super) fn accepts(&self, id: u32) -> Option<&[u8]> {
-        let mut all = std::iter::once(&self.current).chain(&self.also);
-        all.find(|key| key.id == id).map(|key| &key.secret[..])
+        let mut keys = std::iter::once(&self.current).chain(&self.also);
+        keys.find(|key| key.id == id).map(|key| &key.secret[..])
     }
 }

@@ -37,9 +37,10 @@ impl Meters {
         Self {
             packets_in: counter!(PACKETS, "direction" => "in"),
             packets_out: counter!(PACKETS, "direction" => "out"),
-            refused: PacketError::ALL.map(|why| (why, counter!(REFUSED, "reason" => why.name()))),
+            refused: PacketError::ALL
+                .map(|error| (error, counter!(REFUSED, "reason" => error.name()))),
             notices: MembershipEvent::ALL
-                .map(|what| (what, counter!(NOTICES, "kind" => what.name()))),
+                .map(|event| (event, counter!(NOTICES, "kind" => event.name()))),
             alive: gauge!(MEMBERS, "state" => "alive"),
             down: gauge!(MEMBERS, "state" => "down"),
         }
@@ -48,8 +49,8 @@ impl Meters {
     pub(super) fn received(&self, outcome: Result<(), PacketError>) {
         match outcome {
             Ok(()) => self.packets_in.increment(1),
-            Err(why) => {
-                for (_, counter) in self.refused.iter().filter(|(reason, _)| *reason == why) {
+            Err(error) => {
+                for (_, counter) in self.refused.iter().filter(|(reason, _)| *reason == error) {
                     counter.increment(1);
                 }
             },
@@ -60,8 +61,8 @@ impl Meters {
         self.packets_out.increment(1);
     }
 
-    pub(super) fn noticed(&self, what: MembershipEvent) {
-        for (_, counter) in self.notices.iter().filter(|(kind, _)| *kind == what) {
+    pub(super) fn noticed(&self, event: MembershipEvent) {
+        for (_, counter) in self.notices.iter().filter(|(kind, _)| *kind == event) {
             counter.increment(1);
         }
     }

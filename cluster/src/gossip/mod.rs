@@ -132,16 +132,18 @@ impl Gossip {
     /// Binds the socket and starts the task.
     pub async fn start(config: GossipConfig) -> Result<Self, GossipError> {
         let bind = config.bind;
-        let bound = |source| GossipError::Bind { bind, source };
+        let bind_error = |source| GossipError::Bind { bind, source };
         if config.me.zone.len() > ZONE_BYTES_MAX {
             return Err(GossipError::Zone);
         }
-        let socket = UdpSocket::bind(bind).await.map_err(bound)?;
-        let local = socket.local_addr().map_err(bound)?;
+
+        let socket = UdpSocket::bind(bind).await.map_err(bind_error)?;
+        let local_addr = socket.local_addr().map_err(bind_error)?;
         let mut me = config.me;
         if me.gossip.port() == 0 {
-            me.gossip.set_port(local.port());
+            me.gossip.set_port(local_addr.port());
         }
+
         let core = core::Core::new(
             me,
             &config.cluster_id,
@@ -149,8 +151,9 @@ impl Gossip {
             config.settings,
             rand::random(),
         )?;
-        let (orders, ordered) = mpsc::channel(COMMANDS_MAX);
-        let (shown, members) = watch::channel(Vec::new());
+
+        let (commands, command_receiver) = mpsc::channel(COMMANDS_MAX);
+        let (members_sender, members) = watch::channel(Vec::new());
         let (suspects_sender, suspects) = watch::channel(BTreeSet::new());
         let task = tokio::spawn(critical(
             "gossip",
@@ -158,16 +161,17 @@ impl Gossip {
                 socket,
                 core,
                 config.seeds,
-                ordered,
-                shown,
+                command_receiver,
+                members_sender,
                 suspects_sender,
             )),
         ));
+
         Ok(Self {
-            orders,
+            orders: commands,
             members,
             suspects,
-            local,
+            local: local_addr,
             task,
         })
     }
@@ -197,8 +201,8 @@ impl Gossip {
     }
 
     /// Sets the addresses from the cluster map, which are contacted in addition to the seeds.
-    pub async fn set_contacts(&self, places: impl IntoIterator<Item = SocketAddr>) {
-        self.send_command(GossipCommand::Contacts(places.into_iter().collect()))
+    pub async fn set_contacts(&self, contacts: impl IntoIterator<Item = SocketAddr>) {
+        self.send_command(GossipCommand::Contacts(contacts.into_iter().collect()))
             .await;
     }
 
@@ -216,9 +220,9 @@ impl Gossip {
         }
     }
 
-    async fn send_command(&self, order: GossipCommand) {
+    async fn send_command(&self, command: GossipCommand) {
         // The task stops only with this handle, so a send error can be ignored.
-        drop(self.orders.send(order).await);
+        drop(self.orders.send(command).await);
     }
 }
 

@@ -24,8 +24,8 @@ impl ReplayWindow {
     pub(super) fn accept(&mut self, number: u64) {
         if number > self.highest {
             // Clear the skipped bits. They are unused, or refer to numbers one `SPAN` earlier.
-            let passed = (number - self.highest).min(SPAN);
-            for gap in 0..passed {
+            let skipped = (number - self.highest).min(SPAN);
+            for gap in 0..skipped {
                 self.mark(number - gap, false);
             }
             self.highest = number;
@@ -40,10 +40,10 @@ impl ReplayWindow {
         self.seen.get(word).is_some_and(|seen| seen & bit != 0)
     }
 
-    fn mark(&mut self, number: u64, taken: bool) {
+    fn mark(&mut self, number: u64, is_seen: bool) {
         let (word, bit) = place(number);
         if let Some(seen) = self.seen.get_mut(word) {
-            *seen = if taken { *seen | bit } else { *seen & !bit };
+            *seen = if is_seen { *seen | bit } else { *seen & !bit };
         }
     }
 }

@@ -51,12 +51,13 @@ impl Settings {
 
     pub(super) fn to_foca_config(self) -> foca::Config {
         let count = |n| NonZeroUsize::new(n).unwrap_or(NonZeroUsize::MIN);
-        let every = |frequency, members| {
+        let periodic = |frequency, members| {
             Some(foca::PeriodicParams {
                 frequency,
                 num_members: count(members),
             })
         };
+
         foca::Config {
             probe_period: self.probe,
             probe_rtt: self.probe_answer,
@@ -68,9 +69,9 @@ impl Settings {
             remove_down_after: Some(Duration::from_hours(24)),
             max_packet_size: count(MESSAGE_BYTES_MAX - 32),
             notify_down_members: true,
-            periodic_announce: every(Duration::from_secs(10), 1),
-            periodic_announce_to_down_members: every(self.announce_to_down, 2),
-            periodic_gossip: every(Duration::from_millis(200), 3),
+            periodic_announce: periodic(Duration::from_secs(10), 1),
+            periodic_announce_to_down_members: periodic(self.announce_to_down, 2),
+            periodic_gossip: periodic(Duration::from_millis(200), 3),
         }
     }
 }

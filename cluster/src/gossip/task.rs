@@ -43,16 +43,16 @@ impl GossipDriver {
         socket: UdpSocket,
         core: Core,
         seeds: Vec<String>,
-        orders: mpsc::Receiver<GossipCommand>,
-        shown: watch::Sender<Vec<Member>>,
+        commands: mpsc::Receiver<GossipCommand>,
+        members: watch::Sender<Vec<Member>>,
         suspects: watch::Sender<BTreeSet<Link>>,
     ) -> Self {
         Self {
             socket,
             core,
             seeds,
-            orders,
-            shown,
+            orders: commands,
+            shown: members,
             suspects,
             meters: Meters::new(),
             began: Instant::now(),
@@ -74,32 +74,35 @@ impl GossipDriver {
                 Err(error) => debug!(%to, %error, "gossip packet not sent"),
             }
         }
+
         let suspects = self.core.suspect_links();
         if *self.suspects.borrow() != suspects {
             self.suspects.send_replace(suspects);
         }
+
         if effects.noticed.is_empty() {
             return;
         }
-        for (what, node) in effects.noticed {
-            self.meters.noticed(what);
-            match what {
+        for (event, node) in effects.noticed {
+            self.meters.noticed(event);
+            match event {
                 MembershipEvent::Up => info!(node = node.0, "gossip: node is up"),
                 MembershipEvent::Down => warn!(node = node.0, "gossip: node is down"),
                 MembershipEvent::Renewed => {
                     warn!("gossip: other nodes declared this node down; announcing that it is up");
                 },
                 MembershipEvent::Again | MembershipEvent::Doubted => {
-                    debug!(node = node.0, what = what.name(), "gossip");
+                    debug!(node = node.0, what = event.name(), "gossip");
                 },
             }
         }
+
         let members = self.core.members();
         let alive = members.iter().filter(|member| member.alive).count();
         self.meters.members(alive, members.len() - alive);
-        self.shown.send_if_modified(|shown| {
-            let changed = *shown != members;
-            *shown = members;
+        self.shown.send_if_modified(|current| {
+            let changed = *current != members;
+            *current = members;
             changed
         });
     }
@@ -113,11 +116,12 @@ impl GossipDriver {
                 return;
             },
         };
+
         let now = self.now();
         let packet = buffer.get_mut(..length).unwrap_or_default();
         let outcome = self.core.handle_packet(from, packet, now);
-        if let Err(why) = outcome {
-            debug!(%from, reason = why.name(), "gossip packet refused");
+        if let Err(error) = outcome {
+            debug!(%from, reason = error.name(), "gossip packet refused");
         }
         self.meters.received(outcome);
     }
@@ -126,74 +130,78 @@ impl GossipDriver {
     /// usually the same on all nodes, so both ports are contacted.
     fn resolved(&mut self, seeds: &BTreeSet<SocketAddr>) {
         let port = self.core.gossip_port();
-        let beside = seeds.iter().map(|seed| SocketAddr::new(seed.ip(), port));
-        let mut places: BTreeSet<SocketAddr> = seeds.union(&self.places).copied().collect();
-        places.extend(beside);
-        self.core.set_contacts(places);
+        let on_gossip_port = seeds.iter().map(|seed| SocketAddr::new(seed.ip(), port));
+        let mut contacts: BTreeSet<SocketAddr> = seeds.union(&self.places).copied().collect();
+        contacts.extend(on_gossip_port);
+        self.core.set_contacts(contacts);
     }
 }
 
 /// Runs until a leave command arrives or the handle is dropped.
-pub(super) async fn run(mut shell: GossipDriver) {
-    let (found, mut seeds) = watch::channel(BTreeSet::new());
-    let resolving = tokio::spawn(critical(
+pub(super) async fn run(mut driver: GossipDriver) {
+    let (seeds_sender, mut seeds) = watch::channel(BTreeSet::new());
+    let resolver = tokio::spawn(critical(
         "gossip_seeds",
-        resolve(std::mem::take(&mut shell.seeds), found),
+        resolve(std::mem::take(&mut driver.seeds), seeds_sender),
     ));
+
     let mut buffer = vec![0; RECEIVED_MAX];
     // A separate instance, because gossip does not depend on the link.
     let health = LocalHealth::default();
     let mut due = Duration::ZERO;
+
     loop {
-        let now = shell.now();
+        let now = driver.now();
         if now > due + STALL {
             health.stalled(BootInstant::now());
         }
-        shell
+        driver
             .core
             .set_multiplier(health.multiplier(BootInstant::now()));
-        shell.core.advance(now);
-        shell.apply_effects().await;
-        due = shell.core.due().min(now + TICK_INTERVAL);
-        let wake = shell.began + due;
+        driver.core.advance(now);
+        driver.apply_effects().await;
+
+        due = driver.core.due().min(now + TICK_INTERVAL);
+        let wake_at = driver.began + due;
         tokio::select! {
-            packet = shell.socket.recv_from(&mut buffer) => shell.received(packet, &mut buffer).await,
-            () = sleep_until(wake) => {},
+            packet = driver.socket.recv_from(&mut buffer) => driver.received(packet, &mut buffer).await,
+            () = sleep_until(wake_at) => {},
             Ok(()) = seeds.changed() => {
                 let seeds = seeds.borrow_and_update().clone();
-                shell.resolved(&seeds);
+                driver.resolved(&seeds);
             },
-            order = shell.orders.recv() => match order {
-                Some(GossipCommand::Keys(keys)) => shell.core.set_keys(keys),
+            order = driver.orders.recv() => match order {
+                Some(GossipCommand::Keys(keys)) => driver.core.set_keys(keys),
                 Some(GossipCommand::Contacts(places)) => {
-                    shell.places = places;
+                    driver.places = places;
                     let seeds = seeds.borrow().clone();
-                    shell.resolved(&seeds);
+                    driver.resolved(&seeds);
                 },
-                Some(GossipCommand::Moved { link, gossip }) => shell.core.moved(link, gossip),
-                Some(GossipCommand::Unreachable(peers)) => shell.core.set_unreachable(peers),
+                Some(GossipCommand::Moved { link, gossip }) => driver.core.moved(link, gossip),
+                Some(GossipCommand::Unreachable(peers)) => driver.core.set_unreachable(peers),
                 Some(GossipCommand::Leave) => {
-                    shell.core.leave();
-                    shell.apply_effects().await;
+                    driver.core.leave();
+                    driver.apply_effects().await;
                     break;
                 },
                 None => break,
             },
         }
     }
-    resolving.abort();
+
+    resolver.abort();
 }
 
 /// Keeps the addresses of the seeds up to date. A name that does not resolve keeps its last addresses.
-async fn resolve(seeds: Vec<String>, found: watch::Sender<BTreeSet<SocketAddr>>) {
-    let mut known: Vec<BTreeSet<SocketAddr>> = vec![BTreeSet::new(); seeds.len()];
+async fn resolve(seeds: Vec<String>, sender: watch::Sender<BTreeSet<SocketAddr>>) {
+    let mut resolved: Vec<BTreeSet<SocketAddr>> = vec![BTreeSet::new(); seeds.len()];
     let mut failing = vec![false; seeds.len()];
     loop {
-        for ((seed, known), failing) in seeds.iter().zip(&mut known).zip(&mut failing) {
-            let looked_up = timeout(RESOLVE_TIMEOUT, lookup_host(seed.as_str())).await;
-            match looked_up {
+        for ((seed, resolved), failing) in seeds.iter().zip(&mut resolved).zip(&mut failing) {
+            let lookup = timeout(RESOLVE_TIMEOUT, lookup_host(seed.as_str())).await;
+            match lookup {
                 Ok(Ok(addresses)) => {
-                    *known = addresses.collect();
+                    *resolved = addresses.collect();
                     *failing = false;
                 },
                 Ok(Err(error)) if !*failing => {
@@ -208,10 +216,11 @@ async fn resolve(seeds: Vec<String>, found: watch::Sender<BTreeSet<SocketAddr>>)
                 Err(_elapsed) => {},
             }
         }
-        let all: BTreeSet<SocketAddr> = known.iter().flatten().copied().collect();
-        found.send_if_modified(|shown| {
-            let changed = *shown != all;
-            *shown = all;
+
+        let addresses: BTreeSet<SocketAddr> = resolved.iter().flatten().copied().collect();
+        sender.send_if_modified(|current| {
+            let changed = *current != addresses;
+            *current = addresses;
             changed
         });
         sleep(RESOLVE_INTERVAL).await;

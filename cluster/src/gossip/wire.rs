@@ -89,9 +89,9 @@ pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>, WireError> {
 
 /// Decodes one value. Trailing bytes are an error.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
-    let (value, read) =
+    let (value, consumed) =
         bincode::serde::decode_from_slice(bytes, CONFIG).map_err(|_error| WireError::Content)?;
-    if read == bytes.len() {
+    if consumed == bytes.len() {
         Ok(value)
     } else {
         Err(WireError::Content)
@@ -130,6 +130,7 @@ impl foca::Codec<Identity> for Wire {
             State::Suspect => StateRow::Suspect,
             State::Down => StateRow::Down,
         };
+
         let row = MemberRow {
             id: member.id().clone(),
             incarnation: member.incarnation(),
@@ -161,9 +162,9 @@ fn put(row: &impl Serialize, mut buf: impl BufMut) -> Result<(), WireError> {
 }
 
 fn take<T: DeserializeOwned>(mut buf: impl Buf) -> Result<T, WireError> {
-    let (row, read) = bincode::serde::decode_from_slice(buf.chunk(), CONFIG)
+    let (row, consumed) = bincode::serde::decode_from_slice(buf.chunk(), CONFIG)
         .map_err(|_error| WireError::Content)?;
-    buf.advance(read);
+    buf.advance(consumed);
     Ok(row)
 }
 
@@ -202,6 +203,7 @@ impl From<Header<Identity>> for HeaderRow {
             Message::Broadcast => MessageRow::Broadcast,
             Message::TurnUndead => MessageRow::TurnUndead,
         };
+
         Self {
             src: header.src,
             src_incarnation: header.src_incarnation,
@@ -238,6 +240,7 @@ impl From<HeaderRow> for Header<Identity> {
             MessageRow::Broadcast => Message::Broadcast,
             MessageRow::TurnUndead => Message::TurnUndead,
         };
+
         Self {
             src: row.src,
             src_incarnation: row.src_incarnation,

@@ -45,21 +45,21 @@ pub(super) enum FirstPoll {
 pub(super) struct Reply<F: FnOnce(Outcome)>(Option<F>);
 
 impl<F: FnOnce(Outcome)> Reply<F> {
-    pub(super) fn new(tell: F) -> Self {
-        Self(Some(tell))
+    pub(super) fn new(callback: F) -> Self {
+        Self(Some(callback))
     }
 
     pub(super) fn send(mut self, outcome: Outcome) {
-        if let Some(tell) = self.0.take() {
-            tell(outcome);
+        if let Some(callback) = self.0.take() {
+            callback(outcome);
         }
     }
 }
 
 impl<F: FnOnce(Outcome)> Drop for Reply<F> {
     fn drop(&mut self) {
-        if let Some(tell) = self.0.take() {
-            tell(Outcome::Unknown);
+        if let Some(callback) = self.0.take() {
+            callback(Outcome::Unknown);
         }
     }
 }
@@ -87,11 +87,11 @@ impl Dispatch {
         let Some(handler) = self.handler(service) else {
             return false;
         };
-        let told = catch_unwind(AssertUnwindSafe(|| handler.notice(from, body)));
-        if told.is_err() {
+        let result = catch_unwind(AssertUnwindSafe(|| handler.notice(from, body)));
+        if result.is_err() {
             error!(%from, %service, "a handler panicked on a notification from another node");
         }
-        told.is_ok()
+        result.is_ok()
     }
 
     /// Passes a request to its handler and polls it once to preserve ordering. Never waits.
@@ -100,26 +100,28 @@ impl Dispatch {
         from: NodeId,
         service: Service,
         body: Bytes,
-        within: Duration,
+        timeout: Duration,
     ) -> FirstPoll {
         let Some(handler) = self.handler(service) else {
             return FirstPoll::Ended(Outcome::Refused(format!("{service} is not available yet")));
         };
+
         let started = catch_unwind(AssertUnwindSafe(|| {
-            handler.request_within(from, body, within)
+            handler.request_within(from, body, timeout)
         }));
         let Ok(mut future) = started else {
             return failed(from, service);
         };
+
         // Unconstrained, because an exhausted coop budget would skip the first poll and break the
         // ordering.
-        let first = poll_fn(|context| {
-            let mut once = pin!(tokio::task::unconstrained(&mut future));
-            let polled = catch_unwind(AssertUnwindSafe(|| once.as_mut().poll(context)));
+        let first_poll = poll_fn(|context| {
+            let mut pinned = pin!(tokio::task::unconstrained(&mut future));
+            let polled = catch_unwind(AssertUnwindSafe(|| pinned.as_mut().poll(context)));
             Poll::Ready(polled)
         })
         .await;
-        match first {
+        match first_poll {
             Ok(Poll::Ready(result)) => FirstPoll::Ended(result.into()),
             Ok(Poll::Pending) => FirstPoll::Running(future),
             Err(_) => failed(from, service),

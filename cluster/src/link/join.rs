@@ -69,21 +69,22 @@ pub enum JoinError {
 
 /// Serves one join request.
 pub(super) async fn serve(
-    joins: &JoinCallback,
+    on_join: &JoinCallback,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     address: SocketAddr,
 ) {
-    let served = timeout(SERVE_TIMEOUT, async {
-        let question = read(&mut stream, REQUEST_BYTES_MAX).await?;
-        let (granted, body) = match joins(address, question).await {
+    let exchange = timeout(SERVE_TIMEOUT, async {
+        let request = read(&mut stream, REQUEST_BYTES_MAX).await?;
+        let (status, body) = match on_join(address, request).await {
             Ok(body) => (1, body),
-            Err(why) => (0, Bytes::from(why)),
+            Err(reason) => (0, Bytes::from(reason)),
         };
-        stream.write_u8(granted).await?;
+        stream.write_u8(status).await?;
         write(&mut stream, &body).await?;
         stream.shutdown().await
     });
-    match served.await {
+
+    match exchange.await {
         Ok(Ok(())) => {},
         Ok(Err(error)) => debug!(%address, %error, "a joining node disconnected"),
         Err(_) => debug!(%address, "a join request timed out"),
@@ -94,11 +95,11 @@ pub(super) async fn serve(
 /// the future closes the port.
 pub(crate) async fn listen(
     bind: SocketAddr,
-    certificate: &ClusterCa,
-    joins: JoinCallback,
+    ca: &ClusterCa,
+    on_join: JoinCallback,
 ) -> std::io::Result<Infallible> {
-    let chain = vec![certificate.certificate.clone().into()];
-    let key = PrivatePkcs8KeyDer::from(certificate.key.expose().to_vec());
+    let chain = vec![ca.certificate.clone().into()];
+    let key = PrivatePkcs8KeyDer::from(ca.key.expose().to_vec());
     let config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .and_then(|builder| {
@@ -108,8 +109,10 @@ pub(crate) async fn listen(
         })
         .map_err(std::io::Error::other)?;
     let acceptor = TlsAcceptor::from(Arc::new(tls::no_tickets(config, ALPN_JOIN)));
+
     let listener = TcpListener::bind(bind).await?;
-    let (limits, mut connections) = (Arc::<HandshakeLimits>::default(), JoinSet::new());
+    let limits = Arc::<HandshakeLimits>::default();
+    let mut connections = JoinSet::new();
     loop {
         let Ok((stream, address)) = listener.accept().await else {
             sleep(ACCEPT_PAUSE).await;
@@ -120,10 +123,12 @@ pub(crate) async fn listen(
             debug!(%address, "too many connections to the cluster port");
             continue;
         };
-        let (handshake, joins) = (Box::pin(acceptor.accept(stream)), Arc::clone(&joins));
+
+        let handshake = Box::pin(acceptor.accept(stream));
+        let on_join = Arc::clone(&on_join);
         connections.spawn(async move {
             if let Ok(Ok(stream)) = timeout(SERVE_TIMEOUT, handshake).await {
-                Box::pin(serve(&joins, stream, address)).await;
+                Box::pin(serve(&on_join, stream, address)).await;
             }
             drop(permit);
         });
@@ -135,9 +140,9 @@ pub(crate) async fn listen(
 pub(crate) async fn probe(
     address: &str,
     body: Bytes,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<Bytes, JoinError> {
-    request_within(address, None, body, within).await
+    request_within(address, None, body, timeout).await
 }
 
 /// Sends a join request to `host:port`, pinning the SHA-256 of the CA certificate (DER).
@@ -145,22 +150,22 @@ pub async fn request(
     address: &str,
     ca_sha256: [u8; 32],
     body: Bytes,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<Bytes, JoinError> {
-    request_within(address, Some(ca_sha256), body, within).await
+    request_within(address, Some(ca_sha256), body, timeout).await
 }
 
 async fn request_within(
     address: &str,
     ca_sha256: Option<[u8; 32]>,
     body: Bytes,
-    within: Duration,
+    time_limit: Duration,
 ) -> Result<Bytes, JoinError> {
-    let asked = timeout(within, Box::pin(send_request(address, ca_sha256, body))).await;
-    asked.unwrap_or_else(|_| {
+    let result = timeout(time_limit, Box::pin(send_request(address, ca_sha256, body))).await;
+    result.unwrap_or_else(|_| {
         Err(JoinError::Unreachable {
             address: address.to_owned(),
-            why: format!("no answer within {within:?}"),
+            why: format!("no answer within {time_limit:?}"),
         })
     })
 }
@@ -170,14 +175,15 @@ async fn send_request(
     ca_sha256: Option<[u8; 32]>,
     body: Bytes,
 ) -> Result<Bytes, JoinError> {
-    let unreachable = |why: &dyn fmt::Display| JoinError::Unreachable {
+    let unreachable = |reason: &dyn fmt::Display| JoinError::Unreachable {
         address: address.to_owned(),
-        why: why.to_string(),
+        why: reason.to_string(),
     };
-    let mistrusted = |why: &dyn fmt::Display| JoinError::Mistrusted {
+    let mistrusted = |reason: &dyn fmt::Display| JoinError::Mistrusted {
         address: address.to_owned(),
-        why: why.to_string(),
+        why: reason.to_string(),
     };
+
     let config = pinned(ca_sha256).map_err(|error| mistrusted(&error))?;
     let stream = TcpStream::connect(address)
         .await
@@ -191,41 +197,46 @@ async fn send_request(
         Some(inner) if inner.is::<Error>() => mistrusted(&error),
         _ => unreachable(&error),
     })?;
-    let answered = async {
+
+    let exchange = async {
         write(&mut stream, &body).await?;
-        let granted = stream.read_u8().await?;
+        let status = stream.read_u8().await?;
         let body = read(&mut stream, RESPONSE_BYTES_MAX).await?;
-        Ok::<_, std::io::Error>((granted, body))
+        Ok::<_, std::io::Error>((status, body))
     };
-    match answered.await.map_err(|error| unreachable(&error))? {
+    match exchange.await.map_err(|error| unreachable(&error))? {
         (1, body) => Ok(body),
-        (_, why) => Err(JoinError::Refused(
-            String::from_utf8_lossy(&why).into_owned(),
+        (_, reason) => Err(JoinError::Refused(
+            String::from_utf8_lossy(&reason).into_owned(),
         )),
     }
 }
 
-async fn read(from: &mut (impl AsyncRead + Unpin), max: usize) -> std::io::Result<Bytes> {
-    let length = from.read_u32_le().await?;
-    let fits = usize::try_from(length).is_ok_and(|length| length <= max);
+async fn read(reader: &mut (impl AsyncRead + Unpin), limit: usize) -> std::io::Result<Bytes> {
+    let length = reader.read_u32_le().await?;
+    let fits = usize::try_from(length).is_ok_and(|length| length <= limit);
     if !fits {
-        let long = format!("a message of {length} bytes is too long");
-        return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, long));
+        let message = format!("a message of {length} bytes is too long");
+        return Err(std::io::Error::new(
+            std::io::ErrorKind::InvalidData,
+            message,
+        ));
     }
+
     // Allocate for the bytes received, not for the claimed length.
     let mut bytes = Vec::new();
-    let read = from.take(length.into()).read_to_end(&mut bytes).await?;
-    if u32::try_from(read) != Ok(length) {
+    let received = reader.take(length.into()).read_to_end(&mut bytes).await?;
+    if u32::try_from(received) != Ok(length) {
         return Err(std::io::ErrorKind::UnexpectedEof.into());
     }
     Ok(bytes.into())
 }
 
-async fn write(into: &mut (impl AsyncWrite + Unpin), body: &[u8]) -> std::io::Result<()> {
+async fn write(writer: &mut (impl AsyncWrite + Unpin), body: &[u8]) -> std::io::Result<()> {
     let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
-    into.write_u32_le(length).await?;
-    into.write_all(body).await?;
-    into.flush().await
+    writer.write_u32_le(length).await?;
+    writer.write_all(body).await?;
+    writer.flush().await
 }
 
 fn pinned(ca_sha256: Option<[u8; 32]>) -> Result<ClientConfig, Error> {
@@ -234,6 +245,7 @@ fn pinned(ca_sha256: Option<[u8; 32]>) -> Result<ClientConfig, Error> {
         ca_sha256,
         provider: Arc::clone(&provider),
     };
+
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
@@ -264,12 +276,14 @@ impl ServerCertVerifier for PinnedCaVerifier {
         let Some(ca_sha256) = self.ca_sha256 else {
             return Ok(ServerCertVerified::assertion());
         };
-        let authority = intermediates
+
+        let ca = intermediates
             .iter()
-            .find(|shown| digest(&SHA256, shown).as_ref() == ca_sha256)
+            .find(|certificate| digest(&SHA256, certificate).as_ref() == ca_sha256)
             .ok_or(CertificateError::UnknownIssuer)?;
         let mut roots = RootCertStore::empty();
-        roots.add(authority.clone().into_owned())?;
+        roots.add(ca.clone().into_owned())?;
+
         verify_server_cert_signed_by_trust_anchor(
             &ParsedCertificate::try_from(end_entity)?,
             &roots,

@@ -40,6 +40,7 @@ pub fn describe() {
         BUSY,
         "Messages to other nodes rejected because of overload, by service"
     );
+
     describe_counter!(UPS, "Links to other nodes that were established");
     describe_counter!(DOWNS, "Links to other nodes that were lost, by reason");
     // Export the series at 0, so that rate queries see the first failure.

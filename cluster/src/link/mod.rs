@@ -111,7 +111,7 @@ pub trait Transport: Send + Sync + 'static {
         to: NodeId,
         service: Service,
         body: Bytes,
-        within: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
     /// Sends a notification. `Ok` means queued. The message is lost if the link breaks.
     fn notify(&self, to: NodeId, service: Service, body: Bytes) -> Result<(), PeerError>;
@@ -120,7 +120,7 @@ pub trait Transport: Send + Sync + 'static {
     fn peers(&self) -> watch::Receiver<Vec<Peer>>;
     /// The time for which a peer withholds its vote after hearing from a leader. The peer
     /// advertises it before its first response.
-    fn election_timeout(&self, of: NodeId) -> Duration;
+    fn election_timeout(&self, node: NodeId) -> Duration;
     /// The factor for timeouts that include a round trip.
     fn timeout_scale(&self) -> TimeoutScale {
         TimeoutScale::default()

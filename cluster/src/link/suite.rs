@@ -123,17 +123,18 @@ pub(super) struct RecordingHandler(pub(super) Arc<Recorder>);
 
 impl Handler for RecordingHandler {
     fn request(&self, _: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        let diary = Arc::clone(&self.0);
-        diary.write(body.clone());
+        let recorder = Arc::clone(&self.0);
+        recorder.write(body.clone());
         Box::pin(async move {
-            if let Some(why) = body.strip_prefix(b"!") {
-                return Err(String::from_utf8_lossy(why).into_owned());
+            if let Some(reason) = body.strip_prefix(b"!") {
+                return Err(String::from_utf8_lossy(reason).into_owned());
             }
             assert!(&body[..] != b"panic", "deliberate panic");
-            let running = diary.running.fetch_add(1, Ordering::SeqCst) + 1;
-            diary.most.fetch_max(running, Ordering::SeqCst);
-            drop(diary.open.subscribe().wait_for(|open| *open).await);
-            diary.running.fetch_sub(1, Ordering::SeqCst);
+
+            let running = recorder.running.fetch_add(1, Ordering::SeqCst) + 1;
+            recorder.most.fetch_max(running, Ordering::SeqCst);
+            drop(recorder.open.subscribe().wait_for(|open| *open).await);
+            recorder.running.fetch_sub(1, Ordering::SeqCst);
             Ok(body)
         })
     }
@@ -155,15 +156,20 @@ pub(super) fn quick() -> Timing {
 pub(super) async fn wait_for_peer(
     node: &impl Transport,
     peer: NodeId,
-    like: impl Fn(&Peer) -> bool,
+    predicate: impl Fn(&Peer) -> bool,
 ) -> Peer {
     let mut peers = node.peers();
-    let find = |peers: &Vec<Peer>| peers.iter().find(|p| p.node == peer && like(p)).copied();
-    let seen = timeout(TEST_TIMEOUT, peers.wait_for(|peers| find(peers).is_some())).await;
-    let Ok(seen) = seen else {
+    let find = |peers: &Vec<Peer>| {
+        peers
+            .iter()
+            .find(|p| p.node == peer && predicate(p))
+            .copied()
+    };
+    let result = timeout(TEST_TIMEOUT, peers.wait_for(|peers| find(peers).is_some())).await;
+    let Ok(result) = result else {
         panic!("{peer} stays {:?}", node.peers().borrow());
     };
-    find(&seen.unwrap()).unwrap()
+    find(&result.unwrap()).unwrap()
 }
 
 pub(super) async fn wait_for_reach(
@@ -174,81 +180,90 @@ pub(super) async fn wait_for_reach(
     wait_for_peer(node, peer, |p| p.reach == reach).await
 }
 
-fn text(words: &str) -> Bytes {
-    Bytes::copy_from_slice(words.as_bytes())
+fn text(content: &str) -> Bytes {
+    Bytes::copy_from_slice(content.as_bytes())
 }
 
 async fn send_request(
     node: &impl Transport,
     to: NodeId,
     service: Service,
-    words: &str,
+    body: &str,
 ) -> Result<Bytes, PeerError> {
-    node.request(to, service, text(words), TEST_TIMEOUT).await
+    node.request(to, service, text(body), TEST_TIMEOUT).await
 }
 
 /// Starts two connected nodes. The second records the messages of every service.
 pub(super) async fn pair<W: TestNetwork>(
     limits: Limits,
-    diary: &Arc<Recorder>,
+    recorder: &Arc<Recorder>,
 ) -> (W, Arc<W::Node>, Arc<W::Node>) {
-    let mut world = W::new(limits, quick()).await;
-    let a = world.node(A, Boot(1)).await;
-    let b = world.node(B, Boot(1)).await;
+    let mut network = W::new(limits, quick()).await;
+    let a = network.node(A, Boot(1)).await;
+    let b = network.node(B, Boot(1)).await;
     for service in Service::ALL {
-        b.serve(service, Arc::new(RecordingHandler(Arc::clone(diary))));
+        b.serve(service, Arc::new(RecordingHandler(Arc::clone(recorder))));
     }
+
     wait_for_reach(&*a, B, Reachability::Connected).await;
     wait_for_reach(&*b, A, Reachability::Connected).await;
-    (world, a, b)
+    (network, a, b)
 }
 
 async fn what_is_sent_through_one_service_arrives_in_order<W: TestNetwork>() {
-    let diary = Recorder::new(true);
-    let (_world, a, _b) = pair::<W>(Limits::default(), &diary).await;
+    let recorder = Recorder::new(true);
+    let (_network, a, _b) = pair::<W>(Limits::default(), &recorder).await;
+
     for service in Service::ALL {
         let sent: Vec<Bytes> = (0..500).map(|i| text(&format!("{service} {i}"))).collect();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for (i, body) in sent.iter().enumerate() {
             if i % 3 == 0 {
                 a.notify(B, service, body.clone()).unwrap();
             } else {
-                answers.push(a.request(B, service, body.clone(), TEST_TIMEOUT));
+                responses.push(a.request(B, service, body.clone(), TEST_TIMEOUT));
             }
         }
-        assert_eq!(diary.wait_for_entries(500).await, sent, "{service}");
-        for answer in answers {
-            answer.await.unwrap();
+
+        assert_eq!(recorder.wait_for_entries(500).await, sent, "{service}");
+        for response in responses {
+            response.await.unwrap();
         }
-        diary.entries.lock().clear();
+        recorder.entries.lock().clear();
     }
 }
 
 async fn answers_overtake_each_other<W: TestNetwork>() {
-    let (_world, a, _b) = pair::<W>(Limits::default(), &Recorder::new(false)).await;
-    let waits = a.request(B, Service::Fleet, text("held"), TEST_TIMEOUT);
+    let (_network, a, _b) = pair::<W>(Limits::default(), &Recorder::new(false)).await;
+    let blocked = a.request(B, Service::Fleet, text("held"), TEST_TIMEOUT);
     assert!(matches!(
         send_request(&*a, B, Service::Fleet, "!no").await,
         Err(PeerError::Refused { .. })
     ));
-    drop(waits);
+    drop(blocked);
 }
 
 async fn a_refusal_brings_the_handlers_words<W: TestNetwork>() {
-    let (_world, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
-    let refused = send_request(&*a, B, Service::Broker, "!not on a Sunday").await;
-    let why = "not on a Sunday".to_owned();
-    assert_eq!(refused, Err(PeerError::Refused { node: B, why }));
+    let (_network, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
+    let result = send_request(&*a, B, Service::Broker, "!not on a Sunday").await;
+    let reason = "not on a Sunday".to_owned();
+    assert_eq!(
+        result,
+        Err(PeerError::Refused {
+            node: B,
+            why: reason
+        })
+    );
 }
 
 async fn a_service_without_a_handler_rejects_requests<W: TestNetwork>() {
-    let (_world, _a, b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
-    let refused = send_request(&*b, A, Service::Fleet, "hello").await;
-    assert!(matches!(refused, Err(PeerError::Refused { node: A, .. })));
+    let (_network, _a, b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
+    let result = send_request(&*b, A, Service::Fleet, "hello").await;
+    assert!(matches!(result, Err(PeerError::Refused { node: A, .. })));
 }
 
 async fn a_handler_that_panics_leaves_the_outcome_unknown_and_the_link_alive<W: TestNetwork>() {
-    let (_world, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
+    let (_network, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
     let outcome = send_request(&*a, B, Service::Fleet, "panic").await;
     assert_eq!(outcome, Err(PeerError::Unknown(B)));
     assert_eq!(
@@ -258,25 +273,25 @@ async fn a_handler_that_panics_leaves_the_outcome_unknown_and_the_link_alive<W: 
 }
 
 async fn a_deadline_that_passes_leaves_the_outcome_unknown<W: TestNetwork>() {
-    let diary = Recorder::new(false);
-    let (_world, a, _b) = pair::<W>(Limits::default(), &diary).await;
-    let within = Duration::from_millis(100);
-    let asked = a.request(B, Service::Fleet, text("late"), within);
-    assert_eq!(asked.await, Err(PeerError::Unknown(B)));
-    diary.wait_for_entries(1).await;
+    let recorder = Recorder::new(false);
+    let (_network, a, _b) = pair::<W>(Limits::default(), &recorder).await;
+    let timeout = Duration::from_millis(100);
+    let response = a.request(B, Service::Fleet, text("late"), timeout);
+    assert_eq!(response.await, Err(PeerError::Unknown(B)));
+    recorder.wait_for_entries(1).await;
 }
 
 async fn nothing_is_sent_to_who_is_not_connected<W: TestNetwork>() {
-    let diary = Recorder::new(true);
-    let (mut world, a, _b) = pair::<W>(Limits::default(), &diary).await;
-    let nobody = send_request(&*a, NodeId(77), Service::Fleet, "hello").await;
-    assert_eq!(nobody, Err(PeerError::NotConnected(NodeId(77))));
-    world.stop(B).await;
+    let recorder = Recorder::new(true);
+    let (mut network, a, _b) = pair::<W>(Limits::default(), &recorder).await;
+    let to_unknown = send_request(&*a, NodeId(77), Service::Fleet, "hello").await;
+    assert_eq!(to_unknown, Err(PeerError::NotConnected(NodeId(77))));
+    network.stop(B).await;
     wait_for_reach(&*a, B, Reachability::Gone).await;
-    let dead = send_request(&*a, B, Service::Fleet, "hello").await;
-    assert_eq!(dead, Err(PeerError::NotConnected(B)));
-    let told = a.notify(B, Service::Fleet, text("hello"));
-    assert_eq!(told, Err(PeerError::NotConnected(B)));
+    let to_stopped = send_request(&*a, B, Service::Fleet, "hello").await;
+    assert_eq!(to_stopped, Err(PeerError::NotConnected(B)));
+    let notification = a.notify(B, Service::Fleet, text("hello"));
+    assert_eq!(notification, Err(PeerError::NotConnected(B)));
 }
 
 async fn a_full_queue_is_busy_at_once_and_other_services_are_not<W: TestNetwork>() {
@@ -285,30 +300,33 @@ async fn a_full_queue_is_busy_at_once_and_other_services_are_not<W: TestNetwork>
         requests_max: 2,
         ..Limits::default()
     };
-    let diary = Recorder::new(false);
-    let (_world, a, _b) = pair::<W>(limits, &diary).await;
+    let recorder = Recorder::new(false);
+    let (_network, a, _b) = pair::<W>(limits, &recorder).await;
+
     let mut waiting = Vec::new();
     let mut busy = 0;
     for i in 0..100 {
-        let mut asked = a.request(B, Service::Fleet, text(&i.to_string()), TEST_TIMEOUT);
-        match timeout(Duration::ZERO, &mut asked).await {
-            Ok(answer) => {
-                assert_eq!(answer, Err(PeerError::Busy(B)));
+        let mut response = a.request(B, Service::Fleet, text(&i.to_string()), TEST_TIMEOUT);
+        match timeout(Duration::ZERO, &mut response).await {
+            Ok(result) => {
+                assert_eq!(result, Err(PeerError::Busy(B)));
                 busy += 1;
             },
-            Err(_) => waiting.push(asked),
+            Err(_) => waiting.push(response),
         }
     }
+
     assert!((85..=92).contains(&busy), "{busy} of 100 are refused");
     assert!(matches!(
         send_request(&*a, B, Service::Raft, "!heard").await,
         Err(PeerError::Refused { .. })
     ));
-    diary.release();
-    for asked in waiting {
-        asked.await.unwrap();
+
+    recorder.release();
+    for response in waiting {
+        response.await.unwrap();
     }
-    assert!(diary.most.load(Ordering::SeqCst) <= 2, "two at a time");
+    assert!(recorder.most.load(Ordering::SeqCst) <= 2, "two at a time");
 }
 
 async fn waiting_bytes_are_bounded<W: TestNetwork>() {
@@ -317,44 +335,49 @@ async fn waiting_bytes_are_bounded<W: TestNetwork>() {
         requests_max: 1,
         ..Limits::default()
     };
-    let (_world, a, _b) = pair::<W>(limits, &Recorder::new(false)).await;
+    let (_network, a, _b) = pair::<W>(limits, &Recorder::new(false)).await;
+
     let body = Bytes::from(vec![7; 400 << 10]);
-    let mut asked = Vec::new();
+    let mut pending = Vec::new();
     for _ in 0..10 {
-        asked.push(a.request(B, Service::Fleet, body.clone(), TEST_TIMEOUT));
+        pending.push(a.request(B, Service::Fleet, body.clone(), TEST_TIMEOUT));
     }
+
     let mut busy = 0;
-    for mut asked in asked {
+    for mut pending in pending {
         busy +=
-            usize::from(timeout(Duration::ZERO, &mut asked).await == Ok(Err(PeerError::Busy(B))));
+            usize::from(timeout(Duration::ZERO, &mut pending).await == Ok(Err(PeerError::Busy(B))));
     }
     assert!(busy >= 6, "only {busy} of 10 are refused");
 }
 
 async fn a_body_above_the_limit_is_refused_before_it_is_sent<W: TestNetwork>() {
-    let diary = Recorder::new(true);
-    let (_world, a, _b) = pair::<W>(Limits::default(), &diary).await;
+    let recorder = Recorder::new(true);
+    let (_network, a, _b) = pair::<W>(Limits::default(), &recorder).await;
+
     let body = Bytes::from(vec![0; Limits::default().body_bytes_max + 1]);
-    let refused = a
+    let result = a
         .request(B, Service::Bulk, body.clone(), TEST_TIMEOUT)
         .await;
-    assert!(matches!(refused, Err(PeerError::Refused { node: B, .. })));
+    assert!(matches!(result, Err(PeerError::Refused { node: B, .. })));
+
     let largest = body.slice(1..);
     assert_eq!(
         a.request(B, Service::Bulk, largest.clone(), TEST_TIMEOUT)
             .await,
         Ok(largest)
     );
-    assert_eq!(diary.entries.lock().len(), 1);
+    assert_eq!(recorder.entries.lock().len(), 1);
 }
 
 async fn a_crash_leaves_what_is_under_way_unknown_and_ends_in_gone<W: TestNetwork>() {
-    let diary = Recorder::new(false);
-    let (mut world, a, _b) = pair::<W>(Limits::default(), &diary).await;
-    let asked = a.request(B, Service::Fleet, text("held"), TEST_TIMEOUT);
-    diary.wait_for_entries(1).await;
-    world.stop(B).await;
-    assert_eq!(asked.await, Err(PeerError::Unknown(B)));
+    let recorder = Recorder::new(false);
+    let (mut network, a, _b) = pair::<W>(Limits::default(), &recorder).await;
+    let response = a.request(B, Service::Fleet, text("held"), TEST_TIMEOUT);
+    recorder.wait_for_entries(1).await;
+
+    network.stop(B).await;
+    assert_eq!(response.await, Err(PeerError::Unknown(B)));
     let peer = wait_for_reach(&*a, B, Reachability::Gone).await;
     assert_eq!(
         peer.boot,
@@ -364,15 +387,17 @@ async fn a_crash_leaves_what_is_under_way_unknown_and_ends_in_gone<W: TestNetwor
 }
 
 async fn a_restarted_peer_is_seen_with_its_new_boot<W: TestNetwork>() {
-    let (mut world, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
-    world.stop(B).await;
+    let (mut network, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
+    network.stop(B).await;
     wait_for_peer(&*a, B, |peer| peer.reach != Reachability::Connected).await;
-    let b = world.node(B, Boot(2)).await;
-    let diary = Recorder::new(true);
+
+    let b = network.node(B, Boot(2)).await;
+    let recorder = Recorder::new(true);
     b.serve(
         Service::Fleet,
-        Arc::new(RecordingHandler(Arc::clone(&diary))),
+        Arc::new(RecordingHandler(Arc::clone(&recorder))),
     );
+
     let peer = wait_for_reach(&*a, B, Reachability::Connected).await;
     assert_eq!(peer.boot, Some(Boot(2)));
     assert_eq!(
@@ -386,17 +411,19 @@ async fn a_restarted_peer_is_seen_with_its_new_boot<W: TestNetwork>() {
 }
 
 async fn a_one_way_cut_takes_both_directions_down_and_heals<W: TestNetwork>() {
-    let diary = Recorder::new(true);
-    let (mut world, a, b) = pair::<W>(Limits::default(), &diary).await;
-    world.cut(A, B);
+    let recorder = Recorder::new(true);
+    let (mut network, a, b) = pair::<W>(Limits::default(), &recorder).await;
+
+    network.cut(A, B);
     let lost = a.request(B, Service::Fleet, text("lost"), TEST_TIMEOUT);
     for (node, peer) in [(&a, B), (&b, A)] {
         wait_for_peer(&**node, peer, |peer| peer.reach != Reachability::Connected).await;
         wait_for_reach(&**node, peer, Reachability::Gone).await;
     }
     assert_eq!(lost.await, Err(PeerError::Unknown(B)));
-    assert!(diary.entries.lock().is_empty());
-    world.heal();
+    assert!(recorder.entries.lock().is_empty());
+
+    network.heal();
     for (node, peer) in [(&a, B), (&b, A)] {
         let peer = wait_for_reach(&**node, peer, Reachability::Connected).await;
         assert_eq!(peer.boot, Some(Boot(1)));
@@ -408,20 +435,20 @@ async fn a_one_way_cut_takes_both_directions_down_and_heals<W: TestNetwork>() {
 }
 
 async fn a_short_stall_loses_nothing<W: TestNetwork>() {
-    let diary = Recorder::new(true);
-    let (mut world, a, _b) = pair::<W>(Limits::default(), &diary).await;
-    world.cut(B, A);
-    let asked = a.request(B, Service::Fleet, text("slow"), TEST_TIMEOUT);
-    diary.wait_for_entries(1).await;
+    let recorder = Recorder::new(true);
+    let (mut network, a, _b) = pair::<W>(Limits::default(), &recorder).await;
+    network.cut(B, A);
+    let response = a.request(B, Service::Fleet, text("slow"), TEST_TIMEOUT);
+    recorder.wait_for_entries(1).await;
     // The stall itself.
     sleep(Duration::from_millis(50)).await;
-    world.heal();
-    assert_eq!(asked.await.unwrap(), "slow");
+    network.heal();
+    assert_eq!(response.await.unwrap(), "slow");
 }
 
 async fn a_partition_between_two_leaves_the_third_alone<W: TestNetwork>() {
-    let (mut world, a, b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
-    let c = world.node(C, Boot(5)).await;
+    let (mut network, a, b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
+    let c = network.node(C, Boot(5)).await;
     for node in [&a, &b] {
         assert_eq!(
             wait_for_reach(&**node, C, Reachability::Connected)
@@ -430,43 +457,47 @@ async fn a_partition_between_two_leaves_the_third_alone<W: TestNetwork>() {
             Some(Boot(5))
         );
     }
-    world.cut(A, B);
-    world.cut(B, A);
+
+    network.cut(A, B);
+    network.cut(B, A);
     wait_for_reach(&*a, B, Reachability::Gone).await;
-    let seen: BTreeMap<NodeId, Reachability> = c
+
+    let actual: BTreeMap<NodeId, Reachability> = c
         .peers()
         .borrow()
         .iter()
         .map(|peer| (peer.node, peer.reach))
         .collect();
-    let both = [(A, Reachability::Connected), (B, Reachability::Connected)];
-    assert_eq!(seen, both.into_iter().collect());
+    let expected = [(A, Reachability::Connected), (B, Reachability::Connected)];
+    assert_eq!(actual, expected.into_iter().collect());
 }
 
 async fn large_bodies_do_not_delay_raft<W: TestNetwork>() {
-    let (_world, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
+    let (_network, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
     let body = Bytes::from(vec![1; 8 << 20]);
     let bulk: Vec<_> = (0..3)
         .map(|_| a.request(B, Service::Bulk, body.clone(), TEST_TIMEOUT * 6))
         .collect();
     let bulk = tokio::spawn(async move {
-        for asked in bulk {
-            asked.await.unwrap();
+        for response in bulk {
+            response.await.unwrap();
         }
     });
+
     let mut slowest = Duration::ZERO;
-    let mut beats = 0;
-    while !bulk.is_finished() || beats == 0 {
-        let sent = tokio::time::Instant::now();
+    let mut heartbeats = 0;
+    while !bulk.is_finished() || heartbeats == 0 {
+        let sent_at = tokio::time::Instant::now();
         send_request(&*a, B, Service::Raft, "beat").await.unwrap();
-        slowest = slowest.max(sent.elapsed());
-        beats += 1;
+        slowest = slowest.max(sent_at.elapsed());
+        heartbeats += 1;
         sleep(Duration::from_millis(1)).await;
     }
+
     bulk.await.unwrap();
     assert!(
         slowest < Duration::from_millis(500),
-        "{slowest:?} of {beats}"
+        "{slowest:?} of {heartbeats}"
     );
 }
 

@@ -119,38 +119,47 @@ impl TlsConfigs {
         me: NodeId,
     ) -> Result<Self, CredentialsError> {
         check_cluster_id(cluster_id)?;
-        let found = extract_node_id(&credentials.chain, cluster_id)?;
-        if found != me {
-            return Err(NodeCertificateError::Other { found, wanted: me }.into());
+        let certified = extract_node_id(&credentials.chain, cluster_id)?;
+        if certified != me {
+            return Err(NodeCertificateError::Other {
+                found: certified,
+                wanted: me,
+            }
+            .into());
         }
+
         let provider = provider();
         let mut roots = RootCertStore::empty();
-        for authority in &credentials.ca {
-            roots.add(authority.clone())?;
+        for ca in &credentials.ca {
+            roots.add(ca.clone())?;
         }
         let roots = Arc::new(roots);
         let key = || credentials.key.clone_key();
+
         let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])?
             .with_root_certificates(Arc::clone(&roots))
             .with_client_auth_cert(credentials.chain.clone(), key())?;
         client.alpn_protocols = vec![ALPN_LINK.to_vec()];
         client.resumption = Resumption::disabled();
-        let mut seek = ClientConfig::builder_with_provider(Arc::clone(&provider))
+
+        let mut discovery = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])?
             .with_root_certificates(Arc::clone(&roots))
             .with_no_client_auth();
-        seek.alpn_protocols = vec![ALPN_JOIN.to_vec()];
-        seek.resumption = Resumption::disabled();
+        discovery.alpn_protocols = vec![ALPN_JOIN.to_vec()];
+        discovery.resumption = Resumption::disabled();
+
         let verifier =
             WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider)).build()?;
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier)
             .with_single_cert(credentials.chain.clone(), key())?;
+
         Ok(Self {
             client: Arc::new(client),
-            seek: Arc::new(seek),
+            seek: Arc::new(discovery),
             server: Arc::new(no_tickets(server, ALPN_LINK)),
             join: Arc::new(join_server_config(provider, credentials)?),
         })
@@ -163,11 +172,12 @@ fn join_server_config(
     credentials: &Credentials,
 ) -> Result<ServerConfig, rustls::Error> {
     let mut chain = credentials.chain.clone();
-    for authority in &credentials.ca {
-        if !chain.contains(authority) {
-            chain.push(authority.clone());
+    for ca in &credentials.ca {
+        if !chain.contains(ca) {
+            chain.push(ca.clone());
         }
     }
+
     let config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])?
         .with_no_client_auth()
@@ -201,6 +211,7 @@ pub(super) fn extract_node_id(
     if !names.contains(&role) {
         return Err(NodeCertificateError::Role(cluster_id.to_owned()));
     }
+
     let mut nodes = names.iter().filter_map(|name| {
         let number = name.strip_prefix("node-")?.split('.').next()?;
         let node = NodeId(number.parse().ok()?);
@@ -224,26 +235,27 @@ fn names(certificate: &CertificateDer<'_>) -> Result<Vec<String>, NodeCertificat
     let Ok(names) = parsed.subject_alternative_name() else {
         return Err(NodeCertificateError::Unreadable);
     };
+
     let names = names.map_or(&[][..], |extension| &extension.value.general_names);
-    let texts = names.iter().filter_map(|name| {
+    let dns_names = names.iter().filter_map(|name| {
         if let GeneralName::DNSName(name) = name {
             Some((*name).to_owned())
         } else {
             None
         }
     });
-    Ok(texts.collect())
+    Ok(dns_names.collect())
 }
 
 /// Checks that the cluster ID is a valid DNS label.
 fn check_cluster_id(cluster_id: &str) -> Result<(), CredentialsError> {
-    let fits = (1..=63).contains(&cluster_id.len())
+    let is_valid = (1..=63).contains(&cluster_id.len())
         && cluster_id
             .bytes()
             .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
         && !cluster_id.starts_with('-')
         && !cluster_id.ends_with('-');
-    if fits {
+    if is_valid {
         return Ok(());
     }
     Err(CredentialsError::ClusterId(cluster_id.to_owned()))

@@ -70,6 +70,7 @@ pub(super) fn generate_ca(
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     set_validity_and_serial(&mut params, now, CA_VALIDITY);
+
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let certificate = params.self_signed(&key)?;
     Ok(ClusterCa {
@@ -80,16 +81,17 @@ pub(super) fn generate_ca(
 
 /// Issues a node certificate. The public key is the only input taken from the node.
 pub(super) fn issue(
-    authority: &ClusterCa,
+    ca: &ClusterCa,
     cluster: ClusterId,
     node: NodeId,
-    public: &[u8],
+    public_key: &[u8],
     now: Timestamp,
 ) -> Result<Vec<u8>, CertificateError> {
-    let public = SubjectPublicKeyInfo::from_der(public)?;
-    let key = KeyPair::try_from(authority.key.expose())?;
-    let certificate = CertificateDer::from(authority.certificate.as_slice());
+    let public_key = SubjectPublicKeyInfo::from_der(public_key)?;
+    let key = KeyPair::try_from(ca.key.expose())?;
+    let certificate = CertificateDer::from(ca.certificate.as_slice());
     let issuer = Issuer::from_ca_cert_der(&certificate, key)?;
+
     let mut params = CertificateParams::default();
     params.distinguished_name = subject(&format!("umbel node {node}"));
     params.subject_alt_names = names(cluster, node)
@@ -104,7 +106,8 @@ pub(super) fn issue(
     ];
     params.use_authority_key_identifier_extension = true;
     set_validity_and_serial(&mut params, now, NODE_VALIDITY);
-    let signed = params.signed_by(&public, &issuer)?;
+
+    let signed = params.signed_by(&public_key, &issuer)?;
     Ok(signed.der().to_vec())
 }
 
@@ -112,12 +115,14 @@ pub(super) fn issue(
 pub(super) fn renewal_due(certificate: &[u8]) -> Result<Timestamp, CertificateError> {
     let parsed = parse_x509_certificate(certificate);
     let (_, parsed) = parsed.map_err(|_damaged| rcgen::Error::CouldNotParseCertificate)?;
+
     let time = |second: i64| {
         let second = u64::try_from(second).unwrap_or_default();
         Timestamp::from_millis(second.saturating_mul(1000))
     };
     let validity = parsed.validity();
-    let (begin, end) = (&validity.not_before, &validity.not_after);
+    let begin = &validity.not_before;
+    let end = &validity.not_after;
     Ok(certificates::renewal_due(
         time(begin.timestamp()),
         time(end.timestamp()),
@@ -140,10 +145,10 @@ fn subject(name: &str) -> DistinguishedName {
 
 /// Validity and a random serial number (RFC 5280, 4.1.2.2: positive, at most 20 octets); rcgen's defaults are valid from
 /// 1975 to 4096.
-fn set_validity_and_serial(params: &mut CertificateParams, now: Timestamp, lives: Duration) {
+fn set_validity_and_serial(params: &mut CertificateParams, now: Timestamp, validity: Duration) {
     let start = OffsetDateTime::UNIX_EPOCH + Duration::from_secs(now.seconds());
     params.not_before = start - BACKDATE;
-    params.not_after = start + lives;
+    params.not_after = start + validity;
     let mut serial: [u8; 16] = rand::rng().random();
     serial[0] &= 0x7f;
     params.serial_number = Some(SerialNumber::from_slice(&serial));

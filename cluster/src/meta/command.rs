@@ -50,43 +50,48 @@ impl Inner {
         self: &Arc<Self>,
         request: Request,
     ) -> Result<Outcome, MetaError> {
-        let ask = MetaRequest::Command(request);
-        let MetaResponse::Decided(decided) = self.call_leader(&ask).await? else {
+        let meta_request = MetaRequest::Command(request);
+        let MetaResponse::Decided(result) = self.call_leader(&meta_request).await? else {
             // Unexpected response type.
             return Err(MetaError::Unknown);
         };
-        decided.map_err(MetaError::Rejected)
+        result.map_err(MetaError::Rejected)
     }
 
     /// Sends a request to the meta leader, retrying for a few seconds. The request must be
     /// idempotent.
     pub(super) async fn call_leader(
         self: &Arc<Self>,
-        ask: &MetaRequest,
+        request: &MetaRequest,
     ) -> Result<MetaResponse, MetaError> {
-        let until = Instant::now() + self.transport.timeout_scale().apply(COMMAND_TIMEOUT);
+        let deadline = Instant::now() + self.transport.timeout_scale().apply(COMMAND_TIMEOUT);
         let mut hint = None;
-        let mut unknown = false;
-        for turn in 0.. {
-            let Some(target) = self.pick_target(hint.take(), turn) else {
+        let mut is_outcome_unknown = false;
+
+        for attempt in 0.. {
+            let Some(target) = self.pick_target(hint.take(), attempt) else {
                 tokio::time::sleep(RETRY_DELAY).await;
-                if Instant::now() >= until {
+                if Instant::now() >= deadline {
                     break;
                 }
                 continue;
             };
-            match self.attempt(target, ask).await {
-                Attempt::Answered(MetaResponse::Failed(why)) => return Err(MetaError::Failed(why)),
-                Attempt::Answered(answer) => return Ok(answer),
+            match self.attempt(target, request).await {
+                Attempt::Answered(MetaResponse::Failed(reason)) => {
+                    return Err(MetaError::Failed(reason));
+                },
+                Attempt::Answered(response) => return Ok(response),
                 Attempt::Redirect(leader) => hint = leader.filter(|leader| *leader != target),
-                Attempt::Unknown => unknown = true,
+                Attempt::Unknown => is_outcome_unknown = true,
             }
-            if Instant::now() >= until {
+
+            if Instant::now() >= deadline {
                 break;
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        Err(if unknown {
+
+        Err(if is_outcome_unknown {
             MetaError::Unknown
         } else {
             MetaError::NoQuorum
@@ -94,37 +99,39 @@ impl Inner {
     }
 
     /// Picks this node if it leads, else the presumed leader, else the peers round-robin.
-    fn pick_target(&self, hint: Option<NodeId>, turn: usize) -> Option<NodeId> {
+    fn pick_target(&self, hint: Option<NodeId>, attempt: usize) -> Option<NodeId> {
         if self.leads() {
             return Some(self.me);
         }
-        let known = || {
+
+        let known_leader = || {
             let owner = self.nodes.owner(ShardId::META).map(|owner| owner.node);
             owner.or_else(|| self.groups.leader(ShardId::META))
         };
         // The known leader may be stale, so every second attempt tries another peer.
-        let known = if turn.is_multiple_of(2) {
-            known()
+        let known_leader = if attempt.is_multiple_of(2) {
+            known_leader()
         } else {
             None
         };
+
         let peers = self.transport.peers().borrow().clone();
-        let up: Vec<NodeId> = peers
+        let connected: Vec<NodeId> = peers
             .iter()
             .filter(|peer| peer.reach == Reachability::Connected)
             .map(|peer| peer.node)
             .collect();
-        hint.or(known)
-            .filter(|node| up.contains(node))
-            .or_else(|| up.get(turn / 2 % up.len().max(1)).copied())
+        hint.or(known_leader)
+            .filter(|node| connected.contains(node))
+            .or_else(|| connected.get(attempt / 2 % connected.len().max(1)).copied())
     }
 
-    async fn attempt(self: &Arc<Self>, target: NodeId, ask: &MetaRequest) -> Attempt {
-        let answer = if target == self.me {
-            self.decide(ask).await
+    async fn attempt(self: &Arc<Self>, target: NodeId, request: &MetaRequest) -> Attempt {
+        let response = if target == self.me {
+            self.decide(request).await
         } else {
-            match self.call(target, ask, ATTEMPT_TIMEOUT).await {
-                Ok(answer) => answer,
+            match self.call(target, request, ATTEMPT_TIMEOUT).await {
+                Ok(response) => response,
                 Err(PeerError::Unknown(_)) => return Attempt::Unknown,
                 Err(error) => {
                     tracing::debug!(%error, "command rejected");
@@ -132,13 +139,14 @@ impl Inner {
                 },
             }
         };
-        match answer {
+
+        match response {
             MetaResponse::Decided(_)
             | MetaResponse::Catalog(_)
             | MetaResponse::CatalogRevision(_)
             | MetaResponse::Done
             | MetaResponse::Revoked(_)
-            | MetaResponse::Failed(_) => Attempt::Answered(answer),
+            | MetaResponse::Failed(_) => Attempt::Answered(response),
             MetaResponse::NotLeader(leader) => Attempt::Redirect(leader),
             MetaResponse::Unknown | MetaResponse::Observed(_) | MetaResponse::Survey(_) => {
                 Attempt::Unknown
@@ -147,14 +155,14 @@ impl Inner {
     }
 
     /// Handles a leader-only request locally.
-    async fn decide(self: &Arc<Self>, ask: &MetaRequest) -> MetaResponse {
-        match ask {
+    async fn decide(self: &Arc<Self>, meta_request: &MetaRequest) -> MetaResponse {
+        match meta_request {
             MetaRequest::Command(request) => self.command(request).await,
             MetaRequest::Catalog(_)
             | MetaRequest::CatalogRevision
             | MetaRequest::Uses(_)
-            | MetaRequest::Seal => self.catalog.handle_request(ask).await,
-            MetaRequest::Revoke(orders) => self.revocations.decide(orders.clone()).await,
+            | MetaRequest::Seal => self.catalog.handle_request(meta_request).await,
+            MetaRequest::Revoke(updates) => self.revocations.decide(updates.clone()).await,
             MetaRequest::Observe | MetaRequest::Survey | MetaRequest::Order { .. } => {
                 MetaResponse::Failed("no decision".to_owned())
             },
@@ -163,46 +171,50 @@ impl Inner {
 
     /// Decides a command, if this node leads.
     pub(super) async fn command(self: &Arc<Self>, request: &Request) -> MetaResponse {
-        let decided = self.command_with_lock(request).await;
-        decided.unwrap_or_else(|refused| refused)
+        let result = self.command_with_lock(request).await;
+        result.unwrap_or_else(|rejection| rejection)
     }
 
     async fn command_with_lock(
         self: &Arc<Self>,
         request: &Request,
     ) -> Result<MetaResponse, MetaResponse> {
-        let mut turn = self.desk.acquire(self.groups.as_ref()).await?;
-        let failed = |error: rows::RowError| MetaResponse::Failed(error.to_string());
-        let map = rows::read(self.groups.as_ref()).map_err(failed)?;
+        let mut guard = self.desk.acquire(self.groups.as_ref()).await?;
+        let to_failure = |error: rows::RowError| MetaResponse::Failed(error.to_string());
+        let map = rows::read(self.groups.as_ref()).map_err(to_failure)?;
+
         let decision = match decide(&map, request, (self.config.clock)()) {
             Ok(decision) => decision,
-            Err(rejected) => return Ok(turn.if_still_leader(MetaResponse::Decided(Err(rejected)))),
+            Err(error) => return Ok(guard.if_still_leader(MetaResponse::Decided(Err(error)))),
         };
         if decision.rows.is_empty() {
-            return Ok(turn.if_still_leader(MetaResponse::Decided(Ok(decision.outcome))));
+            return Ok(guard.if_still_leader(MetaResponse::Decided(Ok(decision.outcome))));
         }
+
         if let Command::Remove { node, .. } = request.command
-            && let Some(refused) = self.check_removal(&map, &decision, node).await
+            && let Some(rejection) = self.check_removal(&map, &decision, node).await
         {
-            return Ok(turn.if_still_leader(refused));
+            return Ok(guard.if_still_leader(rejection));
         }
         let mut replaced = None;
         if let Command::AdmitNamed { name, .. } = &request.command
             && let Some(node) = map.member_named(name)
         {
-            if let Some(refused) = self.check_replacement(&map, &decision, node).await {
-                return Ok(turn.if_still_leader(refused));
+            if let Some(rejection) = self.check_replacement(&map, &decision, node).await {
+                return Ok(guard.if_still_leader(rejection));
             }
             replaced = Some((node, name));
         }
         if let Command::HandedOver { node, .. } = request.command
-            && let Some(refused) = self.check_handover(&map, node).await
+            && let Some(rejection) = self.check_handover(&map, node).await
         {
-            return Ok(turn.if_still_leader(refused));
+            return Ok(guard.if_still_leader(rejection));
         }
+
         let writes: Result<Vec<_>, _> = decision.rows.iter().map(rows::write).collect();
-        let writes = writes.map_err(failed)?;
-        turn.propose(writes).await?;
+        let writes = writes.map_err(to_failure)?;
+        guard.propose(writes).await?;
+
         if let Some((node, name)) = replaced {
             tracing::warn!(
                 peer = node.0,

@@ -94,6 +94,7 @@ async fn run(inner: Arc<Inner>) {
                 .multiplier(BootInstant::now()),
             ..LinkCheck::default()
         };
+
         if map.oldest_release() >= Release::V0_4 {
             let mut nodes = suspects(&inner, &tracker, round);
             nodes.retain(|node| *node != inner.me && map.nodes.contains_key(node));
@@ -112,16 +113,16 @@ async fn run(inner: Arc<Inner>) {
             }
         }
 
-        let own = local_report(&inner);
-        check.silent.clone_from(&own.unreachable);
+        let own_report = local_report(&inner);
+        check.silent.clone_from(&own_report.unreachable);
         check
             .silent
             .retain(|node| !inner.transport.has_stopped(*node));
         check.served.extend(map.shards.keys().filter(|shard| {
             let owner = inner.nodes.owner(**shard);
-            owner.is_some_and(|owner| !own.unreachable.contains(&owner.node))
+            owner.is_some_and(|owner| !own_report.unreachable.contains(&owner.node))
         }));
-        check.reports.insert(inner.me, own);
+        check.reports.insert(inner.me, own_report);
 
         publish(&inner.links, tracker.record(inner.me, &map, &check));
     }
@@ -173,6 +174,7 @@ async fn find_report(inner: &Inner, node: NodeId, round: usize) -> Probe {
     relays.rotate_left(first);
     let requests = relays.into_iter().take(RELAYS_MAX);
     let reports = join_all(requests.map(|relay| request_report(inner, relay, node))).await;
+
     let best = reports.into_iter().min_by_key(|probe| match probe {
         Probe::Report(_) => 0,
         Probe::NoResponse => 1,
@@ -198,14 +200,24 @@ async fn request_report(inner: &Inner, to: NodeId, subject: NodeId) -> Probe {
 fn publish(links: &Links, status: LinkStatus) {
     gauge!(CUT_LINKS).set(u32::try_from(status.cuts.len()).unwrap_or(u32::MAX));
     gauge!(PARTITIONED).set(u8::from(status.partition.is_some()));
-    let before = links.status.borrow().clone();
-    for [node, peer] in status.cuts.difference(&before.cuts).map(|link| link.ends()) {
+
+    let previous = links.status.borrow().clone();
+    for [node, peer] in status
+        .cuts
+        .difference(&previous.cuts)
+        .map(|link| link.ends())
+    {
         tracing::warn!(%node, %peer, "the link between two running nodes is cut: check firewalls and routes");
     }
-    for [node, peer] in before.cuts.difference(&status.cuts).map(|link| link.ends()) {
+    for [node, peer] in previous
+        .cuts
+        .difference(&status.cuts)
+        .map(|link| link.ends())
+    {
         tracing::info!(%node, %peer, "a link no longer counts as cut");
     }
-    if status != before {
+
+    if status != previous {
         links.status.send_replace(status);
     }
 }

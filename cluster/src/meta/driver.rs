@@ -66,22 +66,22 @@ struct GroupShape {
 
 impl StabilityTracker {
     fn node(&mut self, node: NodeId, up: bool, now: Instant) -> Duration {
-        let known = self.nodes.entry(node).or_insert((up, now));
-        if known.0 != up {
-            *known = (up, now);
+        let entry = self.nodes.entry(node).or_insert((up, now));
+        if entry.0 != up {
+            *entry = (up, now);
         }
-        now.duration_since(known.1)
+        now.duration_since(entry.1)
     }
 
     fn group(&mut self, shard: ShardId, shape: GroupShape, now: Instant) -> Duration {
-        let known = self
+        let entry = self
             .groups
             .entry(shard)
             .or_insert_with(|| (shape.clone(), now));
-        if known.0 != shape {
-            *known = (shape, now);
+        if entry.0 != shape {
+            *entry = (shape, now);
         }
-        now.duration_since(known.1)
+        now.duration_since(entry.1)
     }
 }
 
@@ -89,36 +89,42 @@ impl StabilityTracker {
 pub(super) async fn drive(inner: Arc<Inner>) {
     let mut ticks = interval(RECONCILE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut memory = StabilityTracker::default();
+    let mut tracker = StabilityTracker::default();
     let mut orders = Orders::default();
     let mut previous = Vec::new();
+
     loop {
         ticks.tick().await;
         orders.reap();
         let Some(term) = inner.groups.term(ShardId::META) else {
-            memory = StabilityTracker::default();
+            tracker = StabilityTracker::default();
             record(0, 0, 0);
             continue;
         };
+
         // A new leader must not repeat the steps of a repair that has finished.
         inner.refresh();
         let map = inner.view.map();
         if map.identity.is_none() {
             continue;
         }
-        let observed = observe(&inner, &map, &mut memory).await;
+
+        let observed = observe(&inner, &map, &mut tracker).await;
         let limits = Limits {
             moving_max: inner.config.moving_max,
             ..Limits::default()
         };
-        let (down, lost) = (observed.down(&map), observed.lost(&map));
+        let down = observed.down(&map);
+        let lost = observed.lost(&map);
         let targets = target(&map, &down, &lost);
         let steps = next_steps(&map, &targets, &observed, &limits);
-        let up = observed.nodes.values().filter(|seen| seen.up).count();
+
+        let up = observed.nodes.values().filter(|node| node.up).count();
         record(moving(&map, &observed), up, observed.nodes.len() - up);
         let pause = next_interval(&previous, &steps, up);
         ticks.reset_at(umbel_storage::polling::deadline(pause));
         previous.clone_from(&steps);
+
         for step in steps {
             execute_step(&inner, &map, term, &mut orders, step).await;
         }
@@ -148,9 +154,9 @@ struct Orders {
 
 impl Orders {
     fn reap(&mut self) {
-        while let Some(done) = self.tasks.try_join_next() {
-            match done {
-                Ok(done) => drop(self.busy.remove(&done)),
+        while let Some(finished) = self.tasks.try_join_next() {
+            match finished {
+                Ok(finished) => drop(self.busy.remove(&finished)),
                 Err(panic) => tracing::error!(%panic, "a cluster management task failed"),
             }
         }
@@ -182,6 +188,7 @@ async fn send_order(inner: &Arc<Inner>, to: NodeId, shard: ShardId, fence: Fence
     if order == Order::Retire && !inner.may_erase(shard).await {
         return;
     }
+
     let kind = order.kind();
     tracing::debug!(%shard, node = to.0, kind, "sending an order");
     let confirmation = if let Order::Rebuild { term } = order {
@@ -189,25 +196,27 @@ async fn send_order(inner: &Arc<Inner>, to: NodeId, shard: ShardId, fence: Fence
     } else {
         None
     };
-    let answer = if to == inner.me {
+
+    let response = if to == inner.me {
         Ok(inner.execute_order(fence, shard, order).await)
     } else {
-        let ask = MetaRequest::Order {
+        let request = MetaRequest::Order {
             fence,
             shard,
             order,
         };
-        inner.call(to, &ask, ORDER_TIMEOUT).await
+        inner.call(to, &request, ORDER_TIMEOUT).await
     };
-    let outcome = match answer {
+
+    let outcome = match response {
         Ok(MetaResponse::Done) => {
             if let Some(command) = confirmation {
                 decide(inner, command).await;
             }
             "done"
         },
-        Ok(MetaResponse::Failed(why)) => {
-            tracing::debug!(%shard, node = to.0, kind, %why, "an order failed");
+        Ok(MetaResponse::Failed(reason)) => {
+            tracing::debug!(%shard, node = to.0, kind, why = %reason, "an order failed");
             "failed"
         },
         Ok(_) => "odd",
@@ -231,6 +240,7 @@ async fn execute_step(
         term,
         epoch: map.shards.get(shard).map_or(0, |row| row.epoch),
     };
+
     match step {
         Step::Assign {
             shard,
@@ -283,7 +293,7 @@ async fn decide(inner: &Arc<Inner>, command: Command) {
 pub(super) async fn observe(
     inner: &Arc<Inner>,
     map: &ClusterMap,
-    memory: &mut StabilityTracker,
+    tracker: &mut StabilityTracker,
 ) -> Observed {
     let peers = inner.transport.peers().borrow().clone();
     let up = |node: NodeId| {
@@ -293,10 +303,11 @@ pub(super) async fn observe(
                 .any(|peer| peer.node == node && peer.reach == Reachability::Connected)
     };
     let members: Vec<NodeId> = map.members().map(|(id, _)| id).collect();
-    let mut asking = JoinSet::new();
+
+    let mut requests = JoinSet::new();
     for node in members.iter().copied().filter(|node| up(*node)) {
         let inner = Arc::clone(inner);
-        asking.spawn(async move {
+        requests.spawn(async move {
             if node == inner.me {
                 return (node, Some(inner.node_report()));
             }
@@ -304,60 +315,67 @@ pub(super) async fn observe(
                 .call(node, &MetaRequest::Observe, OBSERVE_TIMEOUT)
                 .await
             {
-                Ok(MetaResponse::Observed(holding)) => (node, Some(holding)),
+                Ok(MetaResponse::Observed(report)) => (node, Some(report)),
                 Ok(_) | Err(_) => (node, None),
             }
         });
     }
-    let mut held = BTreeMap::new();
-    while let Some(asked) = asking.join_next().await {
-        if let Ok((node, Some(holding))) = asked {
-            held.insert(node, holding);
+
+    let mut reports = BTreeMap::new();
+    while let Some(joined) = requests.join_next().await {
+        if let Ok((node, Some(report))) = joined {
+            reports.insert(node, report);
         }
     }
+
     let now = Instant::now();
-    let unfit = unfit(&held);
+    let unfit = unfit(&reports);
     let mut observed = Observed {
         cut_links: inner.links.status.borrow().cuts_for_placement(map),
         ..Observed::default()
     };
     for node in members {
-        let (up, holding) = (up(node), held.get(&node));
-        let seen = ObservedNode {
+        let up = up(node);
+        let report = reports.get(&node);
+        let observation = ObservedNode {
             up,
-            since: memory.node(node, up, now),
-            hosted: holding.map(|holding| holding.hosted.clone()),
+            since: tracker.node(node, up, now),
+            hosted: report.map(|report| report.hosted.clone()),
             unfit: unfit.contains(&node),
         };
-        observed.nodes.insert(node, seen);
+        observed.nodes.insert(node, observation);
     }
-    for (shard, (leader, led)) in leaders(&held) {
+
+    for (shard, (leader, leader_report)) in leaders(&reports) {
         let shape = GroupShape {
             leader,
-            voters: led.voters.clone(),
-            learners: led.learners.clone(),
+            voters: leader_report.voters.clone(),
+            learners: leader_report.learners.clone(),
         };
-        let seen = ObservedGroup {
+        let observation = ObservedGroup {
             leader,
-            voters: led.voters.clone(),
-            learners: led.learners.clone(),
-            joint: led.joint,
-            caught_up: led.caught_up.clone(),
-            stable: memory.group(shard, shape, now),
+            voters: leader_report.voters.clone(),
+            learners: leader_report.learners.clone(),
+            joint: leader_report.joint,
+            caught_up: leader_report.caught_up.clone(),
+            stable: tracker.group(shard, shape, now),
         };
-        observed.groups.insert(shard, seen);
+        observed.groups.insert(shard, observation);
     }
+
     observed
 }
 
 /// Determines each group's leader. Among conflicting claims, the highest term wins.
-fn leaders(held: &BTreeMap<NodeId, NodeReport>) -> BTreeMap<ShardId, (NodeId, &LeaderReport)> {
+fn leaders(reports: &BTreeMap<NodeId, NodeReport>) -> BTreeMap<ShardId, (NodeId, &LeaderReport)> {
     let mut leaders: BTreeMap<ShardId, (NodeId, &LeaderReport)> = BTreeMap::new();
-    for (node, holding) in held {
-        for led in &holding.led {
-            let known = leaders.entry(led.shard).or_insert((*node, led));
-            if led.term > known.1.term {
-                *known = (*node, led);
+    for (node, report) in reports {
+        for leader_report in &report.led {
+            let newest = leaders
+                .entry(leader_report.shard)
+                .or_insert((*node, leader_report));
+            if leader_report.term > newest.1.term {
+                *newest = (*node, leader_report);
             }
         }
     }
@@ -366,17 +384,17 @@ fn leaders(held: &BTreeMap<NodeId, NodeReport>) -> BTreeMap<ShardId, (NodeId, &L
 
 /// Returns the nodes that should own no shards: their disk is full, or slow and much slower than
 /// the others. Moving shards does not help if all disks are slow.
-fn unfit(held: &BTreeMap<NodeId, NodeReport>) -> BTreeSet<NodeId> {
-    let is_unfit = |node: &NodeId, holding: &NodeReport| {
-        let others = held.iter().filter(|(other, _)| *other != node);
+fn unfit(reports: &BTreeMap<NodeId, NodeReport>) -> BTreeSet<NodeId> {
+    let is_unfit = |node: &NodeId, report: &NodeReport| {
+        let others = reports.iter().filter(|(other, _)| *other != node);
         let mut others: Vec<u64> = others.map(|(_, other)| other.sync_ms).collect();
         others.sort_unstable();
-        let middle = others.get(others.len() / 2).copied().unwrap_or_default();
-        holding.full || (holding.slow && holding.sync_ms >= middle.saturating_mul(SLOW_DISK_FACTOR))
+        let median = others.get(others.len() / 2).copied().unwrap_or_default();
+        report.full || (report.slow && report.sync_ms >= median.saturating_mul(SLOW_DISK_FACTOR))
     };
-    let unfit = held
+    let unfit = reports
         .iter()
-        .filter(|(node, holding)| is_unfit(node, holding));
+        .filter(|(node, report)| is_unfit(node, report));
     unfit.map(|(node, _)| *node).collect()
 }
 
@@ -408,7 +426,7 @@ impl Inner {
     /// Builds this node's report of replicas and disk health.
     pub(super) fn node_report(&self) -> NodeReport {
         let hosted: BTreeSet<ShardId> = self.groups.hosted().into_iter().collect();
-        let led = hosted.iter().filter_map(|shard| {
+        let leader_reports = hosted.iter().filter_map(|shard| {
             let term = self.groups.term(*shard)?;
             let members = self.groups.members(*shard)?;
             Some(LeaderReport {
@@ -420,9 +438,10 @@ impl Inner {
                 caught_up: members.caught_up,
             })
         });
+
         let health = self.groups.health();
         NodeReport {
-            led: led.collect(),
+            led: leader_reports.collect(),
             hosted,
             full: health.full,
             sync_ms: u64::try_from(health.pace.usual.as_millis()).unwrap_or(u64::MAX),
@@ -445,14 +464,21 @@ impl Inner {
             }
             *newest = fence;
         }
+
         // Erasing a replica is irreversible, so also check the epoch in the local map.
         self.refresh();
-        let row = self.view.map().shards.get(&shard).map(|row| row.epoch);
-        if order == Order::Retire && row.is_some_and(|epoch| epoch > fence.epoch) {
+        let row_epoch = self
+            .view
+            .map()
+            .shards
+            .get(&shard)
+            .map(|row_epoch| row_epoch.epoch);
+        if order == Order::Retire && row_epoch.is_some_and(|epoch| epoch > fence.epoch) {
             return MetaResponse::Failed("the row has changed since".to_owned());
         }
+
         let groups = &self.groups;
-        let done = match order {
+        let result = match order {
             Order::Host => groups.host(shard).await,
             Order::Rebuild { term } => self.rebuild(shard, term).await,
             Order::Retire => groups.retire(shard).await,
@@ -461,9 +487,9 @@ impl Inner {
             },
             Order::Transfer { to } => groups.transfer(shard, to).await,
         };
-        match done {
+        match result {
             Ok(()) => MetaResponse::Done,
-            Err(why) => MetaResponse::Failed(why),
+            Err(reason) => MetaResponse::Failed(reason),
         }
     }
 }

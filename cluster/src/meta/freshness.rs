@@ -70,11 +70,11 @@ impl Progress {
             // The copies of a new leader may lag behind its rows.
             inner.refresh();
         }
-        let (catalog, revocations) = (
-            CatalogStore::for_cluster(inner),
-            RevocationStore::for_cluster(inner),
-        );
-        let (catalog, revocations) = (*catalog.watch().borrow(), *revocations.watch().borrow());
+
+        let catalog = CatalogStore::for_cluster(inner);
+        let revocations = RevocationStore::for_cluster(inner);
+        let catalog = *catalog.watch().borrow();
+        let revocations = *revocations.watch().borrow();
         let leads = |shard: &ShardId| inner.groups.term(*shard).is_some();
         Self {
             catalog,
@@ -128,30 +128,31 @@ impl Freshness {
 
     /// Renews the lease until `meta` is dropped. Without a meta leader, renewals stop after `leaderless_max`.
     pub fn start(meta: &Meta, control: &Control, leaderless_max: Duration) -> Arc<Self> {
-        let this = Arc::new(Self {
+        let freshness = Arc::new(Self {
             is_needed: true,
             ..Self::default()
         });
-        this.include(Source::Catalog, meta.catalog().watch());
-        this.include(Source::Revocations, meta.revocations().watch());
+        freshness.include(Source::Catalog, meta.catalog().watch());
+        freshness.include(Source::Revocations, meta.revocations().watch());
+
         let inner = Arc::downgrade(&meta.inner);
         control.register(Kind::Freshness, Arc::new(Responder(Weak::clone(&inner))));
         meta.spawn(critical(
             "catalog_lease",
-            Arc::clone(&this).run(Arc::clone(&meta.inner), leaderless_max),
+            Arc::clone(&freshness).run(Arc::clone(&meta.inner), leaderless_max),
         ));
-        this
+        freshness
     }
 
     /// Makes renewals wait until a cache has adopted the revision that the cluster reported.
-    pub fn include(&self, source: Source, adopted: watch::Receiver<u64>) {
-        self.caches.lock().push((source, adopted));
+    pub fn include(&self, source: Source, revision_rx: watch::Receiver<u64>) {
+        self.caches.lock().push((source, revision_rx));
     }
 
     /// Like [`Self::include`]. The cache sends each revision after it has adopted it.
     pub fn cache(&self, source: Source) -> watch::Sender<u64> {
-        let (sender, adopted) = watch::channel(0);
-        self.include(source, adopted);
+        let (sender, revision_rx) = watch::channel(0);
+        self.include(source, revision_rx);
         sender
     }
 
@@ -165,10 +166,11 @@ impl Freshness {
         if self.is_current() {
             return true;
         }
-        let asked = BootInstant::now();
+
+        let requested_at = BootInstant::now();
         loop {
             let renewed = self.renewed.notified();
-            if asked < *self.until.read() {
+            if requested_at < *self.until.read() {
                 return true;
             }
             if timeout_at(self.deadline(), renewed).await.is_err() {
@@ -182,38 +184,42 @@ impl Freshness {
     }
 
     async fn run(self: Arc<Self>, inner: Arc<Inner>, leaderless_max: Duration) {
-        let mut led_at = BootInstant::now();
+        let mut leader_seen_at = BootInstant::now();
         loop {
-            let (next, asked) = (Instant::now() + RENEW_INTERVAL, BootInstant::now());
-            let progress = survey(&inner).await.filter(|found| {
-                found.leads_meta || found.leads_shard && asked.since(led_at) < leaderless_max
+            let next_renewal = Instant::now() + RENEW_INTERVAL;
+            let requested_at = BootInstant::now();
+            let progress = survey(&inner).await.filter(|progress| {
+                progress.leads_meta
+                    || progress.leads_shard && requested_at.since(leader_seen_at) < leaderless_max
             });
+
             let mut is_renewed = false;
             if let Some(progress) = progress {
                 if progress.leads_meta {
-                    led_at = asked;
+                    leader_seen_at = requested_at;
                 }
                 is_renewed = timeout(LONG_TIMEOUT, self.adopted(progress)).await.is_ok();
             }
             if is_renewed {
-                *self.until.write() = asked.plus(LEASE);
+                *self.until.write() = requested_at.plus(LEASE);
                 *self.deadline.lock() = None;
                 self.renewed.notify_waiters();
             }
+
             self.report(!is_renewed && !self.is_current() && self.deadline() <= Instant::now());
-            sleep_until(next).await;
+            sleep_until(next_renewal).await;
         }
     }
 
     async fn adopted(&self, progress: Progress) {
         let caches = self.caches.lock().clone();
         for (source, mut cache) in caches {
-            let wanted = match source {
+            let required = match source {
                 Source::Catalog => progress.catalog,
                 Source::Revocations => progress.revocations,
             };
             // An error means that the cache is gone, because the node is stopping.
-            drop(cache.wait_for(|adopted| *adopted >= wanted).await);
+            drop(cache.wait_for(|revision| *revision >= required).await);
         }
     }
 
@@ -231,50 +237,55 @@ impl Freshness {
 
 /// The progress of the meta leader, or else of all reachable nodes together. `None` before this node knows the cluster.
 async fn survey(inner: &Arc<Inner>) -> Option<Progress> {
-    let (map, mut all) = (inner.view.map(), Progress::local(inner));
+    let map = inner.view.map();
+    let mut merged = Progress::local(inner);
     if map.nodes.is_empty() {
         return None;
     }
+
     // Nodes of older releases do not answer, so there is no lease until all are updated.
-    all.leads_meta |= map.oldest_release() < Release::V0_3;
+    merged.leads_meta |= map.oldest_release() < Release::V0_3;
     let leader = inner.groups.leader(ShardId::META);
-    if let Some(leader) = leader.filter(|leader| !all.leads_meta && *leader != inner.me)
-        && let Some(answer) = fetch_progress(inner, leader, SHORT_TIMEOUT).await
+    if let Some(leader) = leader.filter(|leader| !merged.leads_meta && *leader != inner.me)
+        && let Some(response) = fetch_progress(inner, leader, SHORT_TIMEOUT).await
     {
-        all = all.merge(answer);
+        merged = merged.merge(response);
     }
-    if all.leads_meta {
-        return Some(all);
+    if merged.leads_meta {
+        return Some(merged);
     }
+
     let peers = inner.nodes.peers().into_iter();
     let peers = peers.filter(|peer| peer.reach == Reachability::Connected);
     // A late answer still releases the requests that waited for it, so an overloaded node waits as long as they do.
-    let mut answers: FuturesUnordered<_> = peers
+    let mut responses: FuturesUnordered<_> = peers
         .map(|peer| fetch_progress(inner, peer.node, GRACE))
         .collect();
+
     let mut deadline = Instant::now() + GRACE;
-    while !all.leads_meta
-        && let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await
+    while !merged.leads_meta
+        && let Ok(Some(response)) = timeout_at(deadline, responses.next()).await
     {
-        all = answer.map_or(all, |answer| all.merge(answer));
-        if answer.is_some() {
-            let rest = if all.leads_shard {
+        merged = response.map_or(merged, |response| merged.merge(response));
+        if response.is_some() {
+            let extra_wait = if merged.leads_shard {
                 SHORT_TIMEOUT
             } else {
                 LONG_TIMEOUT
             };
-            deadline = deadline.min(Instant::now() + inner.transport.timeout_scale().apply(rest));
+            deadline =
+                deadline.min(Instant::now() + inner.transport.timeout_scale().apply(extra_wait));
         }
     }
-    Some(all)
+    Some(merged)
 }
 
-async fn fetch_progress(inner: &Inner, node: NodeId, within: Duration) -> Option<Progress> {
+async fn fetch_progress(inner: &Inner, node: NodeId, timeout: Duration) -> Option<Progress> {
     let frame = Control::frame(Kind::Freshness, &[]);
-    let answer = inner
+    let response = inner
         .transport
-        .request(node, Service::Control, frame, within);
-    wire::decode(&answer.await.ok()?).ok()
+        .request(node, Service::Control, frame, timeout);
+    wire::decode(&response.await.ok()?).ok()
 }
 
 struct Responder(Weak<Inner>);

@@ -86,43 +86,45 @@ impl ClusterIdentity {
     /// Creates the identity of a new cluster's first node. `node` is 1, or the node's ID in
     /// standalone mode.
     pub fn init(
-        data: &Path,
+        data_dir: &Path,
         node: NodeId,
         shards: u16,
         now: Timestamp,
     ) -> Result<Self, IdentityError> {
-        let path = path(data);
+        let path = path(data_dir);
         if path.exists() {
             return Err(IdentityError::Exists { path });
         }
-        let mut chance = rand::rng();
-        let cluster = ClusterId(chance.random());
-        let authority = certificates::generate_ca(cluster, now)?;
+
+        let mut rng = rand::rng();
+        let cluster = ClusterId(rng.random());
+        let ca = certificates::generate_ca(cluster, now)?;
         let key = certificates::generate_key()?;
-        let certificate = certificates::issue(&authority, cluster, node, &key.public, now)?;
-        let gossip_key: [u8; 32] = chance.random();
+        let certificate = certificates::issue(&ca, cluster, node, &key.public, now)?;
+        let gossip_key: [u8; 32] = rng.random();
+
         let identity = Self {
             cluster,
             node,
             shards,
-            authority: authority.certificate,
+            authority: ca.certificate,
             certificate,
             key: key.secret,
             gossip_keys: vec![(1, Secret::new(gossip_key.to_vec()))],
             spoken_key: 1,
             peers: Vec::new(),
             founding: Some(BootstrapData {
-                authority_key: authority.key,
+                authority_key: ca.key,
                 created_at: now,
             }),
         };
-        identity.save(data)?;
+        identity.save(data_dir)?;
         Ok(identity)
     }
 
     /// The identity in a data directory; `None` if its node belongs to no cluster.
-    pub fn load(data: &Path) -> Result<Option<Self>, IdentityError> {
-        let path = path(data);
+    pub fn load(data_dir: &Path) -> Result<Option<Self>, IdentityError> {
+        let path = path(data_dir);
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -133,8 +135,8 @@ impl ClusterIdentity {
     }
 
     /// Saves the identity atomically.
-    pub fn save(&self, data: &Path) -> Result<(), IdentityError> {
-        let path = path(data);
+    pub fn save(&self, data_dir: &Path) -> Result<(), IdentityError> {
+        let path = path(data_dir);
         let content = Stored::from(self);
         let text = serde_json::to_vec_pretty(&content).map_err(|error| IdentityError::Content {
             path: path.clone(),
@@ -144,29 +146,29 @@ impl ClusterIdentity {
     }
 
     /// Deletes an identity whose cluster was never initialized.
-    pub fn withdraw(&self, data: &Path) -> Result<(), IdentityError> {
+    pub fn withdraw(&self, data_dir: &Path) -> Result<(), IdentityError> {
         if self.founding.is_none() {
-            return Err(IdentityError::exists(data));
+            return Err(IdentityError::exists(data_dir));
         }
-        let path = path(data);
+        let path = path(data_dir);
         fs::remove_file(&path).map_err(|source| IdentityError::File { path, source })
     }
 
     /// Returns the command that initializes the cluster, if that is still pending.
     pub fn init_command(&self, profile: &Profile) -> Option<Init> {
-        let founding = self.founding.as_ref()?;
+        let bootstrap = self.founding.as_ref()?;
         let (_, gossip_key) = self.gossip_keys.first()?;
         Some(Init {
             cluster: self.cluster,
             shards: self.shards,
             authority: ClusterCa {
                 certificate: self.authority.clone(),
-                key: founding.authority_key.clone(),
+                key: bootstrap.authority_key.clone(),
             },
             gossip_key: gossip_key.clone(),
             node: self.node,
             profile: profile.clone(),
-            created_at: founding.created_at,
+            created_at: bootstrap.created_at,
         })
     }
 
@@ -177,6 +179,7 @@ impl ClusterIdentity {
         if map.identity.map(|identity| identity.cluster) != Some(self.cluster) {
             return false;
         }
+
         let before = self.clone();
         self.founding = None;
         let keys = map.gossip_keys.iter();
@@ -197,77 +200,88 @@ impl ClusterIdentity {
         now: Timestamp,
     ) -> Result<bool, CertificateError> {
         let is_ours = map.identity.map(|identity| identity.cluster) == Some(self.cluster);
-        let Some(authority) = map.authority.as_ref().filter(|_| is_ours) else {
+        let Some(ca) = map.authority.as_ref().filter(|_| is_ours) else {
             return Ok(false);
         };
         if now < certificates::renewal_due(&self.certificate)? {
             return Ok(false);
         }
-        let public = certificates::derive_public_key(&self.key)?;
-        let fresh = certificates::issue(authority, self.cluster, self.node, &public, now)?;
-        self.certificate = fresh;
+
+        let public_key = certificates::derive_public_key(&self.key)?;
+        let certificate = certificates::issue(ca, self.cluster, self.node, &public_key, now)?;
+        self.certificate = certificate;
         Ok(true)
     }
 }
 
 impl IdentityError {
-    pub(super) fn exists(data: &Path) -> Self {
-        Self::Exists { path: path(data) }
+    pub(super) fn exists(data_dir: &Path) -> Self {
+        Self::Exists {
+            path: path(data_dir),
+        }
     }
 }
 
 /// Returns the key of an earlier join attempt with this token, or generates and stores a new one.
-pub(super) fn pending_join_key(data: &Path, token: &[u8; 32]) -> Result<Secret, IdentityError> {
-    let path = data.join(FOLDER).join(PENDING_KEY_FILE);
-    let failed = |source| IdentityError::File {
+pub(super) fn pending_join_key(
+    data_dir: &Path,
+    token_hash: &[u8; 32],
+) -> Result<Secret, IdentityError> {
+    let path = data_dir.join(FOLDER).join(PENDING_KEY_FILE);
+    let file_error = |source| IdentityError::File {
         path: path.clone(),
         source,
     };
-    let kept = match fs::read(&path) {
-        Ok(kept) => kept,
+
+    let stored = match fs::read(&path) {
+        Ok(stored) => stored,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        Err(error) => return Err(failed(error)),
+        Err(error) => return Err(file_error(error)),
     };
-    if let Some(key) = kept.strip_prefix(token)
+    if let Some(key) = stored.strip_prefix(token_hash)
         && !key.is_empty()
     {
         return Ok(Secret::new(key.to_vec()));
     }
+
     let key = certificates::generate_key()?.secret;
-    let content = [token.as_slice(), key.expose()].concat();
-    replace(&path, &content).map_err(failed)?;
+    let content = [token_hash.as_slice(), key.expose()].concat();
+    replace(&path, &content).map_err(file_error)?;
     Ok(key)
 }
 
 /// Deletes the pending key once it is part of the identity.
-pub(super) fn remove_pending_join_key(data: &Path) -> Result<(), IdentityError> {
-    let path = data.join(FOLDER).join(PENDING_KEY_FILE);
+pub(super) fn remove_pending_join_key(data_dir: &Path) -> Result<(), IdentityError> {
+    let path = data_dir.join(FOLDER).join(PENDING_KEY_FILE);
     fs::remove_file(&path).map_err(|source| IdentityError::File { path, source })
 }
 
-fn path(data: &Path) -> PathBuf {
-    data.join(FOLDER).join(FILE)
+fn path(data_dir: &Path) -> PathBuf {
+    data_dir.join(FOLDER).join(FILE)
 }
 
 fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
     let folder = path.parent().unwrap_or_else(|| Path::new("."));
     fs::create_dir_all(folder)?;
     // The folder may be new itself.
-    if let Some(above) = folder.parent() {
-        fs::File::open(above)?.sync_all()?;
+    if let Some(parent) = folder.parent() {
+        fs::File::open(parent)?.sync_all()?;
     }
-    let draft = path.with_extension("draft");
+
+    let temp_path = path.with_extension("draft");
     // A temporary file left by a crash may have other permissions.
-    match fs::remove_file(&draft) {
+    match fs::remove_file(&temp_path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {},
     }
+
     let mut options = OpenOptions::new();
     options.write(true).create_new(true).mode(0o600);
-    let mut file = options.open(&draft)?;
+    let mut file = options.open(&temp_path)?;
     file.write_all(text)?;
     file.sync_all()?;
-    fs::rename(&draft, path)?;
+
+    fs::rename(&temp_path, path)?;
     fs::File::open(folder)?.sync_all()
 }
 
@@ -313,7 +327,8 @@ impl From<&ClusterIdentity> for Stored {
     fn from(identity: &ClusterIdentity) -> Self {
         let keys = identity.gossip_keys.iter();
         let peers = identity.peers.iter();
-        let founding = identity.founding.as_ref();
+        let bootstrap = identity.founding.as_ref();
+
         Self {
             format: FORMAT,
             cluster: identity.cluster.to_string(),
@@ -335,9 +350,9 @@ impl From<&ClusterIdentity> for Stored {
                     link: *link,
                 })
                 .collect(),
-            founding: founding.map(|founding| StoredFounding {
-                authority_key: BASE64.encode(founding.authority_key.expose()),
-                created_at_ms: founding.created_at.millis(),
+            founding: bootstrap.map(|bootstrap| StoredFounding {
+                authority_key: BASE64.encode(bootstrap.authority_key.expose()),
+                created_at_ms: bootstrap.created_at.millis(),
             }),
         }
     }
@@ -348,10 +363,11 @@ fn parse(bytes: &[u8]) -> Result<ClusterIdentity, String> {
     if stored.format != FORMAT {
         return Err(format!("has format {}, not {FORMAT}", stored.format));
     }
-    let bytes = |what: &str, text: &str| {
+
+    let bytes = |field: &str, text: &str| {
         BASE64
             .decode(text)
-            .map_err(|error| format!("{what}: {error}"))
+            .map_err(|error| format!("{field}: {error}"))
     };
     let cluster = stored.cluster.parse::<ClusterId>();
     let mut gossip_keys = Vec::with_capacity(stored.gossip_keys.len());
@@ -365,6 +381,7 @@ fn parse(bytes: &[u8]) -> Result<ClusterIdentity, String> {
         }),
         None => None,
     };
+
     let peers = stored.peers.iter();
     Ok(ClusterIdentity {
         cluster: cluster.map_err(|error| error.to_string())?,

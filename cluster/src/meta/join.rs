@@ -45,10 +45,10 @@ pub struct JoinTokenError;
 
 impl JoinToken {
     /// Generates a token with a random secret.
-    pub(super) fn new(cluster: ClusterId, authority: &[u8]) -> Self {
+    pub(super) fn new(cluster: ClusterId, ca_certificate: &[u8]) -> Self {
         Self {
             cluster,
-            authority: sha256(authority),
+            authority: sha256(ca_certificate),
             secret: rand::rng().random(),
         }
     }
@@ -61,8 +61,9 @@ impl JoinToken {
 
 impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (authority, secret) = (BASE64.encode(self.authority), BASE64.encode(self.secret));
-        write!(f, "{PREFIX}.{}.{authority}.{secret}", self.cluster)
+        let ca_hash = BASE64.encode(self.authority);
+        let secret = BASE64.encode(self.secret);
+        write!(f, "{PREFIX}.{}.{ca_hash}.{secret}", self.cluster)
     }
 }
 
@@ -77,20 +78,22 @@ impl FromStr for JoinToken {
 
     fn from_str(text: &str) -> Result<Self, JoinTokenError> {
         let mut parts = text.trim().split('.');
-        let mut part = || parts.next().ok_or(JoinTokenError);
-        if part()? != PREFIX {
+        let mut next_part = || parts.next().ok_or(JoinTokenError);
+        if next_part()? != PREFIX {
             return Err(JoinTokenError);
         }
-        let cluster = part()?.parse().map_err(|_no_id| JoinTokenError)?;
-        let bytes = |text: &str| -> Option<[u8; 32]> { BASE64.decode(text).ok()?.try_into().ok() };
-        let authority = bytes(part()?).ok_or(JoinTokenError)?;
-        let secret = bytes(part()?).ok_or(JoinTokenError)?;
+
+        let cluster = next_part()?.parse().map_err(|_no_id| JoinTokenError)?;
+        let decode = |text: &str| -> Option<[u8; 32]> { BASE64.decode(text).ok()?.try_into().ok() };
+        let ca_hash = decode(next_part()?).ok_or(JoinTokenError)?;
+        let secret = decode(next_part()?).ok_or(JoinTokenError)?;
         if parts.next().is_some() {
             return Err(JoinTokenError);
         }
+
         Ok(Self {
             cluster,
-            authority,
+            authority: ca_hash,
             secret,
         })
     }
@@ -139,45 +142,48 @@ pub enum JoinError {
 /// `ask` sends bytes to a seed whose certificate matches the fingerprint. The key is stored first,
 /// so a retry with the same token gets the same node ID after a lost response or a crash.
 pub async fn join<F, A>(
-    data: &Path,
+    data_dir: &Path,
     token: &JoinToken,
     seeds: &[String],
     profile: Profile,
-    ask: F,
+    send: F,
 ) -> Result<ClusterIdentity, JoinError>
 where
     F: Fn(String, [u8; 32], Bytes, Duration) -> A,
     A: Future<Output = Result<Bytes, String>>,
 {
-    if ClusterIdentity::load(data)?.is_some() {
-        return Err(IdentityError::exists(data).into());
+    if ClusterIdentity::load(data_dir)?.is_some() {
+        return Err(IdentityError::exists(data_dir).into());
     }
-    let key = super::identity::pending_join_key(data, &token.hash())?;
+
+    let key = super::identity::pending_join_key(data_dir, &token.hash())?;
     let request = JoinRequest {
         secret: token.secret,
         public: certificates::derive_public_key(&key)?,
         profile,
     };
     let body = wire::encode(&request);
-    let mut refusals = Vec::new();
+
+    let mut errors = Vec::new();
     for seed in seeds {
-        let asked = ask(seed.clone(), token.authority, body.clone(), SEED_TIMEOUT).await;
-        let granted = asked.and_then(|answer| verify_grant(token, &answer));
-        match granted {
-            Ok(grant) => return Ok(save_identity(data, grant, key)?),
+        let result = send(seed.clone(), token.authority, body.clone(), SEED_TIMEOUT).await;
+        let verified = result.and_then(|response| verify_grant(token, &response));
+        match verified {
+            Ok(grant) => return Ok(save_identity(data_dir, grant, key)?),
             // Link errors already include the address.
-            Err(why) if why.starts_with(seed.as_str()) => refusals.push(why),
-            Err(why) => refusals.push(format!("{seed}: {why}")),
+            Err(reason) if reason.starts_with(seed.as_str()) => errors.push(reason),
+            Err(reason) => errors.push(format!("{seed}: {reason}")),
         }
     }
-    if refusals.is_empty() {
+
+    if errors.is_empty() {
         return Err(JoinError::NoSeed);
     }
-    Err(JoinError::Refused(refusals))
+    Err(JoinError::Refused(errors))
 }
 
-fn verify_grant(token: &JoinToken, answer: &[u8]) -> Result<JoinGrant, String> {
-    let grant: JoinGrant = wire::decode(answer).map_err(|error| error.to_string())?;
+fn verify_grant(token: &JoinToken, response: &[u8]) -> Result<JoinGrant, String> {
+    let grant: JoinGrant = wire::decode(response).map_err(|error| error.to_string())?;
     if grant.cluster != token.cluster || sha256(&grant.authority) != token.authority {
         return Err("the response comes from a different cluster than the token".to_owned());
     }
@@ -186,7 +192,7 @@ fn verify_grant(token: &JoinToken, answer: &[u8]) -> Result<JoinGrant, String> {
 
 /// Saves the identity of an admitted node, and deletes its pending key.
 pub(super) fn save_identity(
-    data: &Path,
+    data_dir: &Path,
     grant: JoinGrant,
     key: Secret,
 ) -> Result<ClusterIdentity, IdentityError> {
@@ -202,8 +208,9 @@ pub(super) fn save_identity(
         peers: grant.peers,
         founding: None,
     };
-    identity.save(data)?;
-    super::identity::remove_pending_join_key(data)?;
+
+    identity.save(data_dir)?;
+    super::identity::remove_pending_join_key(data_dir)?;
     Ok(identity)
 }
 
@@ -212,21 +219,22 @@ pub(super) fn save_identity(
 pub(super) fn grant(
     map: &ClusterMap,
     node: NodeId,
-    public: &[u8],
+    public_key: &[u8],
     now: Timestamp,
 ) -> Result<Option<JoinGrant>, CertificateError> {
     let admitted = map.nodes.contains_key(&node);
-    let (Some(identity), Some(authority), true) = (map.identity, &map.authority, admitted) else {
+    let (Some(identity), Some(ca), true) = (map.identity, &map.authority, admitted) else {
         return Ok(None);
     };
-    let certificate = certificates::issue(authority, identity.cluster, node, public, now)?;
+
+    let certificate = certificates::issue(ca, identity.cluster, node, public_key, now)?;
     let keys = map.gossip_keys.iter();
     let others = map.members().filter(|(id, _)| *id != node);
     Ok(Some(JoinGrant {
         node,
         cluster: identity.cluster,
         shards: identity.shards,
-        authority: authority.certificate.clone(),
+        authority: ca.certificate.clone(),
         certificate,
         gossip_keys: keys.map(|(id, key)| (*id, key.key.clone())).collect(),
         spoken_key: map.active_gossip_key(now).unwrap_or_default(),

@@ -37,27 +37,32 @@ pub type JoinHandler =
 impl Meta {
     /// Creates a join token for one node. The cluster stores only its hash, so a lost token cannot
     /// be recovered.
-    pub async fn create_token(&self, lives: Duration) -> Result<JoinToken, MetaError> {
+    pub async fn create_token(&self, validity: Duration) -> Result<JoinToken, MetaError> {
         // A node that just started needs a moment to load its map.
         drop(tokio::time::timeout(MAP_UPDATE_TIMEOUT, self.ready()).await);
         let map = self.map();
-        let (Some(identity), Some(authority)) = (map.identity, &map.authority) else {
+        let (Some(identity), Some(ca)) = (map.identity, &map.authority) else {
             return Err(MetaError::Rejected(ClusterCommandError::NotInitialised));
         };
-        let token = JoinToken::new(identity.cluster, &authority.certificate);
+        let token = JoinToken::new(identity.cluster, &ca.certificate);
         let hash = token.hash();
-        self.command(Command::CreateToken { hash, lives }).await?;
-        tracing::info!(seconds = lives.as_secs(), "join token created");
+        self.command(Command::CreateToken {
+            hash,
+            lives: validity,
+        })
+        .await?;
+        tracing::info!(seconds = validity.as_secs(), "join token created");
         Ok(token)
     }
 
     /// Returns this node's rate-limited join handler.
     pub fn join_handler(&self) -> JoinHandler {
         let inner = Arc::downgrade(&self.inner);
-        let budget = Arc::new(Mutex::new(TokenBucket::full(Instant::now())));
+        let bucket = Arc::new(Mutex::new(TokenBucket::full(Instant::now())));
+
         Arc::new(move |from, body| {
             let inner = Weak::clone(&inner);
-            let allowed = budget
+            let allowed = bucket
                 .lock()
                 .try_take(INTERVAL, INTERVAL * BURST, Instant::now())
                 .is_ok();
@@ -91,36 +96,42 @@ impl Inner {
         self: &Arc<Self>,
         command: Command,
         from: SocketAddr,
-        public: &[u8],
+        public_key: &[u8],
     ) -> Result<Bytes, String> {
         let outcome = match self.submit(command).await {
-            Ok(Outcome::Admitted(node)) => self.issue_grant(node, public).await,
+            Ok(Outcome::Admitted(node)) => self.issue_grant(node, public_key).await,
             Ok(Outcome::Done) => Err("the cluster did not assign a node ID".to_owned()),
             Err(error) => Err(error.to_string()),
         };
+
         match outcome {
             Ok((node, grant)) => {
                 counter!(JOINS, "outcome" => "admitted").increment(1);
                 tracing::info!(%from, node = node.0, "node joined the cluster");
                 Ok(grant)
             },
-            Err(why) => {
+            Err(reason) => {
                 counter!(JOINS, "outcome" => "refused").increment(1);
-                tracing::warn!(%from, %why, "join request rejected");
-                Err(why)
+                tracing::warn!(%from, why = %reason, "join request rejected");
+                Err(reason)
             },
         }
     }
 
-    async fn issue_grant(&self, node: NodeId, public: &[u8]) -> Result<(NodeId, Bytes), String> {
+    async fn issue_grant(
+        &self,
+        node: NodeId,
+        public_key: &[u8],
+    ) -> Result<(NodeId, Bytes), String> {
         let mut map = self.view.watch();
-        let seen = map.wait_for(|map| map.nodes.contains_key(&node));
-        let map = match tokio::time::timeout(MAP_UPDATE_TIMEOUT, seen).await {
+        let map_update = map.wait_for(|map| map.nodes.contains_key(&node));
+        let map = match tokio::time::timeout(MAP_UPDATE_TIMEOUT, map_update).await {
             Ok(Ok(map)) => Arc::clone(&map),
             _ => return Err("this node's cluster map is out of date: try again".to_owned()),
         };
+
         let now = (self.config.clock)();
-        match join::grant(&map, node, public, now) {
+        match join::grant(&map, node, public_key, now) {
             Ok(Some(grant)) => Ok((node, wire::encode(&grant))),
             Ok(None) => Err("this node's cluster map is out of date: try again".to_owned()),
             Err(error) => Err(error.to_string()),

@@ -31,20 +31,21 @@ impl DecisionLock {
         &'a self,
         groups: &'a dyn Groups,
     ) -> Result<DecisionGuard<'a>, MetaResponse> {
-        let doubt = self.0.lock().await;
+        let in_doubt = self.0.lock().await;
         let Some(term) = groups.term(ShardId::META) else {
             return Err(MetaResponse::NotLeader(groups.leader(ShardId::META)));
         };
-        let mut turn = DecisionGuard {
+
+        let mut guard = DecisionGuard {
             groups,
             term,
-            doubt,
+            doubt: in_doubt,
         };
-        if turn.doubt.0 {
+        if guard.doubt.0 {
             // Flush any in-doubt proposal with a barrier before reading the state.
-            turn.propose(vec![rows::barrier()]).await?;
+            guard.propose(vec![rows::barrier()]).await?;
         }
-        Ok(turn)
+        Ok(guard)
     }
 }
 
@@ -57,21 +58,22 @@ impl DecisionGuard<'_> {
         let outcome = self.groups.propose(ShardId::META, self.term, writes).await;
         crash::point("meta.after");
         self.doubt.0 = outcome == Err(ProposeError::Unknown);
-        outcome.map_err(|refusal| match refusal {
+
+        outcome.map_err(|error| match error {
             ProposeError::NotOwner => MetaResponse::NotLeader(self.groups.leader(ShardId::META)),
             ProposeError::Unknown => MetaResponse::Unknown,
             ProposeError::Busy
             | ProposeError::StorageFull
             | ProposeError::TooLarge
-            | ProposeError::Quarantined => MetaResponse::Failed(refusal.to_string()),
+            | ProposeError::Quarantined => MetaResponse::Failed(error.to_string()),
         })
     }
 
     /// Returns `answer` only if this node still leads in the same term, which validates the reads
     /// behind it.
-    pub(super) fn if_still_leader(&self, answer: MetaResponse) -> MetaResponse {
+    pub(super) fn if_still_leader(&self, response: MetaResponse) -> MetaResponse {
         self.ensure_term()
-            .map_or_else(|refused| refused, |()| answer)
+            .map_or_else(|rejection| rejection, |()| response)
     }
 
     /// Checks that this node still leads in the same term.

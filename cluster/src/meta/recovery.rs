@@ -41,43 +41,49 @@ pub enum RefoundError {
 /// be saved before the node starts, and the other former members.
 pub async fn refound(
     ledger: &dyn Ledger,
-    lost: &ClusterIdentity,
+    old_identity: &ClusterIdentity,
     now: Timestamp,
 ) -> Result<(ClusterIdentity, Vec<NodeId>), RefoundError> {
     let map = rows::read(ledger)?;
     let (cluster, gossip_key): (u64, [u8; 32]) = {
-        let mut chance = rand::rng();
-        (chance.random(), chance.random())
+        let mut rng = rand::rng();
+        (rng.random(), rng.random())
     };
     let cluster = ClusterId(cluster);
-    let authority = certificates::generate_ca(cluster, now)?;
+
+    let ca = certificates::generate_ca(cluster, now)?;
     let key = certificates::generate_key()?;
-    let certificate = certificates::issue(&authority, cluster, lost.node, &key.public, now)?;
+    let certificate = certificates::issue(&ca, cluster, old_identity.node, &key.public, now)?;
     let gossip_key = Secret::new(gossip_key.to_vec());
-    let new = RecoveryParams {
-        node: lost.node,
+
+    let params = RecoveryParams {
+        node: old_identity.node,
         cluster,
-        authority,
+        authority: ca,
         gossip_key: gossip_key.clone(),
         now,
     };
-    let rows = rows_of(&map, &new)?;
+    let rows = rows_of(&map, &params)?;
     let writes: Result<Vec<_>, _> = rows.iter().map(rows::write).collect();
     let term = ledger.term(ShardId::META).ok_or(ProposeError::NotOwner)?;
     ledger.propose(ShardId::META, term, writes?).await?;
+
     let others = map.members().map(|(id, _)| id);
     let identity = ClusterIdentity {
         cluster,
-        authority: new.authority.certificate,
+        authority: params.authority.certificate,
         certificate,
         key: key.secret,
         gossip_keys: vec![(map.counters.next_key, gossip_key)],
         spoken_key: map.counters.next_key,
         peers: Vec::new(),
         founding: None,
-        ..lost.clone()
+        ..old_identity.clone()
     };
-    Ok((identity, others.filter(|id| *id != lost.node).collect()))
+    Ok((
+        identity,
+        others.filter(|id| *id != old_identity.node).collect(),
+    ))
 }
 
 /// Returns whether the server at `address` has no certificate of this cluster, like an empty node

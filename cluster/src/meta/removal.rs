@@ -32,6 +32,7 @@ impl Inner {
                 "node {node} has the same name and is running: give the new node another host name or `cluster.node_name`"
             )));
         }
+
         self.check_removal(map, decision, node).await
     }
 
@@ -44,8 +45,8 @@ impl Inner {
     ) -> Option<MetaResponse> {
         let observed = observe(self, map, &mut StabilityTracker::default()).await;
         let state = NodeState::Leaving;
-        let refused = ClusterCommandError::NodeState { node, state };
-        (!holds_no_replicas(map, &observed, node)).then_some(MetaResponse::Decided(Err(refused)))
+        let error = ClusterCommandError::NodeState { node, state };
+        (!holds_no_replicas(map, &observed, node)).then_some(MetaResponse::Decided(Err(error)))
     }
 
     /// Rejects the immediate removal of a node that a group needs for its quorum. A removed node
@@ -58,22 +59,24 @@ impl Inner {
         decision: &Decision,
         node: NodeId,
     ) -> Option<MetaResponse> {
-        let goes = decision.rows.iter().any(
+        let is_removed = decision.rows.iter().any(
             |row| matches!(row, Row::Node(id, row) if *id == node && row.state == NodeState::Removed),
         );
-        if !goes {
+        if !is_removed {
             return None;
         }
+
         let observed = observe(self, map, &mut StabilityTracker::default()).await;
         let groups = groups_needing_node(map, &observed, node).len();
         if groups == 0 {
             return None;
         }
-        let refused = ClusterCommandError::Needed { node, groups };
+
+        let error = ClusterCommandError::Needed { node, groups };
         Some(if map.oldest_release() >= Release::V0_2 {
-            MetaResponse::Decided(Err(refused))
+            MetaResponse::Decided(Err(error))
         } else {
-            MetaResponse::Failed(refused.to_string())
+            MetaResponse::Failed(error.to_string())
         })
     }
 }

@@ -59,6 +59,7 @@ impl Inner {
         else {
             return true;
         };
+
         self.request_survey(source)
             .await
             .is_some_and(|(_, survey)| {
@@ -107,6 +108,7 @@ impl Inner {
         let (repaired, intact): (Vec<_>, Vec<_>) =
             others.partition(|other| map.repairs.shards.contains_key(other));
         let references = if intact.is_empty() { repaired } else { intact };
+
         let request = RebuildRequest {
             shard,
             rebuild,

@@ -83,7 +83,7 @@ pub(super) fn write(row: &Row) -> Result<Write, RowError> {
         Row::Shard(id, value) => put(kind::SHARD, &id.0.to_be_bytes(), Some(value)),
         Row::Token(hash, value) => put(kind::TOKEN, hash, value.as_ref()),
         Row::GossipKey(id, value) => put(kind::GOSSIP_KEY, &id.to_be_bytes(), value.as_ref()),
-        Row::Request(place, value) => put(kind::REQUEST, &place.to_be_bytes(), value.as_ref()),
+        Row::Request(index, value) => put(kind::REQUEST, &index.to_be_bytes(), value.as_ref()),
         Row::Name(name, value) => put(kind::NAME, name.as_bytes(), value.as_ref()),
         Row::Departure(id, value) => put(kind::DEPARTURE, &id.0.to_be_bytes(), Some(value)),
     }
@@ -97,9 +97,9 @@ pub(super) fn put_encryption_key(key: &Secret) -> Result<Write, RowError> {
 /// Reads the encryption key for catalog secrets, if it exists.
 pub(super) fn read_encryption_key(ledger: &dyn Ledger) -> Result<Option<Secret>, RowError> {
     let kind = kind::ENCRYPTION_KEY;
-    let found = ledger.get(ShardId::META, Table::Cluster, &[kind]);
-    let found = found.map_err(RowError::Read)?;
-    found.map(|value| decode(kind, &value)).transpose()
+    let stored = ledger.get(ShardId::META, Table::Cluster, &[kind]);
+    let stored = stored.map_err(RowError::Read)?;
+    stored.map(|value| decode(kind, &value)).transpose()
 }
 
 /// A write that changes nothing: when it is committed, so is everything that was proposed before.
@@ -122,6 +122,7 @@ fn put<T: Serialize>(kind: u8, name: &[u8], value: Option<&T>) -> Result<Write, 
 fn row(key: &[u8], value: &[u8]) -> Result<Row, RowError> {
     let (kind, name) = key.split_first().ok_or(RowError::Name(0))?;
     let kind = *kind;
+
     Ok(match kind {
         kind::IDENTITY => Row::Identity(decode(kind, value)?),
         kind::COUNTERS => Row::Counters(decode(kind, value)?),
@@ -143,8 +144,8 @@ fn row(key: &[u8], value: &[u8]) -> Result<Row, RowError> {
             Row::GossipKey(id, Some(decode(kind, value)?))
         },
         kind::REQUEST => {
-            let place = u64::from_be_bytes(fixed(kind, name)?);
-            Row::Request(place, Some(decode(kind, value)?))
+            let index = u64::from_be_bytes(fixed(kind, name)?);
+            Row::Request(index, Some(decode(kind, value)?))
         },
         kind::NAME => {
             let name = str::from_utf8(name).map_err(|_not_text| RowError::Name(kind))?;
@@ -185,10 +186,11 @@ pub(super) fn read(ledger: &dyn Ledger) -> Result<ClusterMap, RowError> {
             .scan(ShardId::META, Table::Cluster, &[], after.as_deref(), PAGE)
             .map_err(RowError::Read)?;
         let full = page.len() == PAGE;
-        let is_of_map = |(key, _): &&(Vec<u8>, _)| key.first() != Some(&kind::ENCRYPTION_KEY);
-        for (key, value) in page.iter().filter(is_of_map) {
+        let is_map_row = |(key, _): &&(Vec<u8>, _)| key.first() != Some(&kind::ENCRYPTION_KEY);
+        for (key, value) in page.iter().filter(is_map_row) {
             map.apply(row(key, value)?);
         }
+
         match page.into_iter().next_back() {
             Some((key, _)) if full => after = Some(key),
             _ => return Ok(map),
@@ -199,10 +201,10 @@ pub(super) fn read(ledger: &dyn Ledger) -> Result<ClusterMap, RowError> {
 /// Reads only the map's revision, as a cheap staleness check.
 pub(super) fn revision(ledger: &dyn Ledger) -> Result<u64, RowError> {
     let key = [kind::COUNTERS];
-    let found = ledger
+    let stored = ledger
         .get(ShardId::META, Table::Cluster, &key)
         .map_err(RowError::Read)?;
-    let Some(value) = found else { return Ok(0) };
+    let Some(value) = stored else { return Ok(0) };
     let counters: Counters = decode(kind::COUNTERS, &value)?;
     Ok(counters.revision)
 }

@@ -127,8 +127,8 @@ impl Meta {
         config: MetaConfig,
     ) -> Result<Arc<Self>, RowError> {
         let has_replica = groups.hosted().contains(&ShardId::META);
-        let view = match MapCache::read(groups.as_ref()) {
-            Ok(view) => view,
+        let map_cache = match MapCache::read(groups.as_ref()) {
+            Ok(map_cache) => map_cache,
             // A new node gets its replica once the leader has heard from it.
             Err(RowError::Read(_)) if !has_replica => {
                 tracing::info!("this node has not received the cluster map yet");
@@ -141,6 +141,7 @@ impl Meta {
             },
             Err(error) => return Err(error),
         };
+
         let catalog = CatalogService::start(Arc::clone(&groups), Arc::clone(&config.clock))?;
         let clock = Arc::clone(&config.clock);
         let revocations = revocations::RevocationService::start(Arc::clone(&groups), clock)?;
@@ -149,7 +150,7 @@ impl Meta {
             groups,
             transport,
             nodes,
-            view,
+            view: map_cache,
             desk: DecisionLock::default(),
             catalog: Arc::new(catalog),
             revocations: Arc::new(revocations),
@@ -158,17 +159,17 @@ impl Meta {
             fences: Mutex::default(),
             links: Links::default(),
         });
+
         let mut tasks = JoinSet::new();
-        let (following, driving) = (
-            follow(Arc::clone(&inner)),
-            driver::drive(Arc::clone(&inner)),
-        );
-        tasks.spawn(critical("cluster_map", following));
+        let follow_task = follow(Arc::clone(&inner));
+        let driver_task = driver::drive(Arc::clone(&inner));
+        tasks.spawn(critical("cluster_map", follow_task));
         tasks.spawn(critical(
             "node_registration",
             register_node(Arc::clone(&inner)),
         ));
-        tasks.spawn(critical("meta_driver", driving));
+        tasks.spawn(critical("meta_driver", driver_task));
+
         Ok(Arc::new(Self {
             inner,
             tasks: Mutex::new(tasks),
@@ -189,9 +190,9 @@ impl Meta {
     pub async fn ready(&self) {
         let me = self.inner.me;
         let mut map = self.watch();
-        let known = map.wait_for(|map| map.nodes.get(&me).is_some_and(Node::is_member));
+        let joined = map.wait_for(|map| map.nodes.get(&me).is_some_and(Node::is_member));
         // The sender lives as long as this does.
-        drop(known.await);
+        drop(joined.await);
     }
 
     /// Returns a handle to the catalog.
@@ -212,18 +213,18 @@ impl Meta {
         let outcome = self.inner.submit_request(request.clone()).await?;
         // The map reflects the command once deciding it again changes no rows.
         let now = (self.inner.config.clock)();
-        let is_known = |map: &Arc<ClusterMap>| {
+        let is_applied = |map: &Arc<ClusterMap>| {
             decide(map, &request, now).is_ok_and(|decision| decision.rows.is_empty())
         };
-        drop(timeout(LOCAL_APPLY_TIMEOUT, self.watch().wait_for(is_known)).await);
+        drop(timeout(LOCAL_APPLY_TIMEOUT, self.watch().wait_for(is_applied)).await);
         Ok(outcome)
     }
 
     /// Changes this node's addresses and reports them until the map has them.
     pub fn set_addresses(&self, addresses: Addresses) {
-        self.inner.addresses.send_if_modified(|known| {
-            let changed = *known != addresses;
-            *known = addresses;
+        self.inner.addresses.send_if_modified(|current| {
+            let changed = *current != addresses;
+            *current = addresses;
             changed
         });
     }
@@ -252,9 +253,9 @@ impl Handler for MetaHandler {
         let inner = self.0.upgrade();
         Box::pin(async move {
             let inner = inner.ok_or_else(|| "the node is stopping".to_owned())?;
-            let ask = wire::decode(&body).map_err(|error| error.to_string())?;
-            let answer = inner.handle_request(from, ask).await;
-            Ok(wire::encode(&answer))
+            let request = wire::decode(&body).map_err(|error| error.to_string())?;
+            let response = inner.handle_request(from, request).await;
+            Ok(wire::encode(&response))
         })
     }
 
@@ -262,14 +263,18 @@ impl Handler for MetaHandler {
 }
 
 impl Inner {
-    async fn handle_request(self: &Arc<Self>, from: NodeId, ask: MetaRequest) -> MetaResponse {
-        match ask {
+    async fn handle_request(
+        self: &Arc<Self>,
+        from: NodeId,
+        meta_request: MetaRequest,
+    ) -> MetaResponse {
+        match meta_request {
             MetaRequest::Command(request) => {
-                let answer = self.command(&request).await;
-                if let MetaResponse::NotLeader(Some(leader)) = answer {
+                let response = self.command(&request).await;
+                if let MetaResponse::NotLeader(Some(leader)) = response {
                     return self.forward_report(from, leader, request).await;
                 }
-                answer
+                response
             },
             MetaRequest::Observe => MetaResponse::Observed(self.node_report()),
             MetaRequest::Survey => MetaResponse::Survey(self.survey()),
@@ -281,8 +286,8 @@ impl Inner {
             MetaRequest::Catalog(_)
             | MetaRequest::CatalogRevision
             | MetaRequest::Seal
-            | MetaRequest::Uses(_) => self.catalog.handle_request(&ask).await,
-            MetaRequest::Revoke(orders) => self.revocations.decide(orders).await,
+            | MetaRequest::Uses(_) => self.catalog.handle_request(&meta_request).await,
+            MetaRequest::Revoke(updates) => self.revocations.decide(updates).await,
         }
     }
 
@@ -293,11 +298,12 @@ impl Inner {
         if !is_own || leader == from || leader == self.me {
             return MetaResponse::NotLeader(Some(leader));
         }
+
         match self
             .call(leader, &MetaRequest::Command(request), FORWARD_TIMEOUT)
             .await
         {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(PeerError::Unknown(_)) => MetaResponse::Unknown,
             Err(_not_sent) => MetaResponse::NotLeader(Some(leader)),
         }
@@ -311,15 +317,15 @@ impl Inner {
     pub(super) async fn call(
         &self,
         node: NodeId,
-        ask: &MetaRequest,
-        within: Duration,
+        request: &MetaRequest,
+        timeout: Duration,
     ) -> Result<MetaResponse, PeerError> {
-        let frame = messages::encode_request(ask);
-        let answer = self
+        let frame = messages::encode_request(request);
+        let response = self
             .transport
-            .request(node, crate::link::Service::Control, frame, within)
+            .request(node, crate::link::Service::Control, frame, timeout)
             .await?;
-        messages::decode_response(&answer).map_err(|error| PeerError::Refused {
+        messages::decode_response(&response).map_err(|error| PeerError::Refused {
             node,
             why: error.to_string(),
         })
@@ -333,8 +339,8 @@ impl Inner {
             Err(RowError::Read(error)) => tracing::warn!(%error, "cannot read the cluster map"),
             Err(error) => (self.config.fatal)(error.to_string()),
         }
-        for refreshed in [self.catalog.refresh(), self.revocations.refresh()] {
-            if let Err(error) = refreshed {
+        for result in [self.catalog.refresh(), self.revocations.refresh()] {
+            if let Err(error) = result {
                 (self.config.fatal)(error.to_string());
             }
         }
@@ -352,26 +358,29 @@ async fn follow(inner: Arc<Inner>) {
 /// change.
 async fn register_node(inner: Arc<Inner>) {
     let mut addresses = inner.addresses.subscribe();
-    let mut refused = None;
+    let mut last_rejection = None;
     let mut version = inner.config.profile.version.as_str();
+
     loop {
         let map = inner.view.map();
-        let mine = addresses.borrow_and_update().clone();
-        if is_registered(&map, &inner, &mine, version) {
+        let own_addresses = addresses.borrow_and_update().clone();
+        if is_registered(&map, &inner, &own_addresses, version) {
             if addresses.changed().await.is_err() {
                 return;
             }
             continue;
         }
+
         let command = match &inner.config.init {
             Some(init) if map.identity.is_none() => Command::Init(Box::new(init.clone())),
             // Report even without a map, because a new node gets its replica only after reporting.
             _ => Command::Report {
                 node: inner.me,
-                addresses: mine,
+                addresses: own_addresses,
                 version: version.to_owned(),
             },
         };
+
         match inner.submit(command).await {
             Ok(_) => inner.refresh(),
             Err(MetaError::NoQuorum | MetaError::Unknown) => {},
@@ -387,10 +396,11 @@ async fn register_node(inner: Arc<Inner>) {
                     version = running;
                     continue;
                 }
-                let why = error.to_string();
-                if refused.as_ref() != Some(&why) {
+
+                let reason = error.to_string();
+                if last_rejection.as_ref() != Some(&reason) {
                     tracing::warn!(%error, "the cluster rejected this node's address");
-                    refused = Some(why);
+                    last_rejection = Some(reason);
                 }
                 tokio::time::sleep(REJECTED_RETRY_INTERVAL).await;
                 continue;
@@ -400,10 +410,15 @@ async fn register_node(inner: Arc<Inner>) {
     }
 }
 
-fn is_registered(map: &ClusterMap, inner: &Inner, mine: &Addresses, version: &str) -> bool {
+fn is_registered(
+    map: &ClusterMap,
+    inner: &Inner,
+    own_addresses: &Addresses,
+    version: &str,
+) -> bool {
     map.nodes.get(&inner.me).is_some_and(|node| {
         node.state != NodeState::Joining
-            && node.profile.addresses == *mine
+            && node.profile.addresses == *own_addresses
             && node.profile.version == version
     })
 }

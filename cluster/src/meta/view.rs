@@ -78,8 +78,8 @@ pub(super) async fn changed(groups: &dyn Groups) {
         return polling::sleep(POLL_INTERVAL).await;
     };
     applied.mark_unchanged();
-    let closed = tokio::time::timeout_at(polling::deadline(POLL_INTERVAL), applied.changed()).await;
-    if matches!(closed, Ok(Err(_))) {
+    let result = tokio::time::timeout_at(polling::deadline(POLL_INTERVAL), applied.changed()).await;
+    if matches!(result, Ok(Err(_))) {
         // The group stopped. Sleep, because its closed watch is always ready.
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -57,13 +57,14 @@ pub(crate) struct Heartbeat {
 
 impl Followers {
     /// `first` staggers the groups, so that their openraft heartbeats do not coincide.
-    pub(crate) fn new(is_patient: bool, first: u64) -> Self {
-        let beats = u32::try_from(first % u64::from(OPENRAFT_HEARTBEAT_PERIOD)).unwrap_or_default();
+    pub(crate) fn new(defers_commits: bool, phase: u64) -> Self {
+        let heartbeats =
+            u32::try_from(phase % u64::from(OPENRAFT_HEARTBEAT_PERIOD)).unwrap_or_default();
         Self {
-            is_patient,
+            is_patient: defers_commits,
             inner: Mutex::new(Inner {
                 known: BTreeMap::new(),
-                beats,
+                beats: heartbeats,
             }),
         }
     }
@@ -72,24 +73,26 @@ impl Followers {
     /// ID.
     pub(crate) fn try_defer(&self, node: u64, request: &AppendEntriesRequest<Types>) -> bool {
         let mut inner = self.inner.lock();
-        let (leader, committed) = (request.vote.leader_id, request.leader_commit);
-        let known = inner.known.get_mut(&node);
-        if let Some(follower) = known.filter(|known| {
+        let leader = request.vote.leader_id;
+        let committed = request.leader_commit;
+        let entry = inner.known.get_mut(&node);
+        if let Some(follower) = entry.filter(|entry| {
             self.is_patient
                 && request.entries.is_empty()
-                && known.leader == leader
-                && request.prev_log_id <= known.matched
+                && entry.leader == leader
+                && request.prev_log_id <= entry.matched
         }) {
             follower.committed = follower.committed.max(committed);
             return true;
         }
+
         inner.known.remove(&node);
         false
     }
 
     /// Records a successful append.
-    pub(crate) fn record_append(&self, node: u64, leader: LeaderId<u64>, beat: Heartbeat) {
-        let Heartbeat { matched, committed } = beat;
+    pub(crate) fn record_append(&self, node: u64, leader: LeaderId<u64>, heartbeat: Heartbeat) {
+        let Heartbeat { matched, committed } = heartbeat;
         let follower = Follower {
             leader,
             matched,
@@ -137,8 +140,8 @@ impl Followers {
     /// Records a heartbeat acknowledgment.
     pub(crate) fn record_ack(&self, node: u64, leader: LeaderId<u64>) {
         let mut inner = self.inner.lock();
-        let known = inner.known.get_mut(&node);
-        if let Some(follower) = known.filter(|follower| follower.leader == leader) {
+        let entry = inner.known.get_mut(&node);
+        if let Some(follower) = entry.filter(|follower| follower.leader == leader) {
             follower.is_asked = false;
         }
     }

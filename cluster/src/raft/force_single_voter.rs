@@ -58,7 +58,8 @@ pub fn find_map(log: &Arc<dyn GroupLog>, state: &dyn State, node: NodeId) -> Res
     let shard = ShardId::META;
     let group = GroupId(u64::from(shard.0));
     let open = || LogStore::open(group, node.0, Arc::clone(log), Arc::new(drop));
-    let found = || {
+
+    let try_recover = || {
         let mut store = open()?;
         if let InstallStatus::Installed = finish_install(shard, state, log.as_ref(), &store)? {
             store = open()?;
@@ -68,7 +69,7 @@ pub fn find_map(log: &Arc<dyn GroupLog>, state: &dyn State, node: NodeId) -> Res
         }
         recover(shard, state, log.as_ref(), &store)
     };
-    found()
+    try_recover()
         .map(drop)
         .map_err(|damage| format!("this node has no intact replica of the cluster map: {damage}"))
 }
@@ -90,25 +91,27 @@ pub async fn force_sole_voter(
     node: NodeId,
     shards: u16,
 ) -> Result<RecoveryReport, StartError> {
-    let mut claimed = RecoveryReport::default();
+    let mut report = RecoveryReport::default();
     // Claim the meta group first, so that its failure changes nothing.
     for shard in std::iter::once(ShardId::META).chain((0..shards).map(ShardId)) {
-        let failed = |why| StartError::Task(format!("shard {shard}: {why}"));
+        let start_error = |reason| StartError::Task(format!("shard {shard}: {reason}"));
         match claim(log, state, node, shard).await {
-            Ok(ReplicaCondition::None) => claimed.missing.push(shard),
-            Ok(ReplicaCondition::Behind) => claimed.behind.push(shard),
+            Ok(ReplicaCondition::None) => report.missing.push(shard),
+            Ok(ReplicaCondition::Behind) => report.behind.push(shard),
             Ok(ReplicaCondition::Whole) => {},
-            Err(ClaimError::Damaged(why)) if shard != ShardId::META => {
-                claimed.damaged.push((shard, why));
+            Err(ClaimError::Damaged(reason)) if shard != ShardId::META => {
+                report.damaged.push((shard, reason));
             },
-            Err(ClaimError::Damaged(why) | ClaimError::Log(why)) => return Err(failed(why)),
+            Err(ClaimError::Damaged(reason) | ClaimError::Log(reason)) => {
+                return Err(start_error(reason));
+            },
         }
     }
+
     // Drop the boots of the lost nodes. Their IDs are never reused.
-    let forgotten =
-        identity::store_peer_boots(log.as_ref(), &std::collections::BTreeMap::new()).await;
-    forgotten.map_err(StartError::IdentityUnknown)?;
-    Ok(claimed)
+    let result = identity::store_peer_boots(log.as_ref(), &std::collections::BTreeMap::new()).await;
+    result.map_err(StartError::IdentityUnknown)?;
+    Ok(report)
 }
 
 fn failed(error: &dyn std::fmt::Display) -> ClaimError {
@@ -132,40 +135,45 @@ async fn claim(
     let mut store = open()?;
     // Finish an interrupted snapshot install now. Otherwise the next start would overwrite the
     // entry written below.
-    let received = finish_install(shard, state, log.as_ref(), &store);
-    if matches!(received?, InstallStatus::Installed) {
+    let install_status = finish_install(shard, state, log.as_ref(), &store);
+    if matches!(install_status?, InstallStatus::Installed) {
         store = open()?;
     }
+
     let on_probation = match log.meta(group, Meta::Probation) {
         Some(bytes) => {
-            let read = codec::decode_meta("probation", &bytes);
-            read.map_err(|error| ClaimError::Damaged(error.to_string()))?
+            let decoded = codec::decode_meta("probation", &bytes);
+            decoded.map_err(|error| ClaimError::Damaged(error.to_string()))?
         },
         None => false,
     };
     let Some(last) = store.last() else {
-        let remembered = probation::store_probation(log.as_ref(), shard, false).await;
-        remembered.map_err(ClaimError::Log)?;
+        let stored = probation::store_probation(log.as_ref(), shard, false).await;
+        stored.map_err(ClaimError::Log)?;
         return Ok(ReplicaCondition::None);
     };
+
     let vote = store.stored_vote()?;
     let vote = vote.map_or(0, |vote| vote.leader_id.term);
     let term = vote.max(last.leader_id.term) + 1;
-    let voted = types::encode_vote(&Vote::new(term, node.0)).map_err(|error| failed(&error))?;
+    let vote_write =
+        types::encode_vote(&Vote::new(term, node.0)).map_err(|error| failed(&error))?;
     // A vote is never behind the log.
-    let voted = identity::set(log.as_ref(), group, Meta::Vote, voted).await;
-    voted.map_err(ClaimError::Log)?;
-    let alone = Membership::new(vec![BTreeSet::from([node.0])], ());
+    let vote_write = identity::set(log.as_ref(), group, Meta::Vote, vote_write).await;
+    vote_write.map_err(ClaimError::Log)?;
+
+    let membership = Membership::new(vec![BTreeSet::from([node.0])], ());
     let entry = Entry {
         log_id: LogId::new(CommittedLeaderId::new(term, node.0), last.index + 1),
-        payload: EntryPayload::Membership(alone),
+        payload: EntryPayload::Membership(membership),
     };
     let bytes = types::encode_entry(&entry).map_err(|error| failed(&error))?;
     let appended = append(log.as_ref(), group, last.index + 1, bytes.into()).await;
     appended.map_err(ClaimError::Log)?;
+
     if on_probation {
-        let remembered = probation::store_probation(log.as_ref(), shard, false).await;
-        remembered.map_err(ClaimError::Log)?;
+        let stored = probation::store_probation(log.as_ref(), shard, false).await;
+        stored.map_err(ClaimError::Log)?;
         return Ok(ReplicaCondition::Behind);
     }
     Ok(ReplicaCondition::Whole)
@@ -178,8 +186,8 @@ pub(super) async fn append(
     entry: Bytes,
 ) -> Result<(), String> {
     let (sender, receiver) = oneshot::channel();
-    let done = Box::new(move |outcome| drop(sender.send(outcome)));
-    log.append(group, vec![(index, entry)], done);
+    let on_done = Box::new(move |outcome| drop(sender.send(outcome)));
+    log.append(group, vec![(index, entry)], on_done);
     match receiver.await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(error.to_string()),

@@ -78,9 +78,10 @@ impl GroupDeps {
             .await
             .map_err(|error| error.to_string())?
             .map_err(|error| error.to_string())?;
+
         let (sender, receiver) = oneshot::channel();
-        let done = Box::new(move |outcome| drop(sender.send(outcome)));
-        self.log.remove(GroupId(u64::from(shard.0)), done);
+        let on_done = Box::new(move |outcome| drop(sender.send(outcome)));
+        self.log.remove(GroupId(u64::from(shard.0)), on_done);
         match receiver.await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(error.to_string()),
@@ -100,8 +101,8 @@ pub(crate) enum StartMode {
 
 impl StartMode {
     /// The mode for a restart. In a cluster, missing data comes from peers.
-    pub(crate) fn for_restart(parts: &GroupDeps) -> Self {
-        if parts.mux.is_some() {
+    pub(crate) fn for_restart(deps: &GroupDeps) -> Self {
+        if deps.mux.is_some() {
             Self::Waiting
         } else {
             Self::Alone
@@ -152,23 +153,25 @@ impl Group {
     /// The future is boxed so that the spawned tasks are compiled once, in this crate.
     pub(crate) fn start(
         shard: ShardId,
-        parts: GroupDeps,
-        begin: StartMode,
-        told: watch::Sender<u64>,
+        deps: GroupDeps,
+        mode: StartMode,
+        applied_tx: watch::Sender<u64>,
     ) -> BoxFuture<'static, Result<Self, Damage>> {
         Box::pin(async move {
-            let node = parts.config.node.0;
+            let node = deps.config.node.0;
             let id = GroupId(u64::from(shard.0));
             let opening = Opening {
                 shard,
                 node,
-                log: Arc::clone(&parts.log),
-                state: parts.state,
-                fatal: parts.fatal,
-                with_peers: parts.mux.is_some(),
-                told,
+                log: Arc::clone(&deps.log),
+                state: deps.state,
+                fatal: deps.fatal,
+                with_peers: deps.mux.is_some(),
+                told: applied_tx,
             };
-            let (log, config, mux) = (parts.log, parts.config, parts.mux);
+            let log = deps.log;
+            let config = deps.config;
+            let mux = deps.mux;
             let Opened {
                 store,
                 machine,
@@ -178,6 +181,7 @@ impl Group {
             } = umbel_storage::spawn_blocking(move || opening.open())
                 .await
                 .map_err(|error| Damage::new(format!("recovery ended: {error}")))??;
+
             let machine = Arc::new(machine);
             let common = store.common();
             let lease = Arc::new(Lease::new(node, config.lease()));
@@ -185,6 +189,7 @@ impl Group {
             // them.
             let followers = Arc::new(Followers::new(shard != ShardId::META, id.0));
             let network = Network::new(id, mux.as_ref(), &lease, &followers);
+
             let settings = Arc::new(settings(shard, &config, mux.is_some()));
             let raft = Raft::new(
                 node,
@@ -195,16 +200,18 @@ impl Group {
             )
             .await
             .map_err(|error| stopped(&machine, &error))?;
-            let server = raft.server_metrics();
-            watch_leadership(mux.as_ref(), server.clone());
-            let restrained = had_leader && !sole_voter;
-            let promised = restrained.then(|| BootInstant::now().plus(config.election_max));
+            let server_metrics = raft.server_metrics();
+            watch_leadership(mux.as_ref(), server_metrics.clone());
+
+            let must_block_votes = had_leader && !sole_voter;
+            let vote_blocked_until =
+                must_block_votes.then(|| BootInstant::now().plus(config.election_max));
             let mut group = Self {
                 node,
                 id,
                 raft,
                 machine,
-                server,
+                server: server_metrics,
                 log,
                 alone: sole_voter,
                 common,
@@ -212,7 +219,7 @@ impl Group {
                 lease,
                 followers,
                 mux,
-                timers: Mutex::new(timers::Timers::new(promised.unwrap_or_default())),
+                timers: Mutex::new(timers::Timers::new(vote_blocked_until.unwrap_or_default())),
                 campaigning: AtomicBool::new(false),
                 stepping_down: AtomicBool::new(false),
                 snapshot_requested: AtomicBool::new(false),
@@ -225,19 +232,21 @@ impl Group {
                 changing: AsyncMutex::new(()),
                 receiving: AsyncMutex::new(()),
             };
-            group.bootstrap(begin).await?;
+
+            group.bootstrap(mode).await?;
             Ok(group)
         })
     }
 
     /// Initializes a new group, or elects a sole voter immediately.
-    async fn bootstrap(&mut self, begin: StartMode) -> Result<(), Damage> {
+    async fn bootstrap(&mut self, mode: StartMode) -> Result<(), Damage> {
         let initialized = self
             .raft
             .is_initialized()
             .await
             .map_err(|error| stopped(&self.machine, &error))?;
-        let risen = if !initialized && begin == StartMode::Waiting {
+
+        let result = if !initialized && mode == StartMode::Waiting {
             self.begin_probation().await.map_err(Damage::new)
         } else if !initialized {
             // A crash here is harmless: entry 0 holds the membership, and the next start continues
@@ -257,10 +266,11 @@ impl Group {
         } else {
             Ok(())
         };
-        if risen.is_err() {
+
+        if result.is_err() {
             self.shutdown().await;
         }
-        risen
+        result
     }
 
     /// The term in which this node owns the shard. Requires a valid lease and that the term's first
@@ -291,9 +301,9 @@ impl Group {
         }
         let leader = server.vote.leader_id;
         let members = server.membership_config.membership();
-        let speaks = !self.leads_on_probation(leader, members)
+        let has_lease = !self.leads_on_probation(leader, members)
             && self.lease.holds(leader, members, BootInstant::now());
-        (speaks || Bug::NoLeaseCheck.is_planted()).then_some(leader)
+        (has_lease || Bug::NoLeaseCheck.is_planted()).then_some(leader)
     }
 
     /// Waits until a sole voter owns the shard or the group stops. Returns immediately if there are
@@ -314,8 +324,8 @@ impl Group {
     /// Quarantines the shard if openraft stopped with a storage error or panicked.
     pub(crate) fn quarantine_if_stopped(&self) {
         let metrics = self.raft.metrics();
-        let running = metrics.borrow().running_state.clone();
-        match running {
+        let running_state = metrics.borrow().running_state.clone();
+        match running_state {
             // A panicked core drops the sender without reporting an error.
             Ok(()) | Err(openraft::error::Fatal::Stopped)
                 if metrics.has_changed().is_err()
@@ -374,11 +384,12 @@ impl Group {
 /// instead. openraft 0.9 draws its election timeout once per process, which can cause repeated
 /// split votes. It also lacks pre-vote, and its per-group heartbeats cannot be coalesced.
 fn settings(shard: ShardId, config: &Config, with_peers: bool) -> openraft::Config {
-    let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     // A standalone node has no followers and elects itself at the start, so its ticks only wake threads.
     let slowdown = if with_peers { 1 } else { 60 };
     let election_min = config.election_min * slowdown;
-    let longest = election_min.saturating_sub(Duration::from_millis(1));
+    let heartbeat_max = election_min.saturating_sub(Duration::from_millis(1));
+
     openraft::Config {
         cluster_name: format!("shard-{shard}"),
         // In a cluster, this is the append timeout. A response may wait for two disks and two busy
@@ -386,9 +397,9 @@ fn settings(shard: ShardId, config: &Config, with_peers: bool) -> openraft::Conf
         // round trip the owner keeps its lease but replicates nothing.
         heartbeat_interval: millis(if with_peers {
             let timeout = config.timeout_scale.apply(config.heartbeat * 3);
-            timeout.min(longest)
+            timeout.min(heartbeat_max)
         } else {
-            longest
+            heartbeat_max
         }),
         election_timeout_min: millis(election_min),
         election_timeout_max: millis(config.election_max * slowdown),
@@ -411,10 +422,10 @@ fn watch_leadership(
     mut server: watch::Receiver<RaftServerMetrics<u64, EmptyNode>>,
 ) {
     if let Some(mux) = mux {
-        let attention = Arc::clone(mux.poll_rate());
+        let poll_rate = Arc::clone(mux.poll_rate());
         tokio::spawn(critical("raft_state_watcher", async move {
             while server.changed().await.is_ok() {
-                attention.boost();
+                poll_rate.boost();
             }
         }));
     }

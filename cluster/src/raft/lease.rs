@@ -44,24 +44,24 @@ struct Inner {
 
 impl Lease {
     /// `length` is the followers' election timeout minus the drift margin.
-    pub(crate) fn new(node: u64, length: Duration) -> Self {
+    pub(crate) fn new(node: u64, duration: Duration) -> Self {
         Self {
             node,
-            length,
+            length: duration,
             inner: Mutex::default(),
             deciding: AtomicUsize::new(0),
         }
     }
 
     /// Records that `node` acknowledged a request sent at `sent`.
-    pub(crate) fn record_ack(&self, leader: LeaderId<u64>, node: u64, sent: BootInstant) {
+    pub(crate) fn record_ack(&self, leader: LeaderId<u64>, node: u64, sent_at: BootInstant) {
         let mut inner = self.inner.lock();
         if leader < inner.leader {
             return;
         }
         inner.begin(leader);
         let last = inner.sent.entry(node).or_default();
-        *last = sent.max(*last);
+        *last = sent_at.max(*last);
     }
 
     /// Returns `true` if the lease of `leader` is valid at `now`.
@@ -78,15 +78,18 @@ impl Lease {
         if inner.yielded.is_some_and(|yielded| leader <= yielded) {
             return false;
         }
+
         inner.begin(leader);
         if now >= inner.until {
-            let sent = self.quorum_sent(&inner.sent, members, now);
-            if sent == Some(now) {
+            let sent_at = self.quorum_sent(&inner.sent, members, now);
+            if sent_at == Some(now) {
                 // This node alone is a quorum. Do not cache that, because a new voter may have a
                 // shorter timeout.
                 return inner.leader == leader;
             }
-            inner.until = sent.map(|sent| sent.plus(self.length)).unwrap_or_default();
+            inner.until = sent_at
+                .map(|sent_at| sent_at.plus(self.length))
+                .unwrap_or_default();
         }
         inner.leader == leader && now < inner.until
     }
@@ -107,34 +110,36 @@ impl Lease {
 
     fn quorum_sent(
         &self,
-        sent: &BTreeMap<u64, BootInstant>,
+        send_times: &BTreeMap<u64, BootInstant>,
         members: &Membership<u64, EmptyNode>,
         now: BootInstant,
     ) -> Option<BootInstant> {
-        let of_set = |voters: &BTreeSet<u64>| {
+        let quorum_time = |voters: &BTreeSet<u64>| {
             if voters.len() == 1 && voters.contains(&self.node) {
                 return Some(now);
             }
-            let mut moments: Vec<BootInstant> = voters
+            let mut times: Vec<BootInstant> = voters
                 .iter()
                 .filter_map(|voter| {
                     if *voter == self.node {
                         Some(now)
                     } else {
-                        sent.get(voter).copied()
+                        send_times.get(voter).copied()
                     }
                 })
                 .collect();
-            moments.sort_unstable_by(|a, b| b.cmp(a));
-            moments.get(voters.len() / 2).copied()
+            times.sort_unstable_by(|a, b| b.cmp(a));
+            times.get(voters.len() / 2).copied()
         };
-        let sets = members.get_joint_config();
-        if sets.is_empty() {
+
+        let voter_sets = members.get_joint_config();
+        if voter_sets.is_empty() {
             return None;
         }
-        sets.iter()
-            .map(of_set)
-            .try_fold(now, |least, set| set.map(|set| set.min(least)))
+        voter_sets
+            .iter()
+            .map(quorum_time)
+            .try_fold(now, |earliest, time| time.map(|time| time.min(earliest)))
     }
 
     /// Suspends the lease until the guard is dropped, so that this node may grant a vote.

@@ -65,6 +65,7 @@ impl LogStore {
             .map(|bytes| types::decode_id(bytes))
             .transpose()
             .map_err(|error| Damage::from_codec_error("purge mark", &error))?;
+
         let mut store = Self {
             group,
             node,
@@ -76,6 +77,7 @@ impl LogStore {
             committed: None,
             last_sent_from: None,
         };
+
         let mut range = store.log.range(group);
         if let (Some(id), Some(mark)) = (purged, mark)
             && !range.is_empty()
@@ -83,14 +85,15 @@ impl LogStore {
         {
             // raft-engine's cleanup can lose the removal of a group's last entries, so they
             // reappear after a restart. No entries follow them, so remove them again.
-            let removed = Box::new(|outcome: Result<(), LogError>| {
+            let on_done = Box::new(|outcome: Result<(), LogError>| {
                 if let Err(error) = outcome {
                     tracing::debug!(%error, "cannot remove purged entries yet");
                 }
             });
-            store.log.purge(group, id.index, mark, removed);
+            store.log.purge(group, id.index, mark, on_done);
             range = id.index + 1..id.index + 1;
         }
+
         if let (Some(purged), false) = (purged, range.is_empty())
             && range.start > purged.index + 1
         {
@@ -133,11 +136,11 @@ impl LogStore {
 
     /// Reads an entry that must exist.
     pub(crate) fn entry(&self, index: u64) -> Result<Entry, Damage> {
-        let found = self
+        let entries = self
             .log
             .read(self.group, index..index + 1, READ_BYTES_MAX)
             .map_err(|error| Damage::new(error.to_string()))?;
-        let (_, bytes) = found
+        let (_, bytes) = entries
             .first()
             .ok_or_else(|| Damage::new(format!("log entry {index} is missing")))?;
         types::decode_entry(bytes)
@@ -155,24 +158,27 @@ impl LogStore {
 
     fn read(&self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
         let range = self.log.range(self.group);
-        let (mut start, end) = (start.max(range.start), end.min(range.end));
+        let mut start = start.max(range.start);
+        let end = end.min(range.end);
         if start >= end {
             return Ok(Vec::new());
         }
+
         let recent = self.common.recent.lock().get(start, end);
-        if let Some(found) = recent {
-            return Ok(found);
+        if let Some(batch) = recent {
+            return Ok(batch);
         }
+
         let mut entries = Vec::new();
         while start < end {
-            let found = self
+            let batch = self
                 .log
                 .read(self.group, start..end, READ_BYTES_MAX)
                 .map_err(|error| read_error(&error))?;
-            if found.is_empty() {
+            if batch.is_empty() {
                 break;
             }
-            for (index, bytes) in found {
+            for (index, bytes) in batch {
                 entries.push(types::decode_entry(&bytes).map_err(|error| {
                     StorageIOError::read_log_at_index(index, AnyError::new(&error))
                 })?);
@@ -183,13 +189,10 @@ impl LogStore {
     }
 
     /// Waits until a request is durable, retrying while the disk is full.
-    async fn durably(
-        &self,
-        request: impl Fn(&dyn GroupLog, WriteCallback),
-    ) -> Result<(), LogError> {
+    async fn durably(&self, write: impl Fn(&dyn GroupLog, WriteCallback)) -> Result<(), LogError> {
         loop {
             let (sender, receiver) = oneshot::channel();
-            request(
+            write(
                 self.log.as_ref(),
                 Box::new(move |outcome| {
                     // The receiver is gone if the group has stopped.
@@ -199,6 +202,7 @@ impl LogStore {
             let outcome = receiver
                 .await
                 .unwrap_or_else(|_| Err(LogError::Failed("the log dropped a request".to_owned())));
+
             match outcome {
                 Err(LogError::Full) if !self.common.stopping.load(Ordering::Acquire) => {
                     tokio::time::sleep(FULL_RETRY).await;
@@ -207,7 +211,7 @@ impl LogStore {
                     (self.fatal)(format!("shard {}: the log failed: {detail}", self.group));
                     return Err(LogError::Failed(detail));
                 },
-                done => return done,
+                result => return result,
             }
         }
     }
@@ -255,15 +259,17 @@ impl RaftLogReader<Types> for LogStore {
         // each time. One entry suffices to find out whether the follower is back.
         let is_retry = self.last_sent_from.replace(start) == Some(start);
         let end = if is_retry { end.min(start + 1) } else { end };
+
         let recent = self.common.recent.lock().get(start, end);
-        if let Some(found) = recent {
-            return Ok(found);
+        if let Some(entries) = recent {
+            return Ok(entries);
         }
-        let found = self
+
+        let entries = self
             .log
             .read(self.group, start..end, READ_BYTES_MAX)
             .map_err(|error| read_error(&error))?;
-        found
+        entries
             .into_iter()
             .map(|(index, bytes)| {
                 types::decode_entry(&bytes).map_err(|error| {
@@ -289,16 +295,16 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError> {
-        let failed = |error: &(dyn std::error::Error + 'static)| {
+        let vote_error = |error: &(dyn std::error::Error + 'static)| {
             StorageError::from(StorageIOError::write_vote(AnyError::from_dyn(error, None)))
         };
-        let bytes = Bytes::from(types::encode_vote(vote).map_err(|error| failed(&error))?);
+        let bytes = Bytes::from(types::encode_vote(vote).map_err(|error| vote_error(&error))?);
         crash::point("vote.before");
-        let saved = self
-            .durably(|log, done| log.set_meta(self.group, Meta::Vote, bytes.clone(), done))
+        let result = self
+            .durably(|log, on_done| log.set_meta(self.group, Meta::Vote, bytes.clone(), on_done))
             .await;
         crash::point("vote.saved");
-        saved.map_err(|error| failed(&error))
+        result.map_err(|error| vote_error(&error))
     }
 
     /// Reads the vote, clearing `committed` on a vote for this node. Otherwise openraft would
@@ -308,9 +314,9 @@ impl RaftLogStorage<Types> for LogStore {
             .stored_vote()
             .map_err(|damage| StorageIOError::read_vote(AnyError::new(&damage)))?;
         Ok(vote.map(|vote| {
-            let ours = vote.leader_id.node_id == self.node;
+            let is_own = vote.leader_id.node_id == self.node;
             Vote {
-                committed: vote.committed && !ours,
+                committed: vote.committed && !is_own,
                 ..vote
             }
         }))
@@ -340,18 +346,20 @@ impl RaftLogStorage<Types> for LogStore {
                 recent.push(entry);
             }
         }
+
         // openraft 0.9 waits for the callback in its core before it does anything else, so waiting here costs
         // nothing, and lets a full disk be waited out.
         crash::point("append.before");
         let outcome = self
-            .durably(|log, mut done| {
+            .durably(|log, mut on_done| {
                 if Bug::NoLogSync.is_planted() {
-                    std::mem::replace(&mut done, Box::new(drop))(Ok(()));
+                    std::mem::replace(&mut on_done, Box::new(drop))(Ok(()));
                 }
-                log.append(self.group, encoded.clone(), done);
+                log.append(self.group, encoded.clone(), on_done);
             })
             .await;
         crash::point("append.saved");
+
         match outcome {
             Ok(()) => {
                 self.last = last;
@@ -368,11 +376,13 @@ impl RaftLogStorage<Types> for LogStore {
     async fn truncate(&mut self, log_id: Id) -> Result<(), StorageError> {
         self.common.truncations.fetch_add(1, Ordering::AcqRel);
         self.common.recent.lock().clear();
+
         crash::point("truncate.before");
-        self.durably(|log, done| log.truncate(self.group, log_id.index, done))
+        self.durably(|log, on_done| log.truncate(self.group, log_id.index, on_done))
             .await
             .map_err(|error| write_error(&error))?;
         crash::point("truncate.saved");
+
         let range = self.log.range(self.group);
         self.last = if range.is_empty() {
             self.purged
@@ -388,11 +398,13 @@ impl RaftLogStorage<Types> for LogStore {
     async fn purge(&mut self, log_id: Id) -> Result<(), StorageError> {
         let mark = Bytes::from(types::encode_id(&log_id).map_err(|error| write_error(&error))?);
         self.common.recent.lock().purged(log_id.index);
+
         crash::point("purge.before");
-        self.durably(|log, done| log.purge(self.group, log_id.index, mark.clone(), done))
+        self.durably(|log, on_done| log.purge(self.group, log_id.index, mark.clone(), on_done))
             .await
             .map_err(|error| write_error(&error))?;
         crash::point("purge.saved");
+
         self.purged = Some(log_id);
         if self.last.is_none_or(|last| last.index <= log_id.index) {
             self.last = Some(log_id);
@@ -424,7 +436,8 @@ mod tests {
     async fn retries_for_a_follower_read_one_entry_until_it_makes_progress() {
         let (group, log) = (GroupId(3), Arc::new(MemoryLog::new()));
         log.append(group, (0..100).map(stored).collect(), Box::new(|_done| {}));
-        let mut store = LogStore::open(group, 1, log, Arc::new(|why| panic!("{why}"))).unwrap();
+        let mut store =
+            LogStore::open(group, 1, log, Arc::new(|reason| panic!("{reason}"))).unwrap();
         for (start, count) in [(10, 90), (10, 1), (10, 1), (11, 89)] {
             let entries = store.limited_get_log_entries(start, 100).await.unwrap();
             assert_eq!(entries.len(), count);
@@ -440,7 +453,7 @@ mod tests {
         let mark = types::encode_id(&purged).expect("encodes");
         log.set_meta(group, Meta::Purged, mark.into(), Box::new(|_done| {}));
 
-        let fatal: Fatal = Arc::new(|why| panic!("{why}"));
+        let fatal: Fatal = Arc::new(|reason| panic!("{reason}"));
         let opened = LogStore::open(group, 1, Arc::clone(&log) as Arc<dyn GroupLog>, fatal);
         assert_eq!(opened.expect("sound").last(), Some(purged));
         assert!(log.range(group).is_empty());

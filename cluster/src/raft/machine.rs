@@ -76,11 +76,12 @@ impl Machine {
         common: Arc<Common>,
         applied: Applied,
         snapshot: Option<Snapshot>,
-        told: watch::Sender<u64>,
+        applied_tx: watch::Sender<u64>,
     ) -> Result<Self, Damage> {
         let snapshot = snapshot
             .map(|snapshot| Ok::<_, Damage>((snapshot_meta(&snapshot.mark)?, snapshot)))
             .transpose()?;
+
         let machine = Self {
             shard,
             state,
@@ -88,7 +89,7 @@ impl Machine {
             snapshotting: AsyncMutex::new(()),
             applied_term: AtomicU64::new(0),
             applied_index: AtomicU64::new(0),
-            told,
+            told: applied_tx,
             fresh_bytes: AtomicU64::new(0),
             snapshot: Mutex::new(snapshot),
             prepared: AtomicBool::new(false),
@@ -96,6 +97,7 @@ impl Machine {
             closed: AtomicBool::new(false),
             applied: AsyncMutex::new(Applied::default()),
         };
+
         machine.publish(applied.id);
         Ok(Self {
             applied: AsyncMutex::new(applied),
@@ -145,7 +147,7 @@ impl Machine {
     /// Waits for a running apply and blocks further ones. openraft's worker can briefly outlive its
     /// group, and the caller is about to change the rows.
     pub(crate) async fn close(&self) {
-        let _snapshotting = self.snapshotting.lock().await;
+        let _snapshot_guard = self.snapshotting.lock().await;
         let applied = self.applied.lock().await;
         self.closed.store(true, Ordering::Release);
         drop(applied);
@@ -158,25 +160,28 @@ impl Machine {
         let shard = self.shard;
         // Without the lock: this syncs the rows of all shards and may take long.
         let mark = self.blocking(move |state| state.checkpoint(shard)).await?;
+
         // An apply on a full disk holds the lock until space is free, and the caller may be the
         // task that recovers from that.
         let locks = async { (self.snapshotting.lock().await, self.applied.lock().await) };
         let locks = tokio::time::timeout(APPLY_LOCK_TIMEOUT, locks).await;
-        let (_snapshotting, applied) = locks.map_err(|_elapsed| StateError::Full)?;
-        let covered = self.fresh_bytes.load(Ordering::Relaxed);
-        let (pinned, is_pinned) = oneshot::channel::<()>();
-        let writing =
-            self.blocking(move |state| state.snapshot_online(shard, Box::new(|| drop(pinned))));
+        let (_snapshot_guard, applied) = locks.map_err(|_elapsed| StateError::Full)?;
+        let covered_bytes = self.fresh_bytes.load(Ordering::Relaxed);
+
+        let (pinned_tx, pinned_rx) = oneshot::channel::<()>();
+        let write =
+            self.blocking(move |state| state.snapshot_online(shard, Box::new(|| drop(pinned_tx))));
         let release = async move {
             // The sender is dropped when the rows are pinned, or when the snapshot fails.
-            let _dropped = is_pinned.await;
+            let _dropped = pinned_rx.await;
             drop(applied);
         };
-        let (snapshot, ()) = tokio::join!(writing, release);
+        let (snapshot, ()) = tokio::join!(write, release);
         let snapshot = snapshot?;
+
         let meta = snapshot_meta(&snapshot.mark)
             .map_err(|damage| StateError::Io(format!("a snapshot just written: {damage}")))?;
-        self.fresh_bytes.fetch_sub(covered, Ordering::Relaxed);
+        self.fresh_bytes.fetch_sub(covered_bytes, Ordering::Relaxed);
         *self.snapshot.lock() = Some((meta, snapshot));
         Ok(mark)
     }
@@ -196,11 +201,11 @@ impl Machine {
     /// Stores a received snapshot as the latest if it is newer, without restoring it. openraft
     /// purges the log before the install, so recovery needs the snapshot after a crash in between.
     pub(super) async fn adopt(&self, received: Snapshot) -> Result<Snapshot, StateError> {
-        let _snapshotting = self.snapshotting.lock().await;
+        let _snapshot_guard = self.snapshotting.lock().await;
         let applied = self.applied.lock().await;
-        let here = applied.id.map(|id| id.index);
-        let latest = self.progress().snapshot;
-        if here.max(latest) >= Some(received.mark.index) {
+        let applied_index = applied.id.map(|id| id.index);
+        let snapshot_index = self.progress().snapshot;
+        if applied_index.max(snapshot_index) >= Some(received.mark.index) {
             return Ok(received);
         }
         self.blocking(move |state| state.adopt(&received)).await
@@ -218,7 +223,7 @@ impl Machine {
                 Err(StateError::Full) if !self.is_stopping() => {
                     tokio::time::sleep(FULL_RETRY).await;
                 },
-                done => return done,
+                result => return result,
             }
         }
     }
@@ -235,7 +240,7 @@ impl Machine {
                 Err(StateError::Full | StateError::Snapshot { .. }) if !self.is_stopping() => {
                     tokio::time::sleep(FULL_RETRY).await;
                 },
-                done => return done,
+                result => return result,
             }
         }
     }
@@ -285,13 +290,14 @@ impl Machine {
         let meta = applied
             .encode()
             .map_err(|error| StateError::Io(error.to_string()))?;
+
         let shard = self.shard;
         match self.state.try_apply(shard, index, &meta, &writes) {
             None | Some(Err(StateError::Full)) => {
                 self.retry_while_full(move |state| state.apply(shard, index, &meta, &writes))
                     .await
             },
-            Some(done) => done,
+            Some(result) => result,
         }
     }
 }

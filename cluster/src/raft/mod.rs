@@ -81,25 +81,25 @@ impl Damage {
         }
     }
 
-    pub(crate) fn from_state_error(what: &str, error: &StateError) -> Self {
-        let nature = DamageKind::full_or_lost(matches!(error, StateError::Full));
+    pub(crate) fn from_state_error(context: &str, error: &StateError) -> Self {
+        let kind = DamageKind::full_or_lost(matches!(error, StateError::Full));
         Self {
-            detail: format!("{what}: {error}"),
-            nature,
+            detail: format!("{context}: {error}"),
+            nature: kind,
         }
     }
 
-    pub(crate) fn from_log_error(what: &str, error: &LogError) -> Self {
-        let nature = DamageKind::full_or_lost(matches!(error, LogError::Full));
+    pub(crate) fn from_log_error(context: &str, error: &LogError) -> Self {
+        let kind = DamageKind::full_or_lost(matches!(error, LogError::Full));
         Self {
-            detail: format!("{what}: {error}"),
-            nature,
+            detail: format!("{context}: {error}"),
+            nature: kind,
         }
     }
 
-    pub(crate) fn from_codec_error(what: &str, error: &CodecError) -> Self {
+    pub(crate) fn from_codec_error(context: &str, error: &CodecError) -> Self {
         Self {
-            detail: format!("{what}: {error}"),
+            detail: format!("{context}: {error}"),
             nature: if matches!(error, CodecError::Format { .. }) {
                 DamageKind::Newer
             } else {

@@ -86,14 +86,14 @@ impl ResponseSink {
         self,
         from: NodeId,
         leader: Option<LeaderId<u64>>,
-        answer: Result<RaftResponse, CallError>,
+        response: Result<RaftResponse, CallError>,
     ) {
         match self {
             // The receiver is gone if the caller timed out.
-            Self::Caller(answered) => drop(answered.send(answer)),
+            Self::Caller(response_tx) => drop(response_tx.send(response)),
             Self::Heartbeat(followers) => {
-                let is_well = matches!(answer, Ok(RaftResponse::Append(AppendResult::All)));
-                if let Some(leader) = leader.filter(|_| is_well) {
+                let is_success = matches!(response, Ok(RaftResponse::Append(AppendResult::All)));
+                if let Some(leader) = leader.filter(|_| is_success) {
                     followers.record_ack(from.0, leader);
                 }
             },
@@ -142,24 +142,25 @@ pub(crate) struct Mux {
 impl Mux {
     /// Lanes over a transport, for a node with this election timeout.
     pub(crate) fn new(transport: Arc<dyn Transport>, election_max: Duration) -> Arc<Self> {
-        let vouched = Arc::new(VerifiedPeers::new(transport.peers()));
-        let mux = Arc::new_cyclic(|me| Self {
+        let verified_peers = Arc::new(VerifiedPeers::new(transport.peers()));
+        let mux = Arc::new_cyclic(|weak_self| Self {
             transport,
             lanes: Mutex::default(),
             waiting: Mutex::default(),
             next: AtomicU64::new(1),
             tasks: Mutex::new(JoinSet::new()),
             home: Handle::current(),
-            vouched,
+            vouched: verified_peers,
             full: Mutex::default(),
             election_max,
             attention: Arc::new(PollRate::new()),
-            me: Weak::clone(me),
+            me: Weak::clone(weak_self),
         });
-        let watching = watch_links(Arc::clone(&mux.transport), Arc::downgrade(&mux));
+
+        let watcher = watch_links(Arc::clone(&mux.transport), Arc::downgrade(&mux));
         mux.tasks
             .lock()
-            .spawn(critical("raft_peer_watcher", watching));
+            .spawn(critical("raft_peer_watcher", watcher));
         mux
     }
 
@@ -177,12 +178,12 @@ impl Mux {
     }
 
     /// Records whether a peer has free disk space.
-    pub(crate) fn record_disk_space(&self, node: NodeId, has_room: bool) {
-        let mut full = self.full.lock();
-        if has_room {
-            full.remove(&node);
+    pub(crate) fn record_disk_space(&self, node: NodeId, has_space: bool) {
+        let mut full_peers = self.full.lock();
+        if has_space {
+            full_peers.remove(&node);
         } else {
-            full.insert(node);
+            full_peers.insert(node);
         }
     }
 
@@ -209,13 +210,13 @@ impl Mux {
         &self,
         to: NodeId,
         group: u64,
-        ask: &RaftRequest,
+        request: &RaftRequest,
         credit: Option<LeaseCredit>,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<RaftResponse, CallError> {
-        let (answer, receiver) = oneshot::channel();
-        self.send(to, group, ask, credit, ResponseSink::Caller(answer))?;
-        match tokio::time::timeout(within, receiver).await {
+        let (sender, receiver) = oneshot::channel();
+        self.send(to, group, request, credit, ResponseSink::Caller(sender))?;
+        match tokio::time::timeout(timeout, receiver).await {
             Ok(Ok(Ok(RaftResponse::NoGroup))) => Err(CallError::NoGroup),
             Ok(Ok(Ok(RaftResponse::NotUnderstood))) => Err(CallError::UnexpectedResponse),
             Ok(Ok(outcome)) => outcome,
@@ -228,13 +229,19 @@ impl Mux {
         &self,
         to: NodeId,
         group: u64,
-        beat: Append,
+        heartbeat: Append,
         credit: LeaseCredit,
         followers: &Arc<Followers>,
     ) {
-        let asker = ResponseSink::Heartbeat(Arc::clone(followers));
-        if let Err(lost) = self.send(to, group, &RaftRequest::Append(beat), Some(credit), asker) {
-            tracing::trace!(node = to.0, group, %lost, "a heartbeat is not sent");
+        let sink = ResponseSink::Heartbeat(Arc::clone(followers));
+        if let Err(error) = self.send(
+            to,
+            group,
+            &RaftRequest::Append(heartbeat),
+            Some(credit),
+            sink,
+        ) {
+            tracing::trace!(node = to.0, group, lost = %error, "a heartbeat is not sent");
         }
     }
 
@@ -242,60 +249,61 @@ impl Mux {
         &self,
         to: NodeId,
         group: u64,
-        ask: &RaftRequest,
+        request: &RaftRequest,
         credit: Option<LeaseCredit>,
-        asker: ResponseSink,
+        sink: ResponseSink,
     ) -> Result<(), CallError> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         // Take the time before queuing, so that the lease ends before the follower's timeout.
-        let sent = BootInstant::now();
-        let waiting = PendingCall {
+        let sent_at = BootInstant::now();
+        let call = PendingCall {
             from: to,
-            asker,
+            asker: sink,
             credit,
-            sent,
+            sent: sent_at,
             since: Instant::now(),
         };
-        self.waiting.lock().insert(id, waiting);
+        self.waiting.lock().insert(id, call);
+
         let pushed = self.push(
             to,
             Envelope {
                 id,
                 group,
                 answer: false,
-                body: wire::encode(ask),
+                body: wire::encode(request),
             },
         );
-        if let Err(lost) = pushed {
+        if let Err(error) = pushed {
             self.waiting.lock().remove(&id);
-            return Err(lost);
+            return Err(error);
         }
         Ok(())
     }
 
     /// Sends a response.
-    pub(crate) fn reply(&self, to: NodeId, id: u64, answer: &RaftResponse) {
+    pub(crate) fn reply(&self, to: NodeId, id: u64, response: &RaftResponse) {
         let envelope = Envelope {
             id,
             group: 0,
             answer: true,
-            body: wire::encode(answer),
+            body: wire::encode(response),
         };
-        if let Err(lost) = self.push(to, envelope) {
-            tracing::debug!(node = to.0, %lost, "cannot send a Raft response");
+        if let Err(error) = self.push(to, envelope) {
+            tracing::debug!(node = to.0, lost = %error, "cannot send a Raft response");
         }
     }
 
     fn push(&self, to: NodeId, envelope: Envelope) -> Result<(), CallError> {
         let lane = self.lane(to);
-        let mut waiting = lane.waiting.lock();
+        let mut queue = lane.waiting.lock();
         let bytes = envelope.body.len() + ENVELOPE_BYTES;
-        if waiting.bytes > 0 && waiting.bytes + bytes > LANE_BYTES_MAX {
+        if queue.bytes > 0 && queue.bytes + bytes > LANE_BYTES_MAX {
             return Err(CallError::Busy);
         }
-        waiting.bytes += bytes;
-        waiting.envelopes.push_back(envelope);
-        drop(waiting);
+        queue.bytes += bytes;
+        queue.envelopes.push_back(envelope);
+        drop(queue);
         lane.arrived.notify_one();
         Ok(())
     }
@@ -305,9 +313,10 @@ impl Mux {
         if let Some(lane) = lanes.get(&to) {
             return Arc::clone(lane);
         }
+
         let lane = Arc::new(Lane::default());
         lanes.insert(to, Arc::clone(&lane));
-        let sending = send_all(
+        let send_loop = send_all(
             to,
             Arc::clone(&lane),
             Arc::clone(&self.transport),
@@ -315,74 +324,80 @@ impl Mux {
         );
         self.tasks
             .lock()
-            .spawn_on(critical("raft_sender", sending), &self.home);
+            .spawn_on(critical("raft_sender", send_loop), &self.home);
         lane
     }
 
     /// Completes the pending request `id`.
     pub(crate) fn handle_response(&self, from: NodeId, id: u64, body: &[u8]) {
-        let mut all = self.waiting.lock();
-        if all.get(&id).is_none_or(|waiting| waiting.from != from) {
+        let mut pending = self.waiting.lock();
+        if pending.get(&id).is_none_or(|call| call.from != from) {
             return;
         }
-        let Some(waiting) = all.remove(&id) else {
+        let Some(call) = pending.remove(&id) else {
             return;
         };
-        drop(all);
-        let answer =
+        drop(pending);
+
+        let response =
             wire::decode::<RaftResponse>(body).map_err(|_unknown| CallError::UnexpectedResponse);
-        let taken = matches!(
-            answer,
+        let is_ack = matches!(
+            response,
             Ok(RaftResponse::Append(
                 AppendResult::All | AppendResult::UpTo(_) | AppendResult::Conflict
             ))
         );
-        if let (true, Some(credit)) = (taken, &waiting.credit) {
+        if let (true, Some(credit)) = (is_ack, &call.credit) {
             // If the peer's election timeout is shorter, backdate the send time by the difference.
-            let theirs = self.transport.election_timeout(from);
-            let sent = waiting.sent.minus(self.election_max.saturating_sub(theirs));
-            credit.lease.record_ack(credit.leader, from.0, sent);
+            let peer_timeout = self.transport.election_timeout(from);
+            let sent_at = call
+                .sent
+                .minus(self.election_max.saturating_sub(peer_timeout));
+            credit.lease.record_ack(credit.leader, from.0, sent_at);
         }
-        let leader = waiting.credit.map(|credit| credit.leader);
-        waiting.asker.deliver(from, leader, answer);
+
+        let leader = call.credit.map(|credit| credit.leader);
+        call.asker.deliver(from, leader, response);
     }
 
-    fn fail_pending(&self, lost: CallError, which: impl Fn(u64, &PendingCall) -> bool) {
-        let mut all = self.waiting.lock();
-        let gone: Vec<u64> = all
+    fn fail_pending(&self, error: CallError, predicate: impl Fn(u64, &PendingCall) -> bool) {
+        let mut pending = self.waiting.lock();
+        let failed_ids: Vec<u64> = pending
             .iter()
-            .filter(|(id, waiting)| which(**id, waiting))
+            .filter(|(id, call)| predicate(**id, call))
             .map(|(id, _)| *id)
             .collect();
-        for id in gone {
-            if let Some(waiting) = all.remove(&id) {
-                waiting.asker.deliver(waiting.from, None, Err(lost));
+        for id in failed_ids {
+            if let Some(call) = pending.remove(&id) {
+                call.asker.deliver(call.from, None, Err(error));
             }
         }
     }
 
     /// Drops expired requests.
     pub(crate) fn sweep(&self) {
-        self.fail_pending(CallError::Timeout, |_, waiting| {
-            waiting.since.elapsed() > LATE_MAX
+        self.fail_pending(CallError::Timeout, |_, call| {
+            call.since.elapsed() > LATE_MAX
         });
     }
 }
 
 impl Lane {
     fn take(&self) -> Vec<Envelope> {
-        let mut waiting = self.waiting.lock();
-        let (mut taken, mut bytes) = (Vec::new(), 0);
-        while let Some(next) = waiting.envelopes.front() {
+        let mut queue = self.waiting.lock();
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        while let Some(next) = queue.envelopes.front() {
             let size = next.body.len() + ENVELOPE_BYTES;
-            if !taken.is_empty() && bytes + size > FRAME_BYTES_MAX {
+            if !batch.is_empty() && bytes + size > FRAME_BYTES_MAX {
                 break;
             }
             bytes += size;
-            taken.extend(waiting.envelopes.pop_front());
+            batch.extend(queue.envelopes.pop_front());
         }
-        waiting.bytes = waiting.bytes.saturating_sub(bytes);
-        taken
+
+        queue.bytes = queue.bytes.saturating_sub(bytes);
+        batch
     }
 }
 
@@ -392,6 +407,7 @@ async fn send_all(to: NodeId, lane: Arc<Lane>, transport: Arc<dyn Transport>, mu
         lane.arrived.notified().await;
         // Yield so that other groups can join this frame.
         tokio::task::yield_now().await;
+
         loop {
             let envelopes = lane.take();
             if envelopes.is_empty() {
@@ -401,19 +417,20 @@ async fn send_all(to: NodeId, lane: Arc<Lane>, transport: Arc<dyn Transport>, mu
             let Err(error) = transport.notify(to, Service::Raft, frame) else {
                 continue;
             };
-            let lost = match error {
+
+            let call_error = match error {
                 PeerError::Busy(_) => CallError::Busy,
                 PeerError::NotConnected(_) | PeerError::Refused { .. } | PeerError::Unknown(_) => {
                     CallError::NotConnected
                 },
             };
             let Some(mux) = mux.upgrade() else { return };
-            let asks: BTreeSet<u64> = envelopes
+            let request_ids: BTreeSet<u64> = envelopes
                 .iter()
                 .filter(|envelope| !envelope.answer)
                 .map(|envelope| envelope.id)
                 .collect();
-            mux.fail_pending(lost, |id, _| asks.contains(&id));
+            mux.fail_pending(call_error, |id, _| request_ids.contains(&id));
         }
     }
 }
@@ -422,6 +439,7 @@ async fn send_all(to: NodeId, lane: Arc<Lane>, transport: Arc<dyn Transport>, mu
 async fn watch_links(transport: Arc<dyn Transport>, mux: Weak<Mux>) {
     let mut peers = transport.peers();
     drop(transport);
+
     while peers.changed().await.is_ok() {
         let down: Vec<NodeId> = peers
             .borrow_and_update()
@@ -429,12 +447,11 @@ async fn watch_links(transport: Arc<dyn Transport>, mux: Weak<Mux>) {
             .filter(|peer| peer.reach != Reachability::Connected)
             .map(|peer| peer.node)
             .collect();
+
         let Some(mux) = mux.upgrade() else { return };
         mux.attention.boost();
         if !down.is_empty() {
-            mux.fail_pending(CallError::NotConnected, |_, waiting| {
-                down.contains(&waiting.from)
-            });
+            mux.fail_pending(CallError::NotConnected, |_, call| down.contains(&call.from));
         }
     }
 }

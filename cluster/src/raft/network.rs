@@ -86,29 +86,35 @@ impl Error for NoLink {}
 
 type RpcResult<T> = Result<T, RPCError<u64, EmptyNode, RaftError<u64>>>;
 
-fn failed<E: Error>(lost: CallError) -> RPCError<u64, EmptyNode, E> {
-    match lost {
+fn failed<E: Error>(error: CallError) -> RPCError<u64, EmptyNode, E> {
+    match error {
         CallError::NotConnected
         | CallError::NoGroup
         | CallError::UnexpectedResponse
-        | CallError::Busy => Unreachable::new(&lost).into(),
-        CallError::Timeout => NetworkError::new(&lost).into(),
+        | CallError::Busy => Unreachable::new(&error).into(),
+        CallError::Timeout => NetworkError::new(&error).into(),
     }
 }
 
 impl Peer {
     async fn call(
         &self,
-        ask: &RaftRequest,
+        request: &RaftRequest,
         credit: Option<LeaseCredit>,
         option: &RPCOption,
     ) -> RpcResult<RaftResponse> {
         let Some(mux) = &self.network.mux else {
             return Err(Unreachable::new(&NoLink(self.to)).into());
         };
-        mux.call(self.to, self.network.group, ask, credit, option.hard_ttl())
-            .await
-            .map_err(failed)
+        mux.call(
+            self.to,
+            self.network.group,
+            request,
+            credit,
+            option.hard_ttl(),
+        )
+        .await
+        .map_err(failed)
     }
 }
 
@@ -129,29 +135,32 @@ impl RaftNetwork<Types> for Peer {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<u64>> {
-        let (followers, leader) = (&self.network.followers, request.vote.leader_id);
+        let followers = &self.network.followers;
+        let leader = request.vote.leader_id;
         if followers.try_defer(self.to.0, &request) {
             return Ok(AppendEntriesResponse::Success);
         }
+
         let credit = request.vote.committed.then(|| LeaseCredit {
             lease: Arc::clone(&self.network.lease),
             leader,
         });
         let last = request.entries.last().map(|entry| entry.log_id);
-        let told = Heartbeat {
+        let heartbeat = Heartbeat {
             matched: last.or(request.prev_log_id),
             committed: request.leader_commit,
         };
-        let ask = Append::from_request(&request)
+
+        let raft_request = Append::from_request(&request)
             .map(RaftRequest::Append)
             .map_err(|error| NetworkError::new(&fmt_error(error)))?;
-        let RaftResponse::Append(appended) = self.call(&ask, credit, &option).await? else {
+        let RaftResponse::Append(result) = self.call(&raft_request, credit, &option).await? else {
             return Err(failed(CallError::UnexpectedResponse));
         };
-        if matches!(appended, AppendResult::All) {
-            followers.record_append(self.to.0, leader, told);
+        if matches!(result, AppendResult::All) {
+            followers.record_append(self.to.0, leader, heartbeat);
         }
-        Ok(appended.into())
+        Ok(result.into())
     }
 
     async fn vote(
@@ -159,20 +168,22 @@ impl RaftNetwork<Types> for Peer {
         request: VoteRequest<u64>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<u64>> {
-        let ask = RaftRequest::Vote {
+        let raft_request = RaftRequest::Vote {
             vote: request.vote.into(),
             last: request.last_log_id.map(WireLogId::from),
         };
+
         // Votes count only from peers that passed the rollback check.
-        let vouched = |mux: &Arc<Mux>| mux.verified_peers().has(self.to);
-        if !self.network.mux.as_ref().is_some_and(vouched) {
+        let is_verified = |mux: &Arc<Mux>| mux.verified_peers().has(self.to);
+        if !self.network.mux.as_ref().is_some_and(is_verified) {
             return Err(Unreachable::new(&NoLink(self.to)).into());
         }
+
         let RaftResponse::Vote {
             vote,
             granted,
             last,
-        } = self.call(&ask, None, &option).await?
+        } = self.call(&raft_request, None, &option).await?
         else {
             return Err(failed(CallError::UnexpectedResponse));
         };
@@ -193,7 +204,8 @@ impl RaftNetwork<Types> for Peer {
         let Some(mux) = &self.network.mux else {
             return Err(Unreachable::new(&NoLink(self.to)).into());
         };
-        let sending = snapshot_transfer::send(
+
+        let transfer = snapshot_transfer::send(
             Arc::clone(mux.transport()),
             self.to,
             self.network.group,
@@ -201,7 +213,7 @@ impl RaftNetwork<Types> for Peer {
             snapshot,
         );
         tokio::select! {
-            sent = counted(sending) => sent.map_err(|lost| StreamingError::Unreachable(Unreachable::new(&fmt_error(lost)))),
+            sent = counted(transfer) => sent.map_err(|lost| StreamingError::Unreachable(Unreachable::new(&fmt_error(lost)))),
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }
@@ -213,11 +225,11 @@ impl RaftNetwork<Types> for Peer {
 }
 
 /// Counts the result of a snapshot transfer.
-async fn counted<T>(sending: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    let sent = sending.await;
-    let result = if sent.is_ok() { "done" } else { "failed" };
+async fn counted<T>(transfer: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    let outcome = transfer.await;
+    let result = if outcome.is_ok() { "done" } else { "failed" };
     counter!(names::SNAPSHOTS_SENT, "result" => result).increment(1);
-    sent
+    outcome
 }
 
 fn fmt_error(detail: String) -> std::io::Error {

@@ -87,13 +87,16 @@ impl Rebuilder {
             last.map_or(1, |last| last.index + 1),
         );
 
-        let count = self.blocking(Self::versions_to_skip).await?;
+        let versions_to_skip = self.blocking(Self::versions_to_skip).await?;
         let mut writes = match self.resume_key()? {
             Some(after) => {
-                self.blocking(move |this| this.raise_shadows(&after, count))
+                self.blocking(move |this| this.raise_shadows(&after, versions_to_skip))
                     .await?
             },
-            None => vec![self.blocking(move |this| this.raise_floor(count)).await?],
+            None => vec![
+                self.blocking(move |this| this.raise_floor(versions_to_skip))
+                    .await?,
+            ],
         };
         while let Some(after) = writes.last().map(|write| write.key.clone()) {
             let batch = Batch::encode(
@@ -104,7 +107,7 @@ impl Rebuilder {
                 .await?;
             id.index += 1;
             writes = self
-                .blocking(move |this| this.raise_shadows(&after, count))
+                .blocking(move |this| this.raise_shadows(&after, versions_to_skip))
                 .await?;
         }
 
@@ -112,7 +115,7 @@ impl Rebuilder {
         let membership = Membership::new(vec![BTreeSet::from([node])], ());
         self.append(id, EntryPayload::Membership(membership))
             .await?;
-        Ok(count)
+        Ok(versions_to_skip)
     }
 
     /// Also applies the entries whose commit is unknown here, because the lost leader may have
@@ -170,6 +173,7 @@ impl Rebuilder {
         // The replica may lack whole shadows, and the increases of earlier repairs. Other shards
         // show which versions were in use before a restore created this cluster.
         let highest = self.highest_version(&request.references);
+
         let by_age =
             versions::versions_to_skip(request.now.since(latest)) * request.rebuild.generation();
         Ok(highest + by_age.min(versions::SKIPPED_MAX))
@@ -206,6 +210,7 @@ impl Rebuilder {
     ) -> Result<T> {
         let mut maximum = T::default();
         let mut after: Option<Vec<u8>> = None;
+
         loop {
             let page = self
                 .deps
@@ -236,6 +241,7 @@ impl Rebuilder {
             if page.is_empty() {
                 break;
             }
+
             let mut bytes = 0;
             for (key, row) in page {
                 bytes += row.len();

@@ -46,6 +46,7 @@ impl Recent {
         {
             self.clear();
         }
+
         self.bytes += payload_bytes(&entry);
         self.entries.push_back(entry);
         while self.entries.len() > RECENT_ENTRIES_MAX || self.bytes > RECENT_BYTES_MAX {
@@ -69,14 +70,14 @@ impl Recent {
         let first = self.entries.front()?.log_id.index;
         let skip = usize::try_from(start.checked_sub(first)?).ok()?;
         let count = usize::try_from(end.checked_sub(start)?).ok()?;
-        let found: Vec<Entry> = self
+        let entries: Vec<Entry> = self
             .entries
             .iter()
             .skip(skip)
             .take(count)
             .cloned()
             .collect();
-        (found.len() == count).then_some(found)
+        (entries.len() == count).then_some(entries)
     }
 
     /// Evicts applied entries down to the size limit.

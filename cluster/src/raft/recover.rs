@@ -69,20 +69,22 @@ pub(crate) fn recover(
     let snapshot = state
         .latest_snapshot(shard)
         .map_err(|error| Damage::new(format!("find the latest snapshot: {error}")));
-    let found = inspect(shard, state, log, store)?;
-    let applied = match found {
+
+    let check = inspect(shard, state, log, store)?;
+    let applied = match check {
         StateCheck::Consistent(applied) => applied,
-        StateCheck::Rebuild(why) => {
-            tracing::warn!(%shard, %why, "rebuilding the shard's state from its snapshot and Raft log");
+        StateCheck::Rebuild(reason) => {
+            tracing::warn!(%shard, why = %reason, "rebuilding the shard's state from its snapshot and Raft log");
             rebuild(
                 shard,
                 state,
                 store,
                 snapshot.as_ref().map(Option::as_ref),
-                &why,
+                &reason,
             )?
         },
     };
+
     // A snapshot that cannot be found is not needed when the state is sound: the next one replaces it.
     Ok(Recovered {
         applied,
@@ -116,24 +118,26 @@ pub(crate) fn finish_install(
     let Some(id) = applied.id else {
         return Ok(InstallStatus::Settled);
     };
+
     if store
         .purged()
         .is_some_and(|purged| purged.index >= id.index)
     {
         return Ok(InstallStatus::Settled);
     }
-    let reaches = store.last().is_some_and(|last| last.index >= id.index);
-    if reaches && store.entry(id.index)?.log_id == id {
+    let log_has_index = store.last().is_some_and(|last| last.index >= id.index);
+    if log_has_index && store.entry(id.index)?.log_id == id {
         return Ok(InstallStatus::Committed(id));
     }
+
     tracing::warn!(%shard, %id, "completing an interrupted snapshot installation");
-    let behind = match state.health(shard) {
+    let is_state_behind = match state.health(shard) {
         Health::Damaged(_) => true,
         Health::Intact => state
             .applied(shard)
             .map_or(true, |mark| mark.index < id.index),
     };
-    if behind {
+    if is_state_behind {
         state
             .restore(&snapshot)
             .map_err(|error| Damage::from_state_error("finish a snapshot", &error))?;
@@ -145,21 +149,24 @@ pub(crate) fn finish_install(
 /// Purges the log so that it continues after `id`.
 fn clear(shard: ShardId, log: &dyn GroupLog, id: Id) -> Result<(), Damage> {
     let group = GroupId(u64::from(shard.0));
-    let upto = log.range(group).end.saturating_sub(1).max(id.index);
+    let purge_index = log.range(group).end.saturating_sub(1).max(id.index);
     let mark = types::encode_id(&id).map_err(|error| Damage::new(error.to_string()))?;
-    write_blocking("clear the log", |done| {
-        log.purge(group, upto, mark.into(), done);
+    write_blocking("clear the log", |on_done| {
+        log.purge(group, purge_index, mark.into(), on_done);
     })
 }
 
-fn write_blocking(what: &'static str, write: impl FnOnce(WriteCallback)) -> Result<(), Damage> {
+fn write_blocking(
+    operation: &'static str,
+    write: impl FnOnce(WriteCallback),
+) -> Result<(), Damage> {
     let (sender, receiver) = std::sync::mpsc::channel();
     // The receiver is gone if this thread has exited.
     write(Box::new(move |outcome| drop(sender.send(outcome))));
     match receiver.recv() {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(Damage::from_log_error(what, &error)),
-        Err(error) => Err(Damage::new(format!("{what}: {error}"))),
+        Ok(Err(error)) => Err(Damage::from_log_error(operation, &error)),
+        Err(error) => Err(Damage::new(format!("{operation}: {error}"))),
     }
 }
 
@@ -179,32 +186,35 @@ pub(crate) fn accept_loss(
     let Some(applied) = mark.and_then(|mark| Applied::decode(&mark.meta).ok()) else {
         return Ok(false);
     };
-    let is_short = |id: &Id| store.last().is_none_or(|last| last.index < id.index);
-    let Some(id) = applied.id.filter(is_short) else {
+    let is_beyond_log = |id: &Id| store.last().is_none_or(|last| last.index < id.index);
+    let Some(id) = applied.id.filter(is_beyond_log) else {
         return Ok(false);
     };
     if !applied.members.membership().voter_ids().eq([node]) {
         return Ok(false);
     }
+
     tracing::warn!(%shard, %id, "the end of the Raft log is lost: the shard continues from its stored state");
     let group = GroupId(u64::from(shard.0));
     let vote = store.stored_vote()?.map(|vote| vote.leader_id);
     if vote.is_none_or(|vote| vote < id.leader_id) {
         let vote = types::encode_vote(&Vote::new(id.leader_id.term, node))
             .map_err(|error| Damage::new(error.to_string()))?;
-        write_blocking("write the vote", |done| {
-            log.set_meta(group, Meta::Vote, vote.into(), done);
+        write_blocking("write the vote", |on_done| {
+            log.set_meta(group, Meta::Vote, vote.into(), on_done);
         })?;
     }
+
     // The log may start only where a snapshot ends, because damaged rows are rebuilt from the
     // snapshot and other nodes start from it.
     let snapshot = state.snapshot(shard);
     let snapshot = snapshot.map_err(|error| Damage::from_state_error("take a snapshot", &error))?;
     let checkpoint = Checkpoint::from_mark(&snapshot.mark).encode();
     let checkpoint = checkpoint.map_err(|error| Damage::new(error.to_string()))?;
-    write_blocking("write the checkpoint mark", |done| {
-        log.set_meta(group, Meta::Checkpoint, checkpoint.into(), done);
+    write_blocking("write the checkpoint mark", |on_done| {
+        log.set_meta(group, Meta::Checkpoint, checkpoint.into(), on_done);
     })?;
+
     clear(shard, log, id)?;
     Ok(true)
 }
@@ -219,10 +229,11 @@ fn check_vote(store: &LogStore) -> Result<(), Damage> {
     let Some(last) = store.last() else {
         return Ok(());
     };
+
     let vote = store.stored_vote()?.map(|vote| vote.leader_id);
     // The entry a new group begins with is written before any vote.
-    let first = last.index == 0;
-    if !first && vote.is_none_or(|vote| vote < last.leader_id) {
+    let is_first_entry = last.index == 0;
+    if !is_first_entry && vote.is_none_or(|vote| vote < last.leader_id) {
         return Err(Damage::new(format!(
             "the vote ({}) is behind the last log entry ({last}): the log lost a vote",
             vote.map_or_else(|| "none".to_owned(), |vote| vote.to_string()),
@@ -248,6 +259,7 @@ fn inspect(
         Ok(applied) => applied,
         Err(error) => return Ok(StateCheck::Rebuild(error.to_string())),
     };
+
     let checkpoint = log
         .meta(GroupId(u64::from(shard.0)), Meta::Checkpoint)
         .map(|bytes| Checkpoint::decode(&bytes))
@@ -261,12 +273,14 @@ fn inspect(
             mark.index, mark.digest, checkpoint.index, checkpoint.digest
         )));
     }
+
     check_continuity(&applied, store)
 }
 
 /// Checks that the log continues where the state ends.
 fn check_continuity(applied: &Applied, store: &LogStore) -> Result<StateCheck, Damage> {
-    let (purged, last) = (store.purged(), store.last());
+    let purged = store.purged();
+    let last = store.last();
     let next = applied.next_index();
     if purged.is_some_and(|purged| next <= purged.index) {
         return Ok(StateCheck::Rebuild(format!(
@@ -275,6 +289,7 @@ fn check_continuity(applied: &Applied, store: &LogStore) -> Result<StateCheck, D
             index_of(purged)
         )));
     }
+
     let Some(id) = applied.id else {
         return Ok(StateCheck::Consistent(applied.clone()));
     };
@@ -287,14 +302,15 @@ fn check_continuity(applied: &Applied, store: &LogStore) -> Result<StateCheck, D
             id.index
         )));
     }
-    let in_log = if purged == Some(id) {
+
+    let logged_id = if purged == Some(id) {
         id
     } else {
         store.entry(id.index)?.log_id
     };
-    if in_log != id {
+    if logged_id != id {
         return Ok(StateCheck::Rebuild(format!(
-            "the state holds {id}, the log {in_log}"
+            "the state holds {id}, the log {logged_id}"
         )));
     }
     Ok(StateCheck::Consistent(applied.clone()))
@@ -305,7 +321,7 @@ fn rebuild(
     state: &dyn State,
     store: &LogStore,
     snapshot: Result<Option<&Snapshot>, &Damage>,
-    why: &str,
+    reason: &str,
 ) -> Result<Applied, Damage> {
     let purged = store.purged();
     let failure = match restore(state, store, snapshot) {
@@ -314,6 +330,7 @@ fn rebuild(
         Err(damage) if damage.is_disk_full() => return Err(damage),
         Err(damage) => damage.to_string(),
     };
+
     let Some(purged) = purged else {
         // The log is complete, so replaying it rebuilds the whole state.
         tracing::warn!(%shard, %failure, "rebuilding the shard's state from the Raft log, without a snapshot");
@@ -323,7 +340,7 @@ fn rebuild(
         return Ok(Applied::default());
     };
     Err(Damage::new(format!(
-        "state: {why}; snapshot: {failure}; the log begins after {}, so earlier entries are missing",
+        "state: {reason}; snapshot: {failure}; the log begins after {}, so earlier entries are missing",
         purged.index
     )))
 }
@@ -337,14 +354,16 @@ fn restore(
     let Some(snapshot) = snapshot.map_err(Clone::clone)? else {
         return Ok(None);
     };
+
     let applied = Applied::decode(&snapshot.mark.meta)
         .map_err(|error| Damage::from_codec_error("snapshot", &error))?;
     match check_continuity(&applied, store)? {
         StateCheck::Consistent(_) => {},
-        StateCheck::Rebuild(why) => {
-            return Err(Damage::new(format!("the snapshot is too old: {why}")));
+        StateCheck::Rebuild(reason) => {
+            return Err(Damage::new(format!("the snapshot is too old: {reason}")));
         },
     }
+
     state
         .restore(snapshot)
         .map_err(|error| Damage::from_state_error("restore a snapshot", &error))?;
@@ -369,12 +388,14 @@ pub(crate) fn sole_voter(
             members = newer;
         }
     }
+
     let nodes: Vec<u64> = members.nodes().map(|(node, _)| *node).collect();
     if !with_peers && !nodes.is_empty() && !nodes.contains(&node) {
         return Err(Damage::new(format!(
             "this is node {node}, but the group's members are {nodes:?}"
         )));
     }
+
     let mut voters = members.voter_ids();
     Ok(voters.next() == Some(node) && voters.next().is_none())
 }

@@ -123,11 +123,11 @@ impl From<Vote<u64>> for WireVote {
 }
 
 impl From<WireVote> for Vote<u64> {
-    fn from(seen: WireVote) -> Self {
-        if seen.committed {
-            Self::new_committed(seen.term, seen.node)
+    fn from(vote: WireVote) -> Self {
+        if vote.committed {
+            Self::new_committed(vote.term, vote.node)
         } else {
-            Self::new(seen.term, seen.node)
+            Self::new(vote.term, vote.node)
         }
     }
 }
@@ -143,8 +143,8 @@ impl From<Id> for WireLogId {
 }
 
 impl From<WireLogId> for Id {
-    fn from(place: WireLogId) -> Self {
-        LogId::new(CommittedLeaderId::new(place.term, place.node), place.index)
+    fn from(id: WireLogId) -> Self {
+        LogId::new(CommittedLeaderId::new(id.term, id.node), id.index)
     }
 }
 
@@ -193,7 +193,9 @@ impl From<AppendEntriesResponse<u64>> for AppendResult {
     fn from(response: AppendEntriesResponse<u64>) -> Self {
         match response {
             AppendEntriesResponse::Success => Self::All,
-            AppendEntriesResponse::PartialSuccess(upto) => Self::UpTo(upto.map(WireLogId::from)),
+            AppendEntriesResponse::PartialSuccess(matched) => {
+                Self::UpTo(matched.map(WireLogId::from))
+            },
             AppendEntriesResponse::Conflict => Self::Conflict,
             AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
         }
@@ -201,10 +203,10 @@ impl From<AppendEntriesResponse<u64>> for AppendResult {
 }
 
 impl From<AppendResult> for AppendEntriesResponse<u64> {
-    fn from(appended: AppendResult) -> Self {
-        match appended {
+    fn from(result: AppendResult) -> Self {
+        match result {
             AppendResult::All => Self::Success,
-            AppendResult::UpTo(upto) => Self::PartialSuccess(upto.map(Id::from)),
+            AppendResult::UpTo(matched) => Self::PartialSuccess(matched.map(Id::from)),
             AppendResult::Conflict => Self::Conflict,
             AppendResult::HigherVote(vote) => Self::HigherVote(vote.into()),
         }

@@ -45,7 +45,8 @@ impl StateMachine {
         let machine = &self.0;
         let mut verdicts = Vec::new();
         let mut pending = Pending::default();
-        let mut stopped = None;
+        let mut failure = None;
+
         for entry in entries {
             match decode_writes(&entry) {
                 Ok(None) => verdicts.push(Verdict::Fenced),
@@ -58,10 +59,11 @@ impl StateMachine {
                     verdicts.push(Verdict::Applied);
                 },
                 Err(damage) => {
-                    stopped = Some(damage);
+                    failure = Some(damage);
                     break;
                 },
             }
+
             applied.id = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Membership(members) => {
@@ -78,11 +80,12 @@ impl StateMachine {
                 self.flush(applied, std::mem::take(&mut pending)).await?;
             }
         }
+
         // Flush even without writes, to store the applied position.
         if !verdicts.is_empty() {
             self.flush(applied, pending).await?;
         }
-        stopped.map_or(Ok(verdicts), Err)
+        failure.map_or(Ok(verdicts), Err)
     }
 
     async fn flush(&self, applied: &Applied, pending: Pending) -> Result<(), Damage> {
@@ -115,8 +118,8 @@ pub(super) fn decode_writes(entry: &Entry) -> Result<Option<Vec<Write>>, Damage>
     };
     let batch = Batch::decode(bytes)
         .map_err(|error| Damage::new(format!("log entry {}: {error}", entry.log_id.index)))?;
-    let ours = batch.term == types::owner_term(entry.log_id.leader_id);
-    Ok(ours.then(|| batch.commands.into_iter().flatten().collect()))
+    let is_same_term = batch.term == types::owner_term(entry.log_id.leader_id);
+    Ok(is_same_term.then(|| batch.commands.into_iter().flatten().collect()))
 }
 
 impl RaftStateMachine<Types> for StateMachine {
@@ -137,6 +140,7 @@ impl RaftStateMachine<Types> for StateMachine {
             let error = Damage::new("the group has stopped".to_owned());
             return Err(StorageIOError::write_state_machine(AnyError::new(&error)).into());
         }
+
         crash::point("apply.before");
         let outcome = self.apply_all(&mut applied, entries.into_iter()).await;
         crash::point("apply.after");
@@ -161,13 +165,15 @@ impl RaftStateMachine<Types> for StateMachine {
                 "a snapshot was installed before the entry arrived".into(),
             )));
         };
-        let _snapshotting = self.0.snapshotting.lock().await;
+
+        let _snapshot_guard = self.0.snapshotting.lock().await;
         let mut applied = self.0.applied.lock().await;
         crash::point("install.before");
         let installed = self.0.install(received).await;
         crash::point("install.after");
         let stored = installed
             .map_err(|error| self.stop(&Damage::new(format!("install a snapshot: {error}"))))?;
+
         *applied = Applied {
             id: meta.last_log_id,
             members: meta.last_membership.clone(),
@@ -189,20 +195,21 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
     /// Returns the snapshot that the maintenance task prepared, or takes a new one. That task
     /// snapshots outside openraft because an error here stops the group.
     async fn build_snapshot(&mut self) -> Result<openraft::Snapshot<Types>, StorageError> {
-        let failed = |detail: &str| {
+        let snapshot_error = |detail: &str| {
             let error = Damage::new(detail.to_owned());
             StorageError::from(StorageIOError::write_snapshot(None, AnyError::new(&error)))
         };
+
         if !self.0.prepared.swap(false, Ordering::AcqRel) {
             self.0
                 .take_snapshot_with_retry()
                 .await
-                .map_err(|error| failed(&error.to_string()))?;
+                .map_err(|error| snapshot_error(&error.to_string()))?;
         }
         let latest = self.0.snapshot.lock().clone();
         latest
             .map(to_raft_snapshot)
-            .ok_or_else(|| failed("the snapshot is gone"))
+            .ok_or_else(|| snapshot_error("the snapshot is gone"))
     }
 }
 

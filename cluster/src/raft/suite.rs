@@ -27,7 +27,8 @@ struct Memory;
 
 impl StoreBuilder<Types, LogStore, StateMachine> for Memory {
     async fn build(&self) -> Result<((), LogStore, StateMachine), StorageError> {
-        let (log, state) = (Arc::new(MemoryLog::new()), Arc::new(MemoryState::new()));
+        let log = Arc::new(MemoryLog::new());
+        let state = Arc::new(MemoryState::new());
         let (store, machine) = build(log, state);
         Ok(((), store, machine))
     }
@@ -53,7 +54,10 @@ struct OnDisk;
 impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for OnDisk {
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError> {
         let dir = tempfile::tempdir().expect("a directory");
-        let options = LogOptions::new(dir.path().join("log"), Arc::new(|why| panic!("{why}")));
+        let options = LogOptions::new(
+            dir.path().join("log"),
+            Arc::new(|reason| panic!("{reason}")),
+        );
         let log = Log::open(&options).expect("log opens");
         let options = StateOptions::new(dir.path().join("state"), 4);
         let state = StateStore::open(&options).expect("state opens");
@@ -76,15 +80,15 @@ fn openrafts_suite_passes_in_memory() {
 #[tokio::test]
 async fn a_leadership_of_our_own_does_not_outlive_its_process() {
     let (mut store, _) = build(Arc::new(MemoryLog::new()), Arc::new(MemoryState::new()));
-    let own = openraft::Vote::new_committed(7, 0);
-    let other = openraft::Vote::new_committed(7, 1);
+    let own_vote = openraft::Vote::new_committed(7, 0);
+    let other_vote = openraft::Vote::new_committed(7, 1);
 
-    store.save_vote(&own).await.expect("saved");
+    store.save_vote(&own_vote).await.expect("saved");
     assert_eq!(
         store.read_vote().await.expect("read"),
         Some(openraft::Vote::new(7, 0))
     );
 
-    store.save_vote(&other).await.expect("saved");
-    assert_eq!(store.read_vote().await.expect("read"), Some(other));
+    store.save_vote(&other_vote).await.expect("saved");
+    assert_eq!(store.read_vote().await.expect("read"), Some(other_vote));
 }

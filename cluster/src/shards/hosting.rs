@@ -38,14 +38,15 @@ const REBUILD_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 impl Shards {
     /// The groups to start: all shards on a standalone node, otherwise those on disk.
     pub(super) fn found_on_disk(&self) -> Vec<(ShardId, StartMode)> {
-        let all = (0..self.config.shards).map(ShardId);
-        let begin = StartMode::for_restart(&self.parts);
-        all.chain([ShardId::META])
+        let shards = (0..self.config.shards).map(ShardId);
+        let mode = StartMode::for_restart(&self.parts);
+        shards
+            .chain([ShardId::META])
             .filter(|shard| {
-                let everywhere = begin == StartMode::Alone && *shard != ShardId::META;
-                everywhere || self.is_on_disk(*shard)
+                let is_always_hosted = mode == StartMode::Alone && *shard != ShardId::META;
+                is_always_hosted || self.is_on_disk(*shard)
             })
-            .map(|shard| (shard, begin))
+            .map(|shard| (shard, mode))
             .collect()
     }
 
@@ -58,24 +59,26 @@ impl Shards {
     /// Registers a started replica and spawns its batcher.
     pub(super) fn register_replica(&self, shard: Arc<Shard>) {
         self.hosted.add(&shard);
-        let (log, meters) = (Arc::clone(&self.log), Arc::clone(&self.meters));
+
+        let log = Arc::clone(&self.log);
+        let metrics = Arc::clone(&self.meters);
         // A batcher waits behind the backlog of its proposers, so a busy node writes larger entries.
-        let work = self
+        let runtime = self
             .config
             .work
             .clone()
             .filter(|_| shard.id != ShardId::META);
-        let batcher = batcher::run(shard, log, meters);
+        let batcher = batcher::run(shard, log, metrics);
         self.batchers.lock().spawn_on(
             critical("write_batcher", batcher),
-            &work.unwrap_or_else(tokio::runtime::Handle::current),
+            &runtime.unwrap_or_else(tokio::runtime::Handle::current),
         );
     }
 
     /// Bootstraps a cluster: creates the meta group and all missing shards with this node as sole
     /// voter. Must only ever run on one node. Idempotent.
     pub async fn bootstrap(&self) -> Result<(), StartError> {
-        let _only = self.hosting.lock().await;
+        let _hosting_guard = self.hosting.lock().await;
         let hosted = self.hosted.all();
         let missing = (0..self.config.shards)
             .map(ShardId)
@@ -83,6 +86,7 @@ impl Shards {
             .filter(|shard| !hosted.contains_key(shard))
             .map(|shard| (shard, StartMode::Alone))
             .collect();
+
         for shard in start_all(&self.parts, missing).await? {
             self.register_replica(shard);
         }
@@ -102,20 +106,23 @@ impl Shards {
 
     /// Starts an empty replica that the owner will populate. Idempotent.
     pub async fn host(&self, shard: ShardId) -> Result<(), ChangeError> {
-        let _only = self.hosting.lock().await;
+        let _hosting_guard = self.hosting.lock().await;
         if self.hosted.get(shard).is_some() {
             return Ok(());
         }
         if shard.0 >= self.config.shards && shard != ShardId::META {
             return Err(ChangeError::Replica("there is no such shard".to_owned()));
         }
+
         if !self.is_on_disk(shard) {
             // Rows without a log are leftovers of a partly erased replica.
             self.erase(shard).await?;
         }
-        let (limits, parts) = (self.config.limits, self.parts.clone());
+
+        let limits = self.config.limits;
+        let deps = self.parts.clone();
         crash::point("replica.begin");
-        let shard = Shard::start(shard, limits, parts, StartMode::Waiting).await;
+        let shard = Shard::start(shard, limits, deps, StartMode::Waiting).await;
         self.register_replica(Arc::new(shard));
         Ok(())
     }
@@ -123,7 +130,7 @@ impl Shards {
     /// Stops a replica and erases its log, vote, rows and snapshot. It must no longer be a member,
     /// because a voter that loses its vote could elect two owners.
     pub async fn retire(&self, shard: ShardId) -> Result<(), ChangeError> {
-        let _only = self.hosting.lock().await;
+        let _hosting_guard = self.hosting.lock().await;
         let Some(replica) = self.hosted.remove(shard) else {
             return Ok(());
         };
@@ -135,7 +142,7 @@ impl Shards {
     /// Makes the local replica the only voter. No other replica may exist. Idempotent, but not
     /// cancel-safe.
     pub(crate) async fn rebuild(&self, request: RebuildRequest) -> Result<(), ChangeError> {
-        let _only = timeout(REBUILD_QUEUE_TIMEOUT, self.hosting.lock())
+        let _hosting_guard = timeout(REBUILD_QUEUE_TIMEOUT, self.hosting.lock())
             .await
             .map_err(|_elapsed| ChangeError::Busy)?;
         let shard = request.shard;

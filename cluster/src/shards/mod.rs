@@ -98,8 +98,9 @@ impl Shards {
             Some(boot) => boot,
             None => identity::begin_boot(log.as_ref()).await?,
         };
+
         let config = Arc::new(config);
-        let parts = GroupDeps {
+        let deps = GroupDeps {
             log: Arc::clone(&log),
             state: Arc::clone(&state),
             fatal,
@@ -110,7 +111,7 @@ impl Shards {
             config,
             boot,
             hosted: Arc::default(),
-            parts,
+            parts: deps,
             log,
             state,
             meters: Arc::new(ShardMetrics::new()),
@@ -119,6 +120,7 @@ impl Shards {
             tasks: Mutex::default(),
             hosting: tokio::sync::Mutex::default(),
         });
+
         for shard in start_all(&shards.parts, shards.found_on_disk()).await? {
             shards.register_replica(shard);
         }
@@ -128,7 +130,7 @@ impl Shards {
 
     /// Starts the background tasks and registers the RPC handlers.
     fn start_background_tasks(&self) -> Result<(), StartError> {
-        let keeper = MaintenanceTask {
+        let maintenance = MaintenanceTask {
             hosted: Arc::clone(&self.hosted),
             parts: self.parts.clone(),
             meters: Arc::clone(&self.meters),
@@ -137,24 +139,31 @@ impl Shards {
             leave_at: Instant::now(),
         };
         let mut tasks = self.tasks.lock();
-        tasks.push(tokio::spawn(critical("shard_maintenance", keeper.run())));
+        tasks.push(tokio::spawn(critical(
+            "shard_maintenance",
+            maintenance.run(),
+        )));
+
         if let Some(mux) = &self.parts.mux {
-            let lives = RollbackGuard::new(
+            let guard = RollbackGuard::new(
                 self.boot,
                 Arc::clone(&self.log),
                 Arc::clone(&self.hosted),
                 mux,
             );
-            let lives = Arc::new(lives.map_err(StartError::IdentityUnknown)?);
-            let handler = GroupHandler::new(&self.hosted, mux, &lives);
-            let telling = rollback_guard::run(lives, mux.transport().peers());
-            tasks.push(tokio::spawn(critical("rollback_guard", telling)));
+            let guard = Arc::new(guard.map_err(StartError::IdentityUnknown)?);
+            let handler = GroupHandler::new(&self.hosted, mux, &guard);
+            let guard_task = rollback_guard::run(guard, mux.transport().peers());
+            tasks.push(tokio::spawn(critical("rollback_guard", guard_task)));
+
             mux.transport().serve(Service::Raft, Arc::new(handler));
             let receiver = Receiver(Arc::downgrade(&self.hosted));
             mux.transport().serve(Service::Bulk, Arc::new(receiver));
-            let (hosted, heartbeat) = (Arc::clone(&self.hosted), self.config.heartbeat);
+
+            let replicas = Arc::clone(&self.hosted);
+            let heartbeat = self.config.heartbeat;
             let log = Arc::clone(&self.log);
-            let ticker = ticker::run(hosted, Arc::clone(mux), log, heartbeat);
+            let ticker = ticker::run(replicas, Arc::clone(mux), log, heartbeat);
             tasks.push(tokio::spawn(critical("raft_ticker", ticker)));
         }
         Ok(())
@@ -201,6 +210,7 @@ impl Shards {
         if self.stopping.swap(true, Ordering::AcqRel) {
             return;
         }
+
         let hosted = self.hosted.all();
         for shard in hosted.values() {
             shard.queue.close();
@@ -213,17 +223,19 @@ impl Shards {
             tracing::warn!("stopping with commands in flight: their outcome is unknown");
             batchers.abort_all();
         }
+
         self.end_tasks();
-        let mut stopping = JoinSet::new();
+        let mut shutdowns = JoinSet::new();
         for group in hosted.values().filter_map(|shard| shard.group()) {
-            stopping.spawn(async move { group.shutdown().await });
+            shutdowns.spawn(async move { group.shutdown().await });
         }
         let stopped = tokio::time::timeout(DRAIN_TIMEOUT, async {
-            while stopping.join_next().await.is_some() {}
+            while shutdowns.join_next().await.is_some() {}
         });
         if stopped.await.is_err() {
             tracing::warn!("timed out stopping Raft groups: the disk does not respond");
         }
+
         self.final_checkpoint().await;
     }
 
@@ -241,7 +253,9 @@ impl Shards {
         let Some(shard) = hosted.values().find(|shard| !shard.is_quarantined()) else {
             return;
         };
-        let (state, id) = (Arc::clone(&self.state), shard.id);
+
+        let state = Arc::clone(&self.state);
+        let id = shard.id;
         let outcome = umbel_storage::spawn_blocking(move || {
             state.flush();
             state.checkpoint(id).map(drop)
@@ -277,12 +291,13 @@ impl Shards {
         if self.log.admit().is_err() {
             return Err(ProposeError::StorageFull);
         }
-        let (answer, receipt) = Receipt::pending();
+
+        let (result_tx, receipt) = Receipt::pending();
         shard.queue.push(Proposal {
             term,
             writes,
             weight,
-            answer,
+            answer: result_tx,
             since: Instant::now(),
         })?;
         Ok(receipt)
@@ -290,19 +305,20 @@ impl Shards {
 
     /// Fails for a quarantined or missing shard.
     fn readable(&self, shard: ShardId, table: Table) -> Result<(), ReadError> {
-        let found = self.hosted.with(shard, |found| {
-            found
+        let replica = self.hosted.with(shard, |replica| {
+            replica
                 .is_quarantined()
-                .then(|| found.quarantined().unwrap_or_default())
+                .then(|| replica.quarantined().unwrap_or_default())
         });
-        let why = match found {
+
+        let reason = match replica {
             Some(None) => return Ok(()),
-            Some(Some(why)) => why,
+            Some(Some(reason)) => reason,
             None => "there is no such shard".to_owned(),
         };
         Err(ReadError::Damaged {
             table,
-            detail: format!("shard {shard}: {why}"),
+            detail: format!("shard {shard}: {reason}"),
         })
     }
 }
@@ -315,21 +331,23 @@ impl Drop for Shards {
 
 /// Starts the groups of several shards, a few at a time.
 async fn start_all(
-    parts: &GroupDeps,
-    which: Vec<(ShardId, StartMode)>,
+    deps: &GroupDeps,
+    start_modes: Vec<(ShardId, StartMode)>,
 ) -> Result<Vec<Arc<Shard>>, StartError> {
-    let starting = Arc::new(Semaphore::new(STARTING_MAX));
+    let semaphore = Arc::new(Semaphore::new(STARTING_MAX));
     let mut tasks = JoinSet::new();
-    for (id, begin) in which {
-        let (parts, starting) = (parts.clone(), Arc::clone(&starting));
+    for (id, mode) in start_modes {
+        let deps = deps.clone();
+        let semaphore = Arc::clone(&semaphore);
         tasks.spawn(async move {
             // The semaphore is never closed. If it were, the shard would just start immediately.
-            let permit = starting.acquire_owned().await.ok();
-            let shard = Shard::start(id, parts.config.limits, parts, begin).await;
+            let permit = semaphore.acquire_owned().await.ok();
+            let shard = Shard::start(id, deps.config.limits, deps, mode).await;
             drop(permit);
             Arc::new(shard)
         });
     }
+
     let mut shards = Vec::new();
     while let Some(started) = tasks.join_next().await {
         shards.push(started.map_err(|error| StartError::Task(error.to_string()))?);
@@ -352,14 +370,14 @@ impl Ledger for Shards {
     }
 
     fn hosts(&self, shard: ShardId) -> bool {
-        let sound = |shard: &Arc<Shard>| !shard.is_quarantined();
-        self.hosted.with(shard, sound).unwrap_or(false)
+        let is_healthy = |shard: &Arc<Shard>| !shard.is_quarantined();
+        self.hosted.with(shard, is_healthy).unwrap_or(false)
     }
 
     fn propose(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Receipt {
-        self.admit(shard, term, writes).unwrap_or_else(|refusal| {
-            self.meters.refused(refusal);
-            Receipt::ready(Err(refusal))
+        self.admit(shard, term, writes).unwrap_or_else(|error| {
+            self.meters.refused(error);
+            Receipt::ready(Err(error))
         })
     }
 

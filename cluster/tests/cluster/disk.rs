@@ -47,7 +47,7 @@ fn config(shards: u16) -> Config {
 }
 
 fn log_options(dir: &Path) -> LogOptions {
-    LogOptions::new(dir.join("log"), Arc::new(|why| panic!("{why}")))
+    LogOptions::new(dir.join("log"), Arc::new(|reason| panic!("{reason}")))
 }
 
 async fn start(dir: &Path, config: Config) -> Arc<Shards> {
@@ -59,8 +59,9 @@ async fn start_with(log: &LogOptions, dir: &Path, config: Config) -> Arc<Shards>
     let state = StateStore::open(&StateOptions::new(dir.join("state"), config.shards));
     let (state, fatal) = (
         Arc::new(state.expect("state")),
-        Arc::new(|why| panic!("{why}")),
+        Arc::new(|reason| panic!("{reason}")),
     );
+
     let shards = Shards::start(config, log, state, None, fatal)
         .await
         .expect("shards start");
@@ -106,20 +107,21 @@ fn a_restart_keeps_everything_acknowledged_and_never_reuses_an_index() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut end = 0;
     let mut terms = Vec::new();
-    for life in 0..5 {
+    for boot in 0..5 {
         until_killed(dir.path(), config(4), async |shards| {
-            for earlier in 0..life {
+            for earlier in 0..boot {
                 for number in 0..40 {
-                    let found = get(&shards, ShardId(3), &format!("{earlier}-{number}"));
+                    let value = get(&shards, ShardId(3), &format!("{earlier}-{number}"));
                     assert_eq!(
-                        found.as_deref(),
+                        value.as_deref(),
                         Some("v"),
-                        "life {life}: {earlier}-{number}"
+                        "life {boot}: {earlier}-{number}"
                     );
                 }
             }
+
             for number in 0..40 {
-                put(&shards, ShardId(3), &format!("{life}-{number}"), "v")
+                put(&shards, ShardId(3), &format!("{boot}-{number}"), "v")
                     .await
                     .expect("committed");
             }
@@ -127,14 +129,16 @@ fn a_restart_keeps_everything_acknowledged_and_never_reuses_an_index() {
             assert!(last >= end + 40, "index {last} after {end}");
             end = last;
             terms.push(owned(&shards, ShardId(3)));
+
             // In-flight writes may or may not survive the crash, and must do no harm.
             for number in 0..20 {
                 let term = owned(&shards, ShardId(3));
-                let write = Write::put(Table::Device, format!("late-{life}-{number}"), vec![1]);
+                let write = Write::put(Table::Device, format!("late-{boot}-{number}"), vec![1]);
                 drop(shards.propose(ShardId(3), term, vec![write]));
             }
         });
     }
+
     assert!(
         terms.is_sorted_by(|a, b| a < b),
         "a term is one ownership: {terms:?}"
@@ -232,10 +236,11 @@ fn an_unrecoverable_shard_is_reported_and_the_others_serve() {
     let state = dir.path().join("state");
     fs::remove_dir_all(state.join("sled")).expect("removed");
     fs::remove_file(state.join("snapshots").join("shard-00001.snapshot")).expect("removed");
+
     until_killed(dir.path(), config(2), async |shards| {
         let status = shards.status();
-        let why = status[1].quarantined.clone().expect("quarantined");
-        assert!(why.contains("there is no snapshot"), "{why}");
+        let reason = status[1].quarantined.clone().expect("quarantined");
+        assert!(reason.contains("there is no snapshot"), "{reason}");
         assert!(shards.get(ShardId(1), Table::Device, b"after").is_err());
         let refused = shards.propose(ShardId(1), Term(1), vec![]).await;
         assert_eq!(refused, Err(ProposeError::Quarantined));
@@ -295,14 +300,16 @@ fn a_damaged_snapshot_is_not_restored() {
     fill(dir.path());
     let state = dir.path().join("state");
     fs::remove_dir_all(state.join("sled")).expect("removed");
+
     let path = state.join("snapshots").join("shard-00001.snapshot");
     let mut bytes = fs::read(&path).expect("snapshot");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&path, bytes).expect("written");
+
     until_killed(dir.path(), config(2), async |shards| {
-        let why = shards.status()[1].quarantined.clone().expect("quarantined");
-        assert!(why.contains("snapshot of shard 1"), "{why}");
+        let reason = shards.status()[1].quarantined.clone().expect("quarantined");
+        assert!(reason.contains("snapshot of shard 1"), "{reason}");
         assert!(shards.term(ShardId(0)).is_some());
     });
 }

@@ -245,8 +245,8 @@ async fn a_shard_that_cannot_start_is_named_and_the_others_serve() {
 
     let shards = disk.start(config(3)).await;
     let status = shards.status();
-    let why = status[1].quarantined.as_deref().expect("quarantined");
-    assert!(why.contains("format 9"), "{why}");
+    let reason = status[1].quarantined.as_deref().expect("quarantined");
+    assert!(reason.contains("format 9"), "{reason}");
     assert_eq!(status[1].role, Role::Stopped);
     let refused = shards.propose(ShardId(1), Term(1), put("k", "v")).await;
     assert_eq!(refused, Err(ProposeError::Quarantined));
@@ -254,6 +254,7 @@ async fn a_shard_that_cannot_start_is_named_and_the_others_serve() {
         shards.get(ShardId(1), Table::Device, b"k").is_err(),
         "never served"
     );
+
     for shard in [ShardId(0), ShardId(2)] {
         let term = owned(&shards, shard);
         shards

@@ -106,17 +106,19 @@ impl PacketCipher {
         SystemRandom::new()
             .fill(&mut salt)
             .map_err(|_unspecified| RngError)?;
-        let life = SenderInstance {
+
+        let instance = SenderInstance {
             boot,
             salt: u64::from_be_bytes(salt),
         };
-        let own = own_key(cluster, me, life, &keys).ok_or(RngError)?;
+        let key = own_key(cluster, me, instance, &keys).ok_or(RngError)?;
+
         Ok(Self {
             cluster: cluster.to_owned(),
             me,
-            life,
+            life: instance,
             keys,
-            own,
+            own: key,
             number: 0,
             senders: BTreeMap::new(),
         })
@@ -124,8 +126,8 @@ impl PacketCipher {
 
     /// Replaces the keys. The packet counter continues, so returning to an old key reuses no nonce.
     pub(super) fn set_keys(&mut self, keys: Keys) {
-        if let Some(own) = own_key(&self.cluster, self.me, self.life, &keys) {
-            self.own = own;
+        if let Some(key) = own_key(&self.cluster, self.me, self.life, &keys) {
+            self.own = key;
             self.keys = keys;
         }
     }
@@ -133,7 +135,7 @@ impl PacketCipher {
     /// Encrypts `content` into a packet. Returns `None` after 2^64 packets.
     pub(super) fn encrypt(&mut self, content: &[u8]) -> Option<Vec<u8>> {
         self.number = self.number.checked_add(1)?;
-        let head = PacketHeader {
+        let header = PacketHeader {
             key: self.own.0,
             cluster: tag(&self.cluster),
             sender: self.me,
@@ -141,13 +143,15 @@ impl PacketCipher {
             number: self.number,
         }
         .bytes();
+
         let mut body = content.to_vec();
-        let aad = Aad::from(self.associated(&head));
+        let aad = Aad::from(self.associated(&header));
         self.own
             .1
             .seal_in_place_append_tag(nonce(self.number), aad, &mut body)
             .ok()?;
-        let mut packet = head;
+
+        let mut packet = header;
         packet.append(&mut body);
         Some(packet)
     }
@@ -161,54 +165,58 @@ impl PacketCipher {
         if packet.len() < OVERHEAD {
             return Err(PacketError::Size);
         }
-        let (head_bytes, body) = packet.split_at_mut(HEADER_BYTES);
-        let head = PacketHeader::parse(head_bytes)?;
-        if head.cluster != tag(&self.cluster) {
+        let (header_bytes, body) = packet.split_at_mut(HEADER_BYTES);
+        let header = PacketHeader::parse(header_bytes)?;
+        if header.cluster != tag(&self.cluster) {
             return Err(PacketError::Cluster);
         }
-        let secret = self.keys.accepts(head.key).ok_or(PacketError::Key)?;
-        let key =
-            derive_key(&self.cluster, head.sender, head.life, secret).ok_or(PacketError::Key)?;
-        let aad = Aad::from(self.associated(head_bytes));
+
+        let secret = self.keys.accepts(header.key).ok_or(PacketError::Key)?;
+        let key = derive_key(&self.cluster, header.sender, header.life, secret)
+            .ok_or(PacketError::Key)?;
+        let aad = Aad::from(self.associated(header_bytes));
         let content = key
-            .open_in_place(nonce(head.number), aad, body)
+            .open_in_place(nonce(header.number), aad, body)
             .map_err(|_unspecified| PacketError::Forged)?;
+
         // The header is authenticated from here on.
-        if head.sender == self.me {
+        if header.sender == self.me {
             return Err(PacketError::Mirrored);
         }
-        self.remember(&head, now)?;
-        Ok((head.sender, head.life.boot, content))
+        self.remember(&header, now)?;
+        Ok((header.sender, header.life.boot, content))
     }
 
-    fn remember(&mut self, head: &PacketHeader, now: Duration) -> Result<(), PacketError> {
-        let fresh = || Sender {
-            life: head.life,
+    fn remember(&mut self, header: &PacketHeader, now: Duration) -> Result<(), PacketError> {
+        let new_sender = || Sender {
+            life: header.life,
             window: ReplayWindow::default(),
             heard: now,
         };
-        if !self.senders.contains_key(&head.sender) && self.senders.len() >= SENDERS_MAX {
-            let silent = self.senders.iter().min_by_key(|(_, sender)| sender.heard);
-            if let Some(node) = silent.map(|(node, _)| *node) {
+        if !self.senders.contains_key(&header.sender) && self.senders.len() >= SENDERS_MAX {
+            let least_recent = self.senders.iter().min_by_key(|(_, sender)| sender.heard);
+            if let Some(node) = least_recent.map(|(node, _)| *node) {
                 self.senders.remove(&node);
             }
         }
-        let sender = self.senders.entry(head.sender).or_insert_with(fresh);
-        if head.life.boot > sender.life.boot {
-            *sender = fresh();
-        } else if head.life != sender.life {
+
+        let sender = self.senders.entry(header.sender).or_insert_with(new_sender);
+        if header.life.boot > sender.life.boot {
+            *sender = new_sender();
+        } else if header.life != sender.life {
             return Err(PacketError::Stale);
         }
-        if !sender.window.is_fresh(head.number) {
+
+        if !sender.window.is_fresh(header.number) {
             return Err(PacketError::Replayed);
         }
-        sender.window.accept(head.number);
+        sender.window.accept(header.number);
         sender.heard = now;
         Ok(())
     }
 
-    fn associated(&self, head: &[u8]) -> Vec<u8> {
-        [head, self.cluster.as_bytes()].concat()
+    fn associated(&self, header: &[u8]) -> Vec<u8> {
+        [header, self.cluster.as_bytes()].concat()
     }
 }
 
@@ -239,6 +247,7 @@ impl PacketHeader {
         if format != FORMAT {
             return Err(PacketError::Format);
         }
+
         Ok(Self {
             key: u32::from_be_bytes(word(&mut bytes)?),
             cluster: u32::from_be_bytes(word(&mut bytes)?),
@@ -273,27 +282,29 @@ fn nonce(number: u64) -> Nonce {
 fn own_key(
     cluster: &str,
     me: NodeId,
-    life: SenderInstance,
+    instance: SenderInstance,
     keys: &Keys,
 ) -> Option<(u32, LessSafeKey)> {
     let (id, secret) = keys.current();
-    Some((id, derive_key(cluster, me, life, secret)?))
+    Some((id, derive_key(cluster, me, instance, secret)?))
 }
 
 fn derive_key(
     cluster: &str,
     sender: NodeId,
-    life: SenderInstance,
+    instance: SenderInstance,
     secret: &[u8],
 ) -> Option<LessSafeKey> {
     let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, b"umbel gossip 1");
-    let (node, boot) = (sender.0.to_be_bytes(), life.boot.0.to_be_bytes());
+    let node = sender.0.to_be_bytes();
+    let boot = instance.boot.0.to_be_bytes();
     let info = [
         &node[..],
         &boot,
-        &life.salt.to_be_bytes(),
+        &instance.salt.to_be_bytes(),
         cluster.as_bytes(),
     ];
+
     let key = salt.extract(secret);
     let key = key.expand(&info, &CHACHA20_POLY1305).ok()?;
     Some(LessSafeKey::new(UnboundKey::from(key)))

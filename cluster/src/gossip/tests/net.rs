@@ -128,12 +128,17 @@ impl Net {
         }
     }
 
-    pub(super) fn until(&mut self, within: Duration, why: &str, state: impl Fn(&Self) -> bool) {
-        let end = self.now + within;
-        while !state(self) {
+    pub(super) fn until(
+        &mut self,
+        timeout: Duration,
+        description: &str,
+        condition: impl Fn(&Self) -> bool,
+    ) {
+        let deadline = self.now + timeout;
+        while !condition(self) {
             assert!(
-                self.now < end,
-                "seed {}: not within {within:?}: {why}; {:?}",
+                self.now < deadline,
+                "seed {}: not within {timeout:?}: {description}; {:?}",
                 self.seed,
                 self.notices
             );

@@ -55,10 +55,10 @@ impl MemoryConnection {
         to: &Arc<NodeInstance>,
     ) -> Arc<Self> {
         let broken = watch::Sender::new(false);
-        let tracks = Service::ALL.iter().map(|service| {
-            let (items, waiting) = mpsc::channel(shared.limits.queue_messages_max);
+        let queues = Service::ALL.iter().map(|service| {
+            let (items, receiver) = mpsc::channel(shared.limits.queue_messages_max);
             let bytes = Arc::new(AtomicUsize::new(0));
-            let carrier = DeliveryTask {
+            let task = DeliveryTask {
                 shared: Arc::downgrade(shared),
                 from: from.node,
                 to: Arc::clone(to),
@@ -67,13 +67,14 @@ impl MemoryConnection {
                 places: Arc::new(Semaphore::new(shared.limits.requests_max)),
                 broken: broken.subscribe(),
             };
-            drop(tokio::spawn(carrier.run(waiting)));
+            drop(tokio::spawn(task.run(receiver)));
             ServiceQueue { items, bytes }
         });
+
         Arc::new(Self {
             to: to.node,
             bytes_max: shared.limits.queue_bytes_max,
-            tracks: tracks.collect(),
+            tracks: queues.collect(),
             broken,
         })
     }
@@ -87,11 +88,11 @@ impl MemoryConnection {
         &self,
         service: Service,
         body: Bytes,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<ResponseReceiver, PeerError> {
-        let (sender, answer) = oneshot::channel();
-        self.send(service, body, Some((within, sender)))?;
-        Ok(answer)
+        let (sender, receiver) = oneshot::channel();
+        self.send(service, body, Some((timeout, sender)))?;
+        Ok(receiver)
     }
 
     pub(super) fn notice(&self, service: Service, body: Bytes) -> Result<(), PeerError> {
@@ -102,29 +103,31 @@ impl MemoryConnection {
         &self,
         service: Service,
         body: Bytes,
-        asked: Option<(Duration, oneshot::Sender<Result<Bytes, PeerError>>)>,
+        request: Option<(Duration, oneshot::Sender<Result<Bytes, PeerError>>)>,
     ) -> Result<(), PeerError> {
-        let track = self.tracks.get(service_index(service));
-        let track = track.ok_or(PeerError::NotConnected(self.to))?;
+        let queue = self.tracks.get(service_index(service));
+        let queue = queue.ok_or(PeerError::NotConnected(self.to))?;
+
         let size = body.len();
-        let waiting = track.bytes.fetch_add(size, Ordering::Relaxed);
+        let queued_bytes = queue.bytes.fetch_add(size, Ordering::Relaxed);
         let item = Item {
             sent: Instant::now(),
             body,
-            asked,
+            asked: request,
         };
-        let sent = if waiting > 0 && waiting + size > self.bytes_max {
+
+        let result = if queued_bytes > 0 && queued_bytes + size > self.bytes_max {
             Err(PeerError::Busy(self.to))
         } else {
-            track.items.try_send(item).map_err(|error| match error {
+            queue.items.try_send(item).map_err(|error| match error {
                 mpsc::error::TrySendError::Full(_) => PeerError::Busy(self.to),
                 mpsc::error::TrySendError::Closed(_) => PeerError::NotConnected(self.to),
             })
         };
-        if sent.is_err() {
-            track.bytes.fetch_sub(size, Ordering::Relaxed);
+        if result.is_err() {
+            queue.bytes.fetch_sub(size, Ordering::Relaxed);
         }
-        sent
+        result
     }
 }
 
@@ -140,13 +143,13 @@ struct DeliveryTask {
 }
 
 impl DeliveryTask {
-    async fn run(self, mut waiting: mpsc::Receiver<Item>) {
+    async fn run(self, mut receiver: mpsc::Receiver<Item>) {
         let mut broken = self.broken.clone();
         tokio::select! {
             biased;
             _ = broken.wait_for(|broken| *broken) => {},
             () = async {
-                while let Some(item) = waiting.recv().await {
+                while let Some(item) = receiver.recv().await {
                     self.carry(item).await;
                 }
             } => {},
@@ -157,7 +160,7 @@ impl DeliveryTask {
         let size = item.body.len();
         travel(&self.shared, (self.from, self.to.node), item.sent).await;
         match item.asked {
-            Some((within, sender)) => self.deliver_request(item.body, within, sender).await,
+            Some((timeout, sender)) => self.deliver_request(item.body, timeout, sender).await,
             None => drop(self.to.dispatch.notice(self.from, self.service, item.body)),
         }
         self.bytes.fetch_sub(size, Ordering::Relaxed);
@@ -166,25 +169,26 @@ impl DeliveryTask {
     async fn deliver_request(
         &self,
         body: Bytes,
-        within: Duration,
+        timeout: Duration,
         sender: oneshot::Sender<Result<Bytes, PeerError>>,
     ) {
-        let Ok(place) = Arc::clone(&self.places).acquire_owned().await else {
+        let Ok(permit) = Arc::clone(&self.places).acquire_owned().await else {
             return;
         };
-        let begun = self
+
+        let first_poll = self
             .to
             .dispatch
-            .request(self.from, self.service, body, within)
+            .request(self.from, self.service, body, timeout)
             .await;
-        let reply = self.reply(sender, place);
-        match begun {
+        let reply = self.reply(sender, permit);
+        match first_poll {
             FirstPoll::Ended(outcome) => reply.send(outcome),
             FirstPoll::Running(future) => {
-                let overtime = self.shared.upgrade().map(|shared| shared.limits.overtime);
-                let allowed = within + overtime.unwrap_or_default();
-                let over = self.to.over.subscribe();
-                drop(tokio::spawn(finish(future, allowed, over, reply)));
+                let grace_period = self.shared.upgrade().map(|shared| shared.limits.overtime);
+                let time_limit = timeout + grace_period.unwrap_or_default();
+                let stopped = self.to.over.subscribe();
+                drop(tokio::spawn(finish(future, time_limit, stopped, reply)));
             },
         }
     }
@@ -193,23 +197,25 @@ impl DeliveryTask {
     fn reply(
         &self,
         sender: oneshot::Sender<Result<Bytes, PeerError>>,
-        place: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
     ) -> Reply<impl FnOnce(Outcome) + Send + 'static> {
         let shared = Weak::clone(&self.shared);
-        let (node, way) = (self.to.node, (self.to.node, self.from));
+        let node = self.to.node;
+        let route = (self.to.node, self.from);
         let mut broken = self.broken.clone();
-        let sent = Instant::now;
+        let sent_at = Instant::now;
+
         Reply::new(move |outcome| {
-            let sent = sent();
-            let travelling = async move {
+            let sent_at = sent_at();
+            let delivery = async move {
                 tokio::select! {
                     biased;
                     _ = broken.wait_for(|broken| *broken) => {},
-                    () = travel(&shared, way, sent) => drop(sender.send(result(node, outcome))),
+                    () = travel(&shared, route, sent_at) => drop(sender.send(result(node, outcome))),
                 }
-                drop(place);
+                drop(permit);
             };
-            drop(tokio::spawn(travelling));
+            drop(tokio::spawn(delivery));
         })
     }
 }
@@ -217,14 +223,14 @@ impl DeliveryTask {
 /// Runs a handler until it finishes, times out or its node stops.
 async fn finish<F: FnOnce(Outcome)>(
     future: BoxFuture<'static, Result<Bytes, String>>,
-    allowed: Duration,
-    mut over: watch::Receiver<bool>,
+    time_limit: Duration,
+    mut stopped: watch::Receiver<bool>,
     reply: Reply<F>,
 ) {
     let outcome = tokio::select! {
         biased;
-        _ = over.wait_for(|over| *over) => Outcome::Unknown,
-        ended = timeout(allowed, future) => ended.map_or(Outcome::Unknown, Outcome::from),
+        _ = stopped.wait_for(|stopped| *stopped) => Outcome::Unknown,
+        ended = timeout(time_limit, future) => ended.map_or(Outcome::Unknown, Outcome::from),
     };
     reply.send(outcome);
 }
@@ -232,25 +238,26 @@ async fn finish<F: FnOnce(Outcome)>(
 fn result(node: NodeId, outcome: Outcome) -> Result<Bytes, PeerError> {
     match outcome {
         Outcome::Done(body) => Ok(body),
-        Outcome::Refused(why) => Err(PeerError::Refused { node, why }),
+        Outcome::Refused(reason) => Err(PeerError::Refused { node, why: reason }),
         Outcome::Busy => Err(PeerError::Busy(node)),
         Outcome::Unknown => Err(PeerError::Unknown(node)),
     }
 }
 
 /// Waits for the simulated latency, and for as long as the route is cut.
-async fn travel(shared: &Weak<Shared>, way: Route, sent: Instant) {
+async fn travel(shared: &Weak<Shared>, route: Route, sent_at: Instant) {
     loop {
         let Some(strong) = shared.upgrade() else {
             return;
         };
-        let mut ways = strong.ways.subscribe();
-        let takes = strong.net.lock().latency(way);
+        let mut route_changes = strong.ways.subscribe();
+        let latency = strong.net.lock().latency(route);
         drop(strong);
-        match takes {
-            Some(takes) if sent + takes <= Instant::now() => return,
-            Some(takes) => sleep_until(sent + takes).await,
-            None => drop(ways.changed().await),
+
+        match latency {
+            Some(latency) if sent_at + latency <= Instant::now() => return,
+            Some(latency) => sleep_until(sent_at + latency).await,
+            None => drop(route_changes.changed().await),
         }
     }
 }

@@ -87,7 +87,7 @@ impl MemoryNet {
     /// Starts or restarts a node. Requires a tokio runtime.
     pub fn node(&self, node: NodeId, boot: Boot) -> Arc<MemoryTransport> {
         self.stop(node);
-        let life = Arc::new(NodeInstance {
+        let instance = Arc::new(NodeInstance {
             node,
             boot,
             dispatch: Dispatch::default(),
@@ -95,10 +95,11 @@ impl MemoryNet {
             peers: watch::Sender::new(Vec::new()),
             election_timeout: Mutex::new(ELECTION_TIMEOUT),
         });
-        self.change(|net| net.start(Arc::clone(&life)));
+        self.change(|net| net.start(Arc::clone(&instance)));
+
         Arc::new(MemoryTransport {
             shared: Arc::clone(&self.0),
-            life,
+            life: instance,
             local_health: LocalHealth::default(),
         })
     }
@@ -127,15 +128,18 @@ impl MemoryNet {
     pub fn partition(&self, groups: &[&[NodeId]]) {
         self.change(|net| {
             let nodes: BTreeSet<NodeId> = net.known.clone();
-            let together = |a: &NodeId, b: &NodeId| {
+            let in_same_group = |a: &NodeId, b: &NodeId| {
                 groups
                     .iter()
                     .any(|group| group.contains(a) && group.contains(b))
             };
+
             net.cuts.clear();
             for from in &nodes {
-                let away = nodes.iter().filter(|to| *to != from && !together(from, to));
-                net.cuts.extend(away.map(|to| (*from, *to)));
+                let separated = nodes
+                    .iter()
+                    .filter(|to| *to != from && !in_same_group(from, to));
+                net.cuts.extend(separated.map(|to| (*from, *to)));
             }
         });
     }
@@ -173,21 +177,21 @@ impl MemoryNet {
 impl Shared {
     /// Updates the links and schedules timeouts for blocked routes.
     fn settle(this: &Arc<Self>, net: &mut Net) {
-        for due in net.settle(this) {
+        for scheduled in net.settle(this) {
             let shared = Arc::downgrade(this);
-            drop(tokio::spawn(Self::fire_timeout(shared, due)));
+            drop(tokio::spawn(Self::fire_timeout(shared, scheduled)));
         }
         net.publish();
     }
 
     /// Fires a link timeout unless it was canceled.
-    async fn fire_timeout(shared: Weak<Self>, due: net::ScheduledTimeout) {
-        sleep(due.after).await;
+    async fn fire_timeout(shared: Weak<Self>, scheduled: net::ScheduledTimeout) {
+        sleep(scheduled.after).await;
         let Some(shared) = shared.upgrade() else {
             return;
         };
         let mut net = shared.net.lock();
-        net.apply_timeout(&due);
+        net.apply_timeout(&scheduled);
         Self::settle(&shared, &mut net);
     }
 }
@@ -211,9 +215,9 @@ impl MemoryTransport {
 
     fn line(&self, to: NodeId) -> Result<Arc<MemoryConnection>, PeerError> {
         let net = self.shared.net.lock();
-        let over = *self.life.over.borrow();
-        let line = net.line(self.life.node, to).filter(|_| !over);
-        line.ok_or(PeerError::NotConnected(to))
+        let is_stopped = *self.life.over.borrow();
+        let connection = net.line(self.life.node, to).filter(|_| !is_stopped);
+        connection.ok_or(PeerError::NotConnected(to))
     }
 
     fn fits(&self, to: NodeId, body: &Bytes) -> Result<(), PeerError> {
@@ -239,15 +243,16 @@ impl Transport for MemoryTransport {
         to: NodeId,
         service: Service,
         body: Bytes,
-        within: Duration,
+        time_limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let queued = self
             .fits(to, &body)
             .and_then(|()| self.line(to))
-            .and_then(|line| line.request(service, body, within));
+            .and_then(|connection| connection.request(service, body, time_limit));
+
         Box::pin(async move {
-            match timeout(within, queued?).await {
-                Ok(Ok(answer)) => answer,
+            match timeout(time_limit, queued?).await {
+                Ok(Ok(response)) => response,
                 Ok(Err(_)) | Err(_) => Err(PeerError::Unknown(to)),
             }
         })
@@ -262,8 +267,10 @@ impl Transport for MemoryTransport {
         self.life.peers.subscribe()
     }
 
-    fn election_timeout(&self, of: NodeId) -> Duration {
-        let life = self.shared.net.lock().instance(of);
-        life.map_or(ELECTION_TIMEOUT, |life| *life.election_timeout.lock())
+    fn election_timeout(&self, node: NodeId) -> Duration {
+        let instance = self.shared.net.lock().instance(node);
+        instance.map_or(ELECTION_TIMEOUT, |instance| {
+            *instance.election_timeout.lock()
+        })
     }
 }

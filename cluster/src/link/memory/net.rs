@@ -70,17 +70,22 @@ impl Default for Link {
 
 impl Link {
     /// Schedules a timeout unless it is already pending.
-    fn plan(&mut self, way: Route, next: TimeoutKind, after: Duration) -> Option<ScheduledTimeout> {
-        if self.plan == Some(next) {
+    fn plan(
+        &mut self,
+        route: Route,
+        kind: TimeoutKind,
+        delay: Duration,
+    ) -> Option<ScheduledTimeout> {
+        if self.plan == Some(kind) {
             return None;
         }
-        self.plan = Some(next);
+        self.plan = Some(kind);
         self.plans += 1;
         Some(ScheduledTimeout {
-            way,
-            next,
+            way: route,
+            next: kind,
             plan: self.plans,
-            after,
+            after: delay,
         })
     }
 
@@ -90,33 +95,37 @@ impl Link {
     }
 
     fn break_off(&mut self) {
-        if let Some(line) = self.line.take() {
-            line.break_off();
+        if let Some(connection) = self.line.take() {
+            connection.break_off();
         }
         self.reach = self.reach.max(Reachability::Unreachable);
     }
 }
 
 impl Net {
-    pub(super) fn start(&mut self, life: Arc<NodeInstance>) {
-        self.known.insert(life.node);
-        self.links.retain(|way, _| way.0 != life.node);
-        self.lives.insert(life.node, life);
+    pub(super) fn start(&mut self, instance: Arc<NodeInstance>) {
+        self.known.insert(instance.node);
+        self.links.retain(|route, _| route.0 != instance.node);
+        self.lives.insert(instance.node, instance);
     }
 
     pub(super) fn stop(&mut self, node: NodeId) {
-        let Some(life) = self.lives.remove(&node) else {
+        let Some(instance) = self.lives.remove(&node) else {
             return;
         };
-        life.over.send_replace(true);
-        for (_, link) in self.links.iter_mut().filter(|(way, _)| touches(way, node)) {
+        instance.over.send_replace(true);
+        for (_, link) in self
+            .links
+            .iter_mut()
+            .filter(|(route, _)| touches(route, node))
+        {
             link.break_off();
         }
     }
 
     pub(super) fn forget(&mut self, node: NodeId) {
         self.known.remove(&node);
-        self.links.retain(|way, _| !touches(way, node));
+        self.links.retain(|route, _| !touches(route, node));
     }
 
     pub(super) fn instance(&self, node: NodeId) -> Option<Arc<NodeInstance>> {
@@ -129,24 +138,25 @@ impl Net {
     }
 
     /// The latency of a route, or `None` if it is cut.
-    pub(super) fn latency(&self, way: Route) -> Option<Duration> {
-        let delay = self.delays.get(&way).copied().unwrap_or(self.delay);
-        (!self.cuts.contains(&way)).then_some(delay)
+    pub(super) fn latency(&self, route: Route) -> Option<Duration> {
+        let delay = self.delays.get(&route).copied().unwrap_or(self.delay);
+        (!self.cuts.contains(&route)).then_some(delay)
     }
 
     /// Connects unblocked routes and returns the timeouts to schedule for the others.
     pub(super) fn settle(&mut self, shared: &Arc<Shared>) -> Vec<ScheduledTimeout> {
-        let mut due = Vec::new();
-        for (from, me) in &self.lives {
+        let mut scheduled = Vec::new();
+        for (from, instance) in &self.lives {
             for to in self.known.iter().filter(|to| *to != from) {
-                let way = (*from, *to);
-                let free = !self.cuts.contains(&way) && !self.cuts.contains(&(*to, *from));
+                let route = (*from, *to);
+                let is_open = !self.cuts.contains(&route) && !self.cuts.contains(&(*to, *from));
                 let peer = self.lives.get(to);
-                let link = self.links.entry(way).or_default();
-                due.extend(match (peer, free) {
+                let link = self.links.entry(route).or_default();
+
+                scheduled.extend(match (peer, is_open) {
                     (Some(peer), true) => {
                         if link.line.is_none() {
-                            link.line = Some(MemoryConnection::new(shared, me, peer));
+                            link.line = Some(MemoryConnection::new(shared, instance, peer));
                             link.boot = Some(peer.boot);
                             link.reach = Reachability::Connected;
                         }
@@ -154,27 +164,28 @@ impl Net {
                         None
                     },
                     (Some(_), false) if link.line.is_some() => {
-                        link.plan(way, TimeoutKind::Silent, shared.timing.silence)
+                        link.plan(route, TimeoutKind::Silent, shared.timing.silence)
                     },
                     _ if link.reach == Reachability::Gone => None,
                     (None, true) => {
-                        link.plan(way, TimeoutKind::Gone, shared.timing.gone_after_refused)
+                        link.plan(route, TimeoutKind::Gone, shared.timing.gone_after_refused)
                     },
-                    _ => link.plan(way, TimeoutKind::Gone, shared.timing.gone_after),
+                    _ => link.plan(route, TimeoutKind::Gone, shared.timing.gone_after),
                 });
             }
         }
-        due
+        scheduled
     }
 
     /// Applies a timeout unless it was canceled.
-    pub(super) fn apply_timeout(&mut self, due: &ScheduledTimeout) {
-        let link = self.links.get_mut(&due.way);
-        let Some(link) = link.filter(|link| link.plan.is_some() && link.plans == due.plan) else {
+    pub(super) fn apply_timeout(&mut self, scheduled: &ScheduledTimeout) {
+        let link = self.links.get_mut(&scheduled.way);
+        let Some(link) = link.filter(|link| link.plan.is_some() && link.plans == scheduled.plan)
+        else {
             return;
         };
         link.forget_plan();
-        match due.next {
+        match scheduled.next {
             TimeoutKind::Silent => link.break_off(),
             TimeoutKind::Gone => link.reach = Reachability::Gone,
         }
@@ -182,7 +193,7 @@ impl Net {
 
     /// Publishes each node's peer list if it changed.
     pub(super) fn publish(&self) {
-        for (from, me) in &self.lives {
+        for (from, instance) in &self.lives {
             let others = self.known.iter().filter(|to| *to != from);
             let peers: Vec<Peer> = others
                 .map(|to| {
@@ -194,15 +205,16 @@ impl Net {
                     }
                 })
                 .collect();
-            me.peers.send_if_modified(|seen| {
-                let changed = *seen != peers;
-                *seen = peers;
+
+            instance.peers.send_if_modified(|current| {
+                let changed = *current != peers;
+                *current = peers;
                 changed
             });
         }
     }
 }
 
-fn touches(way: &Route, node: NodeId) -> bool {
-    way.0 == node || way.1 == node
+fn touches(route: &Route, node: NodeId) -> bool {
+    route.0 == node || route.1 == node
 }

@@ -46,11 +46,12 @@ pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
             _ = phase.wait_for(|phase| *phase != Phase::Running) => return,
             accepted = listener.accept() => accepted,
         };
+
         match accepted {
             Ok((stream, address)) => match shared.handshakes.try_acquire(address.ip()) {
-                Some(place) => {
-                    let admitted = admit(Arc::clone(&shared), stream, address, place);
-                    drop(tokio::spawn(admitted));
+                Some(permit) => {
+                    let admission = admit(Arc::clone(&shared), stream, address, permit);
+                    drop(tokio::spawn(admission));
                 },
                 None => shared.meters.refused(RejectReason::Limit),
             },
@@ -66,31 +67,33 @@ async fn admit(
     shared: Arc<Shared>,
     stream: TcpStream,
     address: SocketAddr,
-    place: HandshakePermit,
+    permit: HandshakePermit,
 ) {
     socket::prepare(&stream);
     let mut phase = shared.phase();
-    let greeted = tokio::select! {
+    let handshake = tokio::select! {
         _ = phase.wait_for(|phase| *phase != Phase::Running) => return,
         greeted = timeout(shared.handshake, Box::pin(accept_handshake(&shared, Socket::new(stream)))) => greeted,
     };
-    let late = |_| {
+
+    let timed_out = |_| {
         Err(Rejection(
             RejectReason::Timeout,
             "the handshake timed out".to_owned(),
         ))
     };
-    let guest = match greeted.unwrap_or_else(late) {
-        Ok(guest) => guest,
-        Err(Rejection(refusal, why)) => {
-            shared.meters.refused(refusal);
-            shared.log_rejection(refusal, address, why);
+    let accepted = match handshake.unwrap_or_else(timed_out) {
+        Ok(accepted) => accepted,
+        Err(Rejection(reason, detail)) => {
+            shared.meters.refused(reason);
+            shared.log_rejection(reason, address, detail);
             return;
         },
     };
-    match guest {
+
+    match accepted {
         Accepted::Node(stream, hello) => {
-            drop(place);
+            drop(permit);
             if hello.lane == Lane::Control {
                 return Box::pin(serve(&shared, stream, &hello)).await;
             }
@@ -99,7 +102,7 @@ async fn admit(
         },
         // A joining node is unauthenticated, so it keeps its handshake slot.
         Accepted::Joiner(stream) => match shared.joins.get() {
-            Some(joins) => Box::pin(join::serve(joins, stream, address)).await,
+            Some(on_join) => Box::pin(join::serve(on_join, stream, address)).await,
             None => shared.meters.refused(RejectReason::Rubbish),
         },
     }
@@ -111,29 +114,34 @@ async fn accept_handshake(shared: &Shared, stream: Socket) -> Result<Accepted, R
     let start = LazyConfigAcceptor::new(Acceptor::default(), stream)
         .await
         .map_err(tls_failed)?;
-    let joins = start
+
+    let is_join = start
         .client_hello()
         .alpn()
         .is_some_and(|mut offered| offered.any(|protocol| protocol == ALPN_JOIN));
-    if joins {
+    if is_join {
         let stream = start
             .into_stream(Arc::clone(&shared.tls_configs().join))
             .await;
         return stream.map(Accepted::Joiner).map_err(tls_failed);
     }
+
     let mut stream = start
         .into_stream(Arc::clone(&shared.tls_configs().server))
         .await
         .map_err(tls_failed)?;
-    let rubbish = |what: String| Rejection(RejectReason::Rubbish, what);
+    let malformed = |detail: String| Rejection(RejectReason::Rubbish, detail);
     let packet = handshake::read(&mut stream)
         .await
-        .map_err(|error| rubbish(error.to_string()))?
-        .ok_or_else(|| rubbish("the peer does not use the cluster link protocol".to_owned()))?;
-    let checked = match Versions::peek(&packet).map(|theirs| shared.versions.common(theirs)) {
+        .map_err(|error| malformed(error.to_string()))?
+        .ok_or_else(|| malformed("the peer does not use the cluster link protocol".to_owned()))?;
+
+    let result = match Versions::peek(&packet)
+        .map(|peer_versions| shared.versions.common(peer_versions))
+    {
         Some(Some(_)) => match Hello::decode(packet) {
             Some(hello) => check(shared, &stream, &hello).map(|()| hello),
-            None => Err(rubbish(
+            None => Err(malformed(
                 "the peer's hello message cannot be decoded".to_owned(),
             )),
         },
@@ -144,59 +152,65 @@ async fn accept_handshake(shared: &Shared, stream: Socket) -> Result<Accepted, R
                 shared.versions.min, shared.versions.max
             ),
         )),
-        None => Err(rubbish("the peer's hello message is too short".to_owned())),
+        None => Err(malformed(
+            "the peer's hello message is too short".to_owned(),
+        )),
     };
-    match checked {
+
+    match result {
         Ok(hello) => Ok(Accepted::Node(stream, hello)),
-        Err(turned) => {
+        Err(rejection) => {
             let reply = Reply::Refused {
-                why: turned.1.clone(),
-                is_removed: turned.0 == RejectReason::Removed,
+                why: rejection.1.clone(),
+                is_removed: rejection.0 == RejectReason::Removed,
             };
             // Sending the reason is best effort.
             drop(handshake::write(&mut stream, &reply.encode()).await);
             drop(stream.shutdown().await);
-            Err(turned)
+            Err(rejection)
         },
     }
 }
 
 /// Checks the peer's cluster, identity and release, and that it dialed the right node.
 fn check(shared: &Shared, stream: &TlsStream<Socket>, hello: &Hello) -> Result<(), Rejection> {
-    let identity = |why: String| Err(Rejection(RejectReason::Identity, why));
+    let reject_identity = |reason: String| Err(Rejection(RejectReason::Identity, reason));
     if hello.cluster != shared.cluster_id {
-        let why = format!(
+        let reason = format!(
             "the peer belongs to cluster {:?}, but this node belongs to {:?}",
             hello.cluster, shared.cluster_id
         );
-        return Err(Rejection(RejectReason::Cluster, why));
+        return Err(Rejection(RejectReason::Cluster, reason));
     }
+
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     match tls::extract_node_id(chain, &shared.cluster_id) {
-        Err(error) => return identity(format!("the certificate: {error}")),
+        Err(error) => return reject_identity(format!("the certificate: {error}")),
         Ok(node) if node != hello.from => {
-            return identity(format!(
+            return reject_identity(format!(
                 "the peer claims to be node {}, but its certificate is for node {node}",
                 hello.from
             ));
         },
         Ok(_) => {},
     }
+
     if hello.to != shared.me {
-        return identity(format!(
+        return reject_identity(format!(
             "the peer expects node {}, but this is node {}",
             hello.to, shared.me
         ));
     }
     if hello.from == shared.me {
-        return identity("the peer has this node's own ID".to_owned());
+        return reject_identity("the peer has this node's own ID".to_owned());
     }
+
     if shared.banned.read().contains(&hello.from) {
-        let why = format!("node {} was removed from the cluster", hello.from);
-        return Err(Rejection(RejectReason::Removed, why));
+        let reason = format!("node {} was removed from the cluster", hello.from);
+        return Err(Rejection(RejectReason::Removed, reason));
     }
-    if let Some(why) = shared.too_old(&hello.software) {
-        return Err(Rejection(RejectReason::Version, why));
+    if let Some(reason) = shared.too_old(&hello.software) {
+        return Err(Rejection(RejectReason::Version, reason));
     }
     Ok(())
 }
@@ -221,44 +235,46 @@ async fn serve(shared: &Arc<Shared>, mut stream: TlsStream<Socket>, hello: &Hell
         software: shared.software.clone(),
     };
     let welcome = Reply::Welcome(welcome).encode();
-    let seat = InboundSlot::take(shared, hello.from, hello.lane).await;
+
+    let slot = InboundSlot::take(shared, hello.from, hello.lane).await;
     if shared.banned.read().contains(&hello.from) {
         return;
     }
     if handshake::write(&mut stream, &welcome).await.is_err() {
         return;
     }
+
     shared.handle_hello(hello);
-    let end = seat.serve(stream, shared).await;
-    debug!(peer = %hello.from, lane = hello.lane.name(), reason = %end, "a peer's connection ended");
+    let close_reason = slot.serve(stream, shared).await;
+    debug!(peer = %hello.from, lane = hello.lane.name(), reason = %close_reason, "a peer's connection ended");
 }
 
 impl Shared {
     /// Logs a rejection. Those that require a cluster certificate are warnings, with repeats
     /// suppressed. The others are network noise.
-    fn log_rejection(&self, refusal: RejectReason, address: SocketAddr, why: String) {
-        match refusal {
+    fn log_rejection(&self, reason: RejectReason, address: SocketAddr, detail: String) {
+        match reason {
             RejectReason::Identity
             | RejectReason::Cluster
             | RejectReason::Version
             | RejectReason::Removed
             | RejectReason::Regressed => {
-                let words = (address.ip(), why);
-                let mut told = self.turned.lock();
-                if told.as_ref() != Some(&words) {
-                    warn!(%address, reason = words.1, "rejected a cluster connection");
-                    *told = Some(words);
+                let entry = (address.ip(), detail);
+                let mut last_logged = self.turned.lock();
+                if last_logged.as_ref() != Some(&entry) {
+                    warn!(%address, reason = entry.1, "rejected a cluster connection");
+                    *last_logged = Some(entry);
                 }
             },
             RejectReason::Tls
             | RejectReason::Rubbish
             | RejectReason::Timeout
             | RejectReason::Limit
-            | RejectReason::Turned => noise(address, &why),
+            | RejectReason::Turned => noise(address, &detail),
         }
     }
 }
 
-fn noise(address: SocketAddr, why: &str) {
-    debug!(%address, reason = why, "a cluster connection failed to open");
+fn noise(address: SocketAddr, reason: &str) {
+    debug!(%address, reason = reason, "a cluster connection failed to open");
 }

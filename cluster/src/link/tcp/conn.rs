@@ -74,11 +74,11 @@ impl fmt::Display for CloseReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Closed | Self::Eof => f.write_str("the peer closed the connection"),
-            Self::Goaway(why) => write!(f, "the other side is {why}"),
+            Self::Goaway(reason) => write!(f, "the other side is {reason}"),
             Self::Reset(error) => f.write_str(error),
             Self::Silent => f.write_str("the peer was silent for too long"),
-            Self::Protocol(what) => write!(f, "protocol violation: {what}"),
-            Self::Cut(why) => f.write_str(why),
+            Self::Protocol(detail) => write!(f, "protocol violation: {detail}"),
+            Self::Cut(reason) => f.write_str(reason),
         }
     }
 }
@@ -156,8 +156,8 @@ impl<'a> ConnectionIo<'a> {
     pub(super) async fn run<S, F>(
         &self,
         stream: S,
-        watch: Keepalive<'_>,
-        take: impl FnMut(Frame) -> F,
+        keepalive: Keepalive<'_>,
+        on_frame: impl FnMut(Frame) -> F,
     ) -> CloseReason
     where
         S: AsyncRead + AsyncWrite,
@@ -167,25 +167,26 @@ impl<'a> ConnectionIo<'a> {
         // Read first, so that pending data counts before the keepalive check.
         tokio::select! {
             biased;
-            end = self.read(reader, take) => end,
+            end = self.read(reader, on_frame) => end,
             end = self.write(writer) => end,
-            () = self.watch(watch) => CloseReason::Silent,
+            () = self.watch(keepalive) => CloseReason::Silent,
         }
     }
 
     async fn read<F: Future<Output = Result<(), CloseReason>>>(
         &self,
         mut reader: impl AsyncRead + Unpin,
-        mut take: impl FnMut(Frame) -> F,
+        mut on_frame: impl FnMut(Frame) -> F,
     ) -> CloseReason {
         let mut decoder = Decoder::new(self.body_bytes_max);
         loop {
             match decoder.fill(&mut reader).await {
                 Ok(0) => return CloseReason::Closed,
-                Ok(read) => self.meters.bytes_in.increment(read as u64),
+                Ok(received) => self.meters.bytes_in.increment(received as u64),
                 Err(error) => return error.into(),
             }
             self.missed.store(0, Ordering::Relaxed);
+
             let mut frames = 0;
             loop {
                 let frame = match decoder.next() {
@@ -194,19 +195,20 @@ impl<'a> ConnectionIo<'a> {
                     Err(error) => return error.into(),
                 };
                 frames += 1;
-                let taken = match frame {
+
+                let result = match frame {
                     Frame::Ping(id) => {
                         self.outbox.signal(Frame::Pong(id));
                         Ok(())
                     },
                     Frame::Pong(_) => Ok(()),
-                    Frame::Goaway(why) => Err(CloseReason::Goaway(why)),
+                    Frame::Goaway(reason) => Err(CloseReason::Goaway(reason)),
                     Frame::Request { .. } | Frame::Notice { .. } | Frame::Response { .. } => {
-                        take(frame).await
+                        on_frame(frame).await
                     },
                 };
-                if let Err(end) = taken {
-                    return end;
+                if let Err(reason) = result {
+                    return reason;
                 }
             }
             self.meters.frames_in.increment(frames);
@@ -224,12 +226,13 @@ impl<'a> ConnectionIo<'a> {
                 tokio::task::yield_now().await;
                 continue;
             }
-            let farewell = frames.iter().any(|frame| matches!(frame, Frame::Goaway(_)));
+
+            let has_goaway = frames.iter().any(|frame| matches!(frame, Frame::Goaway(_)));
             self.meters.frames_out.increment(frames.len() as u64);
             if let Err(error) = self.put(&mut writer, &mut frames, &mut buffer).await {
                 return error.into();
             }
-            if farewell {
+            if has_goaway {
                 drop(writer.shutdown().await);
                 return CloseReason::Cut("stopping");
             }
@@ -249,17 +252,19 @@ impl<'a> ConnectionIo<'a> {
                 buffer.extend_from_slice(&body);
                 continue;
             }
+
             bytes += buffer.len() + body.len();
             self.meters.wrote(2);
             writer.write_all(buffer).await?;
             buffer.clear();
-            for piece in body.chunks(WRITE_BYTES) {
-                writer.write_all(piece).await?;
+            for chunk in body.chunks(WRITE_BYTES) {
+                writer.write_all(chunk).await?;
                 // On a slow network, pings queue behind a large body. Write progress counts as
                 // liveness, because a dead peer accepts only one socket buffer.
                 self.missed.store(0, Ordering::Relaxed);
             }
         }
+
         if !buffer.is_empty() {
             bytes += buffer.len();
             self.meters.wrote(1);
@@ -272,43 +277,49 @@ impl<'a> ConnectionIo<'a> {
     }
 
     /// Returns when the keepalive times out.
-    async fn watch(&self, watch: Keepalive<'_>) {
+    async fn watch(&self, keepalive: Keepalive<'_>) {
         let now = Instant::now();
-        let (every, first) = match watch {
-            Keepalive::Ping { every, since, .. } => (every, next_multiple(since, every, now)),
-            Keepalive::Listen { every } => (every, now + every),
+        let (interval, first_tick) = match keepalive {
+            Keepalive::Ping {
+                every: interval,
+                since: origin,
+                ..
+            } => (interval, next_multiple(origin, interval, now)),
+            Keepalive::Listen { every: interval } => (interval, now + interval),
         };
-        let mut ticks = interval_at(first, every);
+        let mut ticks = interval_at(first_tick, interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let mut rests_since = None;
-        let mut has_looked = false;
+
+        let mut idle_since = None;
+        let mut has_checked = false;
         for id in 0.. {
             ticks.tick().await;
-            let has_heard = self.missed.load(Ordering::Relaxed) == 0;
+            let has_received = self.missed.load(Ordering::Relaxed) == 0;
             if let Keepalive::Ping {
-                since,
-                rest,
-                is_at_rest,
-                roused,
+                since: origin,
+                rest: idle_interval,
+                is_at_rest: is_idle,
+                roused: wakeup,
                 ..
-            } = watch
+            } = keepalive
             {
-                let until =
-                    *rests_since.get_or_insert_with(Instant::now) + rest.saturating_sub(every);
-                if is_at_rest() && has_heard && Instant::now() < until {
-                    let _is_over = timeout_at(until, roused.notified()).await;
-                    ticks.reset_at(next_multiple(since, every, Instant::now()));
-                    has_looked = false;
+                let idle_until = *idle_since.get_or_insert_with(Instant::now)
+                    + idle_interval.saturating_sub(interval);
+                if is_idle() && has_received && Instant::now() < idle_until {
+                    let _elapsed = timeout_at(idle_until, wakeup.notified()).await;
+                    ticks.reset_at(next_multiple(origin, interval, Instant::now()));
+                    has_checked = false;
                     continue;
                 }
-                rests_since = None;
+                idle_since = None;
             }
-            if self.missed.fetch_add(1, Ordering::Relaxed) >= watch.missed_max() {
+
+            if self.missed.fetch_add(1, Ordering::Relaxed) >= keepalive.missed_max() {
                 return;
             }
             // Skip the ping if data arrived since the last tick.
-            let is_there = has_heard && std::mem::replace(&mut has_looked, true);
-            if matches!(watch, Keepalive::Ping { .. }) && !is_there {
+            let is_alive = has_received && std::mem::replace(&mut has_checked, true);
+            if matches!(keepalive, Keepalive::Ping { .. }) && !is_alive {
                 self.outbox.signal(Frame::Ping(id));
             }
         }
@@ -316,11 +327,12 @@ impl<'a> ConnectionIo<'a> {
 }
 
 /// Returns the next multiple of `every` after `now`, counted from `since`.
-fn next_multiple(since: Instant, every: Duration, now: Instant) -> Instant {
-    let passed = now.saturating_duration_since(since).as_nanos() / every.as_nanos().max(1);
-    let times = u32::try_from(passed + 1).unwrap_or(u32::MAX);
-    let next = since + every.saturating_mul(times);
-    if next > now { next } else { now + every }
+fn next_multiple(origin: Instant, interval: Duration, now: Instant) -> Instant {
+    let elapsed_intervals =
+        now.saturating_duration_since(origin).as_nanos() / interval.as_nanos().max(1);
+    let multiple = u32::try_from(elapsed_intervals + 1).unwrap_or(u32::MAX);
+    let next = origin + interval.saturating_mul(multiple);
+    if next > now { next } else { now + interval }
 }
 
 /// Shared handle to a connection.
@@ -338,17 +350,17 @@ impl Conn {
     }
 
     /// Closes the connection locally.
-    pub(super) fn cut(&self, why: &'static str) {
-        self.cut.send_replace(Some(why));
+    pub(super) fn cut(&self, reason: &'static str) {
+        self.cut.send_replace(Some(reason));
     }
 
     /// Waits until the connection is closed locally.
     pub(super) async fn wait_for_cut(&self) -> CloseReason {
         let mut cut = self.cut.subscribe();
-        let why = match cut.wait_for(Option::is_some).await {
-            Ok(why) => *why,
+        let reason = match cut.wait_for(Option::is_some).await {
+            Ok(reason) => *reason,
             Err(_) => None,
         };
-        CloseReason::Cut(why.unwrap_or("the connection is no longer needed"))
+        CloseReason::Cut(reason.unwrap_or("the connection is no longer needed"))
     }
 }

@@ -53,11 +53,13 @@ impl DialError {
     }
 
     /// Prefixes the message with the address.
-    fn at(self, place: impl fmt::Display) -> Self {
+    fn at(self, address: impl fmt::Display) -> Self {
         match self {
-            Self::Refused(why) => Self::Refused(format!("{place}: {why}")),
-            Self::Unreachable(why) => Self::Unreachable(format!("{place}: {why}")),
-            Self::Rejected(refusal, why) => Self::Rejected(refusal, format!("{place}: {why}")),
+            Self::Refused(detail) => Self::Refused(format!("{address}: {detail}")),
+            Self::Unreachable(detail) => Self::Unreachable(format!("{address}: {detail}")),
+            Self::Rejected(reason, detail) => {
+                Self::Rejected(reason, format!("{address}: {detail}"))
+            },
         }
     }
 }
@@ -70,26 +72,27 @@ pub(super) async fn dial(
     peer: &Remote,
     lane: Lane,
 ) -> Result<Established, DialError> {
-    let mut told: Option<DialError> = None;
+    let mut worst_error: Option<DialError> = None;
     for address in peer.addresses() {
-        let failure = match resolve(&address).await {
+        let error = match resolve(&address).await {
             Ok(sockets) => match connect_any(shared, peer, lane, sockets).await {
                 Ok(established) => return Ok(established),
-                Err(failure) => failure,
+                Err(error) => error,
             },
-            Err(failure) => failure.at(&address),
+            Err(error) => error.at(&address),
         };
-        told = Some(match told {
-            Some(told) => told.or(failure),
-            None => failure,
+        worst_error = Some(match worst_error {
+            Some(worst_error) => worst_error.or(error),
+            None => error,
         });
     }
-    Err(told.unwrap_or_else(|| DialError::Unreachable("the node has no address".to_owned())))
+
+    Err(worst_error.unwrap_or_else(|| DialError::Unreachable("the node has no address".to_owned())))
 }
 
 async fn resolve(address: &str) -> Result<Vec<SocketAddr>, DialError> {
     match timeout(RESOLVE_TIMEOUT, lookup_host(address)).await {
-        Ok(Ok(found)) => Ok(found.collect()),
+        Ok(Ok(addresses)) => Ok(addresses.collect()),
         Ok(Err(error)) => Err(DialError::Unreachable(error.to_string())),
         Err(_) => Err(DialError::Unreachable(
             "the DNS lookup timed out".to_owned(),
@@ -104,10 +107,10 @@ async fn connect_any(
     lane: Lane,
     sockets: Vec<SocketAddr>,
 ) -> Result<Established, DialError> {
-    let mut told: Option<DialError> = None;
+    let mut worst_error: Option<DialError> = None;
     for socket in sockets {
-        let within = shared.timeout_scale.apply(CONNECT_TIMEOUT);
-        let failure = match timeout(within, TcpStream::connect(socket)).await {
+        let time_limit = shared.timeout_scale.apply(CONNECT_TIMEOUT);
+        let failure = match timeout(time_limit, TcpStream::connect(socket)).await {
             Ok(Ok(stream)) => match handshake_with_timeout(shared, peer, lane, stream).await {
                 Ok(established) => return Ok(established),
                 Err(failure) => failure,
@@ -118,13 +121,15 @@ async fn connect_any(
             Ok(Err(error)) => DialError::Unreachable(error.to_string()),
             Err(_) => DialError::Unreachable("no answer".to_owned()),
         };
+
         let failure = failure.at(socket);
-        told = Some(match told {
-            Some(told) => told.or(failure),
+        worst_error = Some(match worst_error {
+            Some(worst_error) => worst_error.or(failure),
             None => failure,
         });
     }
-    Err(told.unwrap_or_else(|| {
+
+    Err(worst_error.unwrap_or_else(|| {
         DialError::Unreachable("the host name resolves to no address".to_owned())
     }))
 }
@@ -137,11 +142,11 @@ async fn handshake_with_timeout(
     stream: TcpStream,
 ) -> Result<Established, DialError> {
     socket::prepare(&stream);
-    let greeted = Box::pin(dial_handshake(shared, peer, lane, stream));
-    let shaken = timeout(shared.handshake, greeted).await;
-    shaken.unwrap_or_else(|_| {
-        let why = format!("no handshake within {:?}", shared.handshake);
-        Err(DialError::Unreachable(why))
+    let handshake = Box::pin(dial_handshake(shared, peer, lane, stream));
+    let result = timeout(shared.handshake, handshake).await;
+    result.unwrap_or_else(|_| {
+        let reason = format!("no handshake within {:?}", shared.handshake);
+        Err(DialError::Unreachable(reason))
     })
 }
 
@@ -159,6 +164,7 @@ async fn dial_handshake(
         .connect(name, stream)
         .await
         .map_err(|error| classify_tls_error(&error))?;
+
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     match tls::extract_node_id(chain, &shared.cluster_id) {
         Ok(node) if node == peer.node => {},
@@ -175,6 +181,7 @@ async fn dial_handshake(
             ));
         },
     }
+
     let hello = Hello {
         versions: shared.versions,
         cluster: shared.cluster_id.clone(),
@@ -187,51 +194,56 @@ async fn dial_handshake(
         address: *shared.address.read(),
         election_timeout: Some(shared.election_timeout),
     };
-    let rubbish = || {
+    let malformed = || {
         DialError::Rejected(
             RejectReason::Rubbish,
             "the peer does not use the cluster link protocol".to_owned(),
         )
     };
+
     handshake::write(&mut stream, &hello.encode())
         .await
         .map_err(|error| classify_tls_error(&error))?;
     let reply = handshake::read(&mut stream).await;
     let reply = reply.map_err(|error| classify_tls_error(&error))?;
-    let reply = reply.and_then(Reply::decode).ok_or_else(rubbish)?;
+    let reply = reply.and_then(Reply::decode).ok_or_else(malformed)?;
+
     match reply {
         Reply::Welcome(welcome) => {
-            let spoken = shared.versions.min..=shared.versions.max;
-            if !spoken.contains(&welcome.version) {
-                return Err(rubbish());
+            let supported = shared.versions.min..=shared.versions.max;
+            if !supported.contains(&welcome.version) {
+                return Err(malformed());
             }
-            if let Some(why) = shared.too_old(&welcome.software) {
-                return Err(DialError::Rejected(RejectReason::Version, why));
+            if let Some(reason) = shared.too_old(&welcome.software) {
+                return Err(DialError::Rejected(RejectReason::Version, reason));
             }
             Ok((stream, welcome))
         },
-        Reply::Refused { why, is_removed } => {
+        Reply::Refused {
+            why: reason,
+            is_removed,
+        } => {
             if is_removed {
                 shared.record_removal(peer.node);
             }
-            Err(DialError::Rejected(RejectReason::Turned, why))
+            Err(DialError::Rejected(RejectReason::Turned, reason))
         },
     }
 }
 
 /// Classifies a TLS handshake error.
 fn classify_tls_error(error: &io::Error) -> DialError {
-    let tls = error
+    let tls_error = error
         .get_ref()
         .and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    let refusal = match tls {
+    let reason = match tls_error {
         Some(rustls::Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         )) => RejectReason::Identity,
         Some(_) => RejectReason::Tls,
         None => return DialError::Unreachable(error.to_string()),
     };
-    DialError::Rejected(refusal, error.to_string())
+    DialError::Rejected(reason, error.to_string())
 }
 
 #[cfg(test)]

@@ -69,18 +69,19 @@ pub(super) async fn maintain_link(shared: Arc<Shared>, peer: Arc<Remote>) {
 async fn run_control_lane(shared: &Arc<Shared>, peer: &Arc<Remote>) {
     let mut phase = shared.phase();
     let mut attempt = 0;
-    let mut told = None;
+    let mut last_logged = None;
     loop {
-        let dialled = tokio::select! {
+        let result = tokio::select! {
             dialled = Box::pin(dial(shared, peer, Lane::Control)) => dialled,
             _ = phase.wait_for(|phase| *phase != Phase::Running) => return,
         };
-        let pause = match dialled {
+
+        let backoff = match result {
             Ok((stream, welcome)) => {
-                let since = Instant::now();
-                told = None;
+                let connected_at = Instant::now();
+                last_logged = None;
                 Box::pin(link(shared, peer, stream, welcome)).await;
-                attempt = if since.elapsed() > STABLE_AFTER {
+                attempt = if connected_at.elapsed() > STABLE_AFTER {
                     0
                 } else {
                     attempt + 1
@@ -89,19 +90,20 @@ async fn run_control_lane(shared: &Arc<Shared>, peer: &Arc<Remote>) {
             },
             Err(failure) => {
                 attempt += 1;
-                let refused = matches!(failure, DialError::Refused(_));
-                peer.failed(refused);
-                shared.report_dial_error(peer.node, failure, &mut told);
+                let is_refused = matches!(failure, DialError::Refused(_));
+                peer.failed(is_refused);
+                shared.report_dial_error(peer.node, failure, &mut last_logged);
                 // Gateways can retry slowly, because a restarted node dials them.
                 let is_urgent = shared.is_watchful.load(Ordering::Relaxed);
-                if refused && is_urgent {
+                if is_refused && is_urgent {
                     REFUSED_BACKOFF
                 } else {
                     RECONNECT_BACKOFF
                 }
             },
         };
-        let delay = delay(pause, attempt);
+
+        let delay = delay(backoff, attempt);
         tokio::select! {
             () = sleep(delay) => {},
             () = peer.kick.notified() => {},
@@ -121,25 +123,28 @@ async fn link(
     stream: TlsStream<TcpStream>,
     welcome: Welcome,
 ) {
-    let life = (welcome.boot, welcome.nonce);
-    let mut others = JoinSet::new();
+    let instance = (welcome.boot, welcome.nonce);
+    let mut lanes = JoinSet::new();
     for lane in [Lane::Work, Lane::Bulk] {
-        let following = run_secondary_lane(Arc::clone(shared), Arc::clone(peer), lane, life);
-        others.spawn_on(critical("link_lane", following), &shared.work);
+        let task = run_secondary_lane(Arc::clone(shared), Arc::clone(peer), lane, instance);
+        lanes.spawn_on(critical("link_lane", task), &shared.work);
     }
+
     shared.meters.ups.increment(1);
     info!(peer = %peer.node, boot = welcome.boot.0, version = welcome.version,
         software = welcome.software, "connected to peer");
+
     peer.set_linked(stream.get_ref().0.peer_addr().ok());
-    let end = run_connection(shared, peer, Lane::Control, stream, welcome).await;
+    let close_reason = run_connection(shared, peer, Lane::Control, stream, welcome).await;
     peer.set_linked(None);
-    others.shutdown().await;
-    if let CloseReason::Cut(why) = &end {
-        info!(peer = %peer.node, reason = why, "closed the connection to peer");
+    lanes.shutdown().await;
+
+    if let CloseReason::Cut(reason) = &close_reason {
+        info!(peer = %peer.node, reason = reason, "closed the connection to peer");
     } else {
-        warn!(peer = %peer.node, reason = %end, "lost the connection to peer");
+        warn!(peer = %peer.node, reason = %close_reason, "lost the connection to peer");
     }
-    metrics::down(end.label());
+    metrics::down(close_reason.label());
 }
 
 /// Reconnect loop of a secondary lane.
@@ -147,23 +152,24 @@ async fn run_secondary_lane(
     shared: Arc<Shared>,
     peer: Arc<Remote>,
     lane: Lane,
-    life: (umbel_storage::nodes::Boot, u64),
+    instance: (umbel_storage::nodes::Boot, u64),
 ) {
     let mut attempt = 0;
-    let mut told = None;
+    let mut last_logged = None;
     loop {
         match Box::pin(dial(&shared, &peer, lane)).await {
-            Ok((_, welcome)) if (welcome.boot, welcome.nonce) != life => {
+            Ok((_, welcome)) if (welcome.boot, welcome.nonce) != instance => {
                 peer.cut("the peer restarted");
             },
             Ok((stream, welcome)) => {
                 attempt = 0;
-                told = None;
-                let end = run_connection(&shared, &peer, lane, stream, welcome).await;
-                debug!(peer = %peer.node, lane = lane.name(), reason = %end, "a lane is down");
+                last_logged = None;
+                let close_reason = run_connection(&shared, &peer, lane, stream, welcome).await;
+                debug!(peer = %peer.node, lane = lane.name(), reason = %close_reason, "a lane is down");
             },
-            Err(failure) => shared.report_dial_error(peer.node, failure, &mut told),
+            Err(failure) => shared.report_dial_error(peer.node, failure, &mut last_logged),
         }
+
         sleep(delay(RECONNECT_BACKOFF, attempt)).await;
         attempt += 1;
     }
@@ -196,39 +202,42 @@ async fn run_connection(
     let window = window.clamp(1, limits.requests_max);
     let outbox = Outbox::new(peer.node, *limits, window, Arc::clone(&shared.meters));
     let conn = Conn::new(outbox);
-    let mut up = LaneGuard {
+
+    let mut guard = LaneGuard {
         peer,
         lane,
         conn: Arc::clone(&conn),
         end: CloseReason::Cut("stopping"),
     };
     peer.up(lane, welcome.boot, &conn);
+
     let release = Release::parse(&welcome.software).unwrap_or(Release::FIRST);
-    let rest = if release > Release::FIRST {
+    let idle_interval = if release > Release::FIRST {
         SLOW_PING
     } else {
         SLOW_PING_TO_FIRST
     };
-    let is_at_rest = || {
-        let was_asked = peer.take_used();
-        !was_asked && !shared.is_watchful.load(Ordering::Relaxed)
+    let is_idle = || {
+        let was_used = peer.take_used();
+        !was_used && !shared.is_watchful.load(Ordering::Relaxed)
     };
-    let (every, is_at_rest): (_, &(dyn Fn() -> bool + Sync)) = match lane {
-        Lane::Control => (shared.timing.silence / PINGS, &is_at_rest),
-        Lane::Work | Lane::Bulk => (rest, &|| false),
+    let (interval, is_idle): (_, &(dyn Fn() -> bool + Sync)) = match lane {
+        Lane::Control => (shared.timing.silence / PINGS, &is_idle),
+        Lane::Work | Lane::Bulk => (idle_interval, &|| false),
     };
-    let watch = Keepalive::Ping {
-        every,
+    let keepalive = Keepalive::Ping {
+        every: interval,
         since: shared.started,
         missed_max: PINGS,
         health: &shared.local_health,
-        rest,
-        is_at_rest,
+        rest: idle_interval,
+        is_at_rest: is_idle,
         roused: &peer.roused,
     };
-    let wire = ConnectionIo::new(&conn.outbox, &shared.meters, limits.body_bytes_max);
-    let take = |frame| {
-        let asked = match frame {
+
+    let io = ConnectionIo::new(&conn.outbox, &shared.meters, limits.body_bytes_max);
+    let on_frame = |frame| {
+        let is_expected = match frame {
             Frame::Response { id, outcome } => conn.outbox.complete(id, outcome),
             Frame::Request { .. }
             | Frame::Notice { .. }
@@ -236,16 +245,21 @@ async fn run_connection(
             | Frame::Pong(_)
             | Frame::Goaway(_) => false,
         };
-        let nobody_asked = || CloseReason::Protocol("a response without a request".to_owned());
-        let taken = if asked { Ok(()) } else { Err(nobody_asked()) };
-        std::future::ready(taken)
+        let unsolicited = || CloseReason::Protocol("a response without a request".to_owned());
+        let result = if is_expected {
+            Ok(())
+        } else {
+            Err(unsolicited())
+        };
+        std::future::ready(result)
     };
-    up.end = tokio::select! {
+
+    guard.end = tokio::select! {
         biased;
         end = conn.wait_for_cut() => end,
-        end = wire.run(stream, watch, take) => end,
+        end = io.run(stream, keepalive, on_frame) => end,
     };
-    up.end.clone()
+    guard.end.clone()
 }
 
 impl Shared {
@@ -254,28 +268,29 @@ impl Shared {
         &self,
         peer: umbel_core::ids::NodeId,
         failure: DialError,
-        told: &mut Option<String>,
+        last_logged: &mut Option<String>,
     ) {
-        let (why, turned) = match failure {
-            DialError::Refused(why) | DialError::Unreachable(why) => (why, None),
-            DialError::Rejected(refusal, why) => (why, Some(refusal)),
+        let (detail, rejection) = match failure {
+            DialError::Refused(detail) | DialError::Unreachable(detail) => (detail, None),
+            DialError::Rejected(reason, detail) => (detail, Some(reason)),
         };
-        if let Some(refusal) = turned {
-            self.meters.refused(refusal);
+        if let Some(reason) = rejection {
+            self.meters.refused(reason);
         }
-        if told.as_ref() == Some(&why) {
+
+        if last_logged.as_ref() == Some(&detail) {
             return;
         }
-        match turned {
+        match rejection {
             Some(RejectReason::Identity) => warn!(
-                %peer, reason = why,
+                %peer, reason = detail,
                 "a different node answers at the peer's address: check the addresses of the nodes"
             ),
             Some(_) => {
-                warn!(%peer, reason = why, "cannot connect to peer: one side rejects the other");
+                warn!(%peer, reason = detail, "cannot connect to peer: one side rejects the other");
             },
-            None => info!(%peer, reason = why, "not connected to peer yet"),
+            None => info!(%peer, reason = detail, "not connected to peer yet"),
         }
-        *told = Some(why);
+        *last_logged = Some(detail);
     }
 }

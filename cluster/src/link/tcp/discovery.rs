@@ -51,22 +51,29 @@ fn missing(peers: &[Peer]) -> BTreeSet<NodeId> {
 
 async fn rounds(shared: &Shared, seeds: &[String]) {
     let mut peers = shared.peers.subscribe();
-    let (mut wanted, mut round) = (BTreeSet::new(), 0);
+    let mut last_missing = BTreeSet::new();
+    let mut round = 0;
     loop {
-        let now = match peers.wait_for(|peers| !missing(peers).is_empty()).await {
+        let now_missing = match peers.wait_for(|peers| !missing(peers).is_empty()).await {
             Ok(peers) => missing(&peers),
             Err(_closed) => return,
         };
-        round = if now == wanted { round + 1 } else { 0 };
-        wanted = now;
+        round = if now_missing == last_missing {
+            round + 1
+        } else {
+            0
+        };
+        last_missing = now_missing;
+
         // Give the known addresses a chance first. A starting node connects to all peers in this
         // time.
         let pause = ROUND_BACKOFF.delay(round, rand::rng().random());
         sleep(pause).await;
         if missing(&peers.borrow()).is_empty() {
-            wanted.clear();
+            last_missing.clear();
             continue;
         }
+
         for socket in resolve(seeds).await {
             // Seeds often list all nodes. Skip connected ones, or one dead node would cause
             // all-to-all handshakes in every round.
@@ -78,8 +85,8 @@ async fn rounds(shared: &Shared, seeds: &[String]) {
             {
                 continue;
             }
-            let asked = timeout(shared.handshake, Box::pin(identify_node(shared, socket))).await;
-            match asked {
+            let result = timeout(shared.handshake, Box::pin(identify_node(shared, socket))).await;
+            match result {
                 Ok(Ok(node)) => found(shared, node, socket),
                 Ok(Err(error)) => debug!(%socket, %error, "no node answers at this seed"),
                 Err(_elapsed) => debug!(%socket, "no answer at this seed in time"),
@@ -93,7 +100,7 @@ async fn resolve(seeds: &[String]) -> BTreeSet<SocketAddr> {
     let mut sockets = BTreeSet::new();
     for seed in seeds {
         match timeout(RESOLVE_TIMEOUT, lookup_host(seed.as_str())).await {
-            Ok(Ok(found)) => sockets.extend(found),
+            Ok(Ok(addresses)) => sockets.extend(addresses),
             Ok(Err(error)) => debug!(seed, %error, "seed not resolved"),
             Err(_elapsed) => debug!(seed, "seed not resolved in time"),
         }
@@ -103,16 +110,17 @@ async fn resolve(seeds: &[String]) -> BTreeSet<SocketAddr> {
 
 /// Identifies the node at `socket` from its certificate.
 async fn identify_node(shared: &Shared, socket: SocketAddr) -> std::io::Result<NodeId> {
-    let other = |why: String| std::io::Error::new(ErrorKind::InvalidData, why);
-    let within = shared.timeout_scale.apply(CONNECT_TIMEOUT);
-    let stream = timeout(within, TcpStream::connect(socket)).await??;
+    let invalid = |reason: String| std::io::Error::new(ErrorKind::InvalidData, reason);
+    let time_limit = shared.timeout_scale.apply(CONNECT_TIMEOUT);
+    let stream = timeout(time_limit, TcpStream::connect(socket)).await??;
     let name =
-        tls::role_server_name(&shared.cluster_id).ok_or_else(|| other("no name".to_owned()))?;
+        tls::role_server_name(&shared.cluster_id).ok_or_else(|| invalid("no name".to_owned()))?;
     let connector = TlsConnector::from(Arc::clone(&shared.tls_configs().seek));
     let mut stream = connector.connect(name, stream).await?;
+
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let node = tls::extract_node_id(chain, &shared.cluster_id)
-        .map_err(|error| other(error.to_string()))?;
+        .map_err(|error| invalid(error.to_string()))?;
     // A clean shutdown is best effort.
     drop(stream.shutdown().await);
     Ok(node)

@@ -100,15 +100,17 @@ impl FailureDetector {
 
     /// The time at which the peer becomes gone without further events.
     pub(super) fn changes_at(&self, timing: &Timing) -> Option<Instant> {
-        let waits = !self.gone && !self.is_up(Lane::Control);
-        waits.then(|| self.gone_at(timing))
+        let is_pending = !self.gone && !self.is_up(Lane::Control);
+        is_pending.then(|| self.gone_at(timing))
     }
 
     fn gone_at(&self, timing: &Timing) -> Instant {
-        let silent = self.down_since + timing.gone_after;
+        let silence_deadline = self.down_since + timing.gone_after;
         match self.refused_since {
-            Some(since) if self.was_reset => silent.min(since + timing.gone_after_refused),
-            _ => silent,
+            Some(since) if self.was_reset => {
+                silence_deadline.min(since + timing.gone_after_refused)
+            },
+            _ => silence_deadline,
         }
     }
 
@@ -117,8 +119,8 @@ impl FailureDetector {
     }
 
     fn set(&mut self, lane: Lane, up: bool) {
-        if let Some(place) = self.up.get_mut(lane as usize - 1) {
-            *place = up;
+        if let Some(slot) = self.up.get_mut(lane as usize - 1) {
+            *slot = up;
         }
     }
 }

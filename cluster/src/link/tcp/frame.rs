@@ -75,16 +75,16 @@ pub(super) enum FrameError {
 
 impl Frame {
     /// Writes the header and returns the body that must follow it.
-    pub(super) fn write_header(self, into: &mut Vec<u8>) -> Bytes {
-        let (kind, tag, id, within, body) = match self {
+    pub(super) fn write_header(self, out: &mut Vec<u8>) -> Bytes {
+        let (kind, tag, id, timeout, body) = match self {
             Self::Request {
                 service,
                 id,
-                within,
+                within: timeout,
                 body,
             } => {
-                let within = u32::try_from(within.as_millis()).unwrap_or(u32::MAX);
-                (REQUEST, service as u8, id, Some(within), body)
+                let timeout = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+                (REQUEST, service as u8, id, Some(timeout), body)
             },
             Self::Notice { service, body } => (NOTICE, service as u8, 0, None, body),
             Self::Response { id, outcome } => {
@@ -95,13 +95,14 @@ impl Frame {
             Self::Pong(id) => (PONG, 0, id, None, Bytes::new()),
             Self::Goaway(reason) => (GOAWAY, 0, 0, None, truncate_reason(reason)),
         };
-        let length = FIXED_BYTES + within.map_or(0, |_| 4) + body.len();
-        into.put_u32_le(u32::try_from(length).unwrap_or(u32::MAX));
-        into.put_u8(kind);
-        into.put_u8(tag);
-        into.put_u64_le(id);
-        if let Some(within) = within {
-            into.put_u32_le(within);
+
+        let length = FIXED_BYTES + timeout.map_or(0, |_| 4) + body.len();
+        out.put_u32_le(u32::try_from(length).unwrap_or(u32::MAX));
+        out.put_u8(kind);
+        out.put_u8(tag);
+        out.put_u64_le(id);
+        if let Some(timeout) = timeout {
+            out.put_u32_le(timeout);
         }
         body
     }
@@ -116,9 +117,9 @@ impl Frame {
                 ..
             } => body.len(),
             Self::Response {
-                outcome: Outcome::Refused(why),
+                outcome: Outcome::Refused(reason),
                 ..
-            } => why.len(),
+            } => reason.len(),
             Self::Goaway(reason) => reason.len(),
             Self::Response {
                 outcome: Outcome::Busy | Outcome::Unknown,
@@ -132,20 +133,23 @@ impl Frame {
 
     /// Parses a frame without its length prefix.
     fn read(mut bytes: Bytes) -> Result<Self, FrameError> {
-        let all = bytes.len();
-        if all < FIXED_BYTES {
-            return Err(FrameError::Short(all));
+        let length = bytes.len();
+        if length < FIXED_BYTES {
+            return Err(FrameError::Short(length));
         }
-        let (kind, tag, id) = (bytes.get_u8(), bytes.get_u8(), bytes.get_u64_le());
+
+        let kind = bytes.get_u8();
+        let tag = bytes.get_u8();
+        let id = bytes.get_u64_le();
         Ok(match kind {
             REQUEST => {
-                let Ok(within) = bytes.try_get_u32_le() else {
-                    return Err(FrameError::Short(all));
+                let Ok(timeout_millis) = bytes.try_get_u32_le() else {
+                    return Err(FrameError::Short(length));
                 };
                 Self::Request {
                     service: service(tag)?,
                     id,
-                    within: Duration::from_millis(within.into()),
+                    within: Duration::from_millis(timeout_millis.into()),
                     body: bytes,
                 }
             },
@@ -168,7 +172,7 @@ impl Frame {
 fn outcome_parts(outcome: Outcome) -> (u8, Bytes) {
     match outcome {
         Outcome::Done(body) => (DONE, body),
-        Outcome::Refused(why) => (REFUSED, truncate_reason(why)),
+        Outcome::Refused(reason) => (REFUSED, truncate_reason(reason)),
         Outcome::Busy => (BUSY, Bytes::new()),
         Outcome::Unknown => (UNKNOWN, Bytes::new()),
     }
@@ -184,17 +188,17 @@ fn outcome(tag: u8, body: Bytes) -> Result<Outcome, FrameError> {
     })
 }
 
-fn truncate_reason(words: String) -> Bytes {
-    let mut bytes = Bytes::from(words);
+fn truncate_reason(reason: String) -> Bytes {
+    let mut bytes = Bytes::from(reason);
     bytes.truncate(REASON_BYTES_MAX);
     bytes
 }
 
 fn service(tag: u8) -> Result<Service, FrameError> {
-    let known = Service::ALL
+    let matching = Service::ALL
         .into_iter()
         .find(|service| *service as u8 == tag);
-    known.ok_or(FrameError::Service(tag))
+    matching.ok_or(FrameError::Service(tag))
 }
 
 /// Splits a byte stream into frames.
@@ -214,13 +218,13 @@ impl Decoder {
     /// Reads into the buffer. Returns 0 at the end of the stream.
     pub(super) async fn fill(
         &mut self,
-        from: &mut (impl AsyncRead + Unpin),
+        reader: &mut (impl AsyncRead + Unpin),
     ) -> std::io::Result<usize> {
         if self.buffer.is_empty() && self.buffer.capacity() > KEEP_BYTES {
             self.buffer = BytesMut::new();
         }
         self.buffer.reserve(READ_BYTES);
-        from.read_buf(&mut self.buffer).await
+        reader.read_buf(&mut self.buffer).await
     }
 
     /// Returns the next complete frame, if any.
@@ -235,6 +239,7 @@ impl Decoder {
         if self.buffer.len() < 4 + length {
             return Ok(None);
         }
+
         self.buffer.advance(4);
         Frame::read(self.buffer.split_to(length).freeze()).map(Some)
     }

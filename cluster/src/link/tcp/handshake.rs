@@ -126,6 +126,7 @@ impl Hello {
             out.put_u64_le(self.nonce);
             out.put_u8(self.lane as u8);
             put_text(out, &self.software);
+
             let address = self.address.map(|address| address.to_string());
             if address.is_some() || self.election_timeout.is_some() {
                 put_text(out, &address.unwrap_or_default());
@@ -150,12 +151,15 @@ impl Hello {
             nonce: bytes.try_get_u64_le().ok()?,
             lane: {
                 let lane = bytes.try_get_u8().ok()?;
-                Lane::ALL.into_iter().find(|known| *known as u8 == lane)?
+                Lane::ALL
+                    .into_iter()
+                    .find(|candidate| *candidate as u8 == lane)?
             },
             software: get_text(&mut bytes)?,
             address: None,
             election_timeout: None,
         };
+
         if let Some(address) = get_text(&mut bytes) {
             hello.address = address.parse().ok();
             let millis = bytes.try_get_u32_le().ok();
@@ -179,9 +183,12 @@ impl Reply {
                 out.put_u8(0);
                 put_text(out, &welcome.software);
             },
-            Self::Refused { why, is_removed } => {
+            Self::Refused {
+                why: reason,
+                is_removed,
+            } => {
                 out.put_u8(0);
-                put_text(out, why);
+                put_text(out, reason);
                 out.put_u8((*is_removed).into());
             },
         })
@@ -211,33 +218,35 @@ impl Reply {
 }
 
 /// Reads one handshake packet. Returns `None` if the magic or length is invalid.
-pub(super) async fn read(from: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Option<Bytes>> {
+pub(super) async fn read(reader: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Option<Bytes>> {
     let mut magic = [0; MAGIC.len()];
-    from.read_exact(&mut magic).await?;
+    reader.read_exact(&mut magic).await?;
     if magic != MAGIC {
         return Ok(None);
     }
-    let length = usize::from(from.read_u16_le().await?);
+
+    let length = usize::from(reader.read_u16_le().await?);
     if length > HELLO_BYTES_MAX {
         return Ok(None);
     }
+
     let mut bytes = vec![0; length];
-    from.read_exact(&mut bytes).await?;
+    reader.read_exact(&mut bytes).await?;
     Ok(Some(bytes.into()))
 }
 
 /// Writes one packet.
 pub(super) async fn write(
-    into: &mut (impl AsyncWrite + Unpin),
+    writer: &mut (impl AsyncWrite + Unpin),
     packet: &[u8],
 ) -> std::io::Result<()> {
-    into.write_all(packet).await?;
-    into.flush().await
+    writer.write_all(packet).await?;
+    writer.flush().await
 }
 
-fn packet(fields: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+fn packet(write_fields: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut body = Vec::new();
-    fields(&mut body);
+    write_fields(&mut body);
     let mut bytes = MAGIC.to_vec();
     bytes.put_u16_le(u16::try_from(body.len()).unwrap_or(u16::MAX));
     bytes.extend_from_slice(&body);
@@ -338,33 +347,34 @@ mod tests {
             (None, timeout, b"\0\x84\x03\0\0"),
             (address, timeout, b"\x0a[::1]:7400\x84\x03\0\0"),
         ] {
-            let said = Hello {
+            let extended = Hello {
                 address,
                 election_timeout,
                 ..hello()
             };
-            let (older, newer) = (body(hello().encode()).await, body(said.encode()).await);
+            let (older, newer) = (body(hello().encode()).await, body(extended.encode()).await);
             assert_eq!(newer, [&older, golden].concat());
-            assert_eq!(Hello::decode(newer), Some(said));
+            assert_eq!(Hello::decode(newer), Some(extended));
         }
     }
 
     /// The exact bytes that release 0.1.0 uses.
     #[test]
     fn handshake_wire_format_is_stable() {
-        let said = concat!(
+        let hello_hex = concat!(
             "756d62656c2d6c6b3100",
             "0100010005686f757365",
             "0100000000000000020000000000000003000000000000000400000000000000",
             "0305302e312e30"
         );
-        assert_eq!(hex::encode(hello().encode()), said);
-        let heard = concat!(
+        assert_eq!(hex::encode(hello().encode()), hello_hex);
+
+        let welcome_hex = concat!(
             "756d62656c2d6c6b1e00",
             "010100090000000000000008000000000000000004000000",
             "05302e322e30"
         );
-        assert_eq!(hex::encode(welcome().encode()), heard);
+        assert_eq!(hex::encode(welcome().encode()), welcome_hex);
     }
 
     #[test]

@@ -37,14 +37,15 @@ impl HandshakeLimits {
         address: IpAddr,
     ) -> Option<HandshakePermit> {
         let address = host(address);
-        let mut guests = self.0.lock();
-        let here = guests.of.get(&address).copied().unwrap_or_default();
-        let crowded = here >= HANDSHAKES_PER_HOST_MAX && !address.is_loopback();
-        if crowded || guests.all >= HANDSHAKES_MAX {
+        let mut pending = self.0.lock();
+        let host_count = pending.of.get(&address).copied().unwrap_or_default();
+        let is_host_full = host_count >= HANDSHAKES_PER_HOST_MAX && !address.is_loopback();
+        if is_host_full || pending.all >= HANDSHAKES_MAX {
             return None;
         }
-        guests.all += 1;
-        guests.of.insert(address, here + 1);
+
+        pending.all += 1;
+        pending.of.insert(address, host_count + 1);
         Some(HandshakePermit {
             limits: Arc::clone(self),
             address,
@@ -55,10 +56,10 @@ impl HandshakeLimits {
 /// The key for per-host limits: the IPv4 address or the IPv6 /64.
 fn host(address: IpAddr) -> IpAddr {
     let address = address.to_canonical();
-    if let IpAddr::V6(wide) = address
-        && !wide.is_loopback()
+    if let IpAddr::V6(ipv6) = address
+        && !ipv6.is_loopback()
     {
-        let [a, b, c, d, ..] = wide.segments();
+        let [a, b, c, d, ..] = ipv6.segments();
         return IpAddr::V6(Ipv6Addr::new(a, b, c, d, 0, 0, 0, 0));
     }
     address
@@ -66,16 +67,16 @@ fn host(address: IpAddr) -> IpAddr {
 
 impl Drop for HandshakePermit {
     fn drop(&mut self) {
-        let mut guests = self.limits.0.lock();
-        guests.all = guests.all.saturating_sub(1);
-        let left = guests
+        let mut pending = self.limits.0.lock();
+        pending.all = pending.all.saturating_sub(1);
+        let remaining = pending
             .of
             .get(&self.address)
-            .map_or(0, |here| here.saturating_sub(1));
-        if left == 0 {
-            guests.of.remove(&self.address);
+            .map_or(0, |count| count.saturating_sub(1));
+        if remaining == 0 {
+            pending.of.remove(&self.address);
         } else {
-            guests.of.insert(self.address, left);
+            pending.of.insert(self.address, remaining);
         }
     }
 }

@@ -81,11 +81,12 @@ impl TcpTransport {
         versions: Versions,
     ) -> Result<Arc<Self>, LinkError> {
         let address = config.bind;
-        let bound = |source| LinkError::Bind { address, source };
+        let bind_error = |source| LinkError::Bind { address, source };
         let seeds = config.seeds.clone();
         let shared = Arc::new(Shared::new(config, versions)?);
-        let listener = TcpListener::bind(address).await.map_err(bound)?;
-        let address = listener.local_addr().map_err(bound)?;
+        let listener = TcpListener::bind(address).await.map_err(bind_error)?;
+        let address = listener.local_addr().map_err(bind_error)?;
+
         drop(tokio::spawn(critical(
             "link_listener",
             accept::listen(Arc::clone(&shared), listener),
@@ -100,6 +101,7 @@ impl TcpTransport {
                 discovery::seek(Arc::clone(&shared), seeds),
             )));
         }
+
         Ok(Arc::new(Self { shared, address }))
     }
 
@@ -109,31 +111,34 @@ impl TcpTransport {
 
     /// Sets the cluster members and their addresses (`host:port`, tried in order and resolved on
     /// each dial). Disconnects from peers that are no longer listed. Ignores this node's own entry.
-    pub fn set_address_book(&self, book: &BTreeMap<NodeId, Vec<String>>) {
+    pub fn set_address_book(&self, address_book: &BTreeMap<NodeId, Vec<String>>) {
         if *self.shared.phase.borrow() != Phase::Running {
             return;
         }
-        let mut known = self.shared.book.write();
+
+        let mut remotes = self.shared.book.write();
         let banned = self.shared.banned.read();
-        let belongs = |node: &NodeId| *node != self.shared.me && !banned.contains(node);
-        known.retain(|node, remote| {
-            let stays = book.contains_key(node) && belongs(node);
-            if !stays {
+        let is_peer = |node: &NodeId| *node != self.shared.me && !banned.contains(node);
+        remotes.retain(|node, remote| {
+            let is_listed = address_book.contains_key(node) && is_peer(node);
+            if !is_listed {
                 remote.leave("the node's address is no longer known");
             }
-            stays
+            is_listed
         });
-        for (node, addresses) in book.iter().filter(|(node, _)| belongs(node)) {
-            if let Some(remote) = known.get(node) {
+
+        for (node, addresses) in address_book.iter().filter(|(node, _)| is_peer(node)) {
+            if let Some(remote) = remotes.get(node) {
                 remote.set_addresses(addresses);
                 continue;
             }
             let changed = Arc::clone(&self.shared.changed);
             let remote = Remote::new(*node, addresses.clone(), changed);
-            known.insert(*node, Arc::clone(&remote));
-            let kept = dial::maintain_link(Arc::clone(&self.shared), remote);
-            drop(self.shared.home.spawn(critical("link_dialer", kept)));
+            remotes.insert(*node, Arc::clone(&remote));
+            let dialer = dial::maintain_link(Arc::clone(&self.shared), remote);
+            drop(self.shared.home.spawn(critical("link_dialer", dialer)));
         }
+
         self.shared.changed.notify_one();
     }
 
@@ -141,13 +146,13 @@ impl TcpTransport {
     pub fn ban(&self, node: NodeId) {
         self.shared.banned.write().insert(node);
         self.shared.election_timeouts.write().remove(&node);
-        let known = self.shared.book.write().remove(&node);
-        if let Some(remote) = known {
+        let removed = self.shared.book.write().remove(&node);
+        if let Some(remote) = removed {
             remote.leave("the node was removed");
         }
-        let served = self.shared.served.lock();
-        for (_, served) in served.iter().filter(|((from, _), _)| *from == node) {
-            served.conn.cut("the node was removed");
+        let inbound = self.shared.served.lock();
+        for (_, inbound) in inbound.iter().filter(|((from, _), _)| *from == node) {
+            inbound.conn.cut("the node was removed");
         }
         self.shared.changed.notify_one();
     }
@@ -176,8 +181,8 @@ impl TcpTransport {
     }
 
     /// Registers the join handler. Only the first call has an effect.
-    pub fn serve_join(&self, joins: JoinCallback) {
-        self.shared.joins.get_or_init(|| joins);
+    pub fn serve_join(&self, on_join: JoinCallback) {
+        self.shared.joins.get_or_init(|| on_join);
     }
 
     /// Number of inbound and outbound connections that failed for `reason`.
@@ -189,16 +194,18 @@ impl TcpTransport {
     pub async fn shutdown(&self) {
         let shared = &self.shared;
         shared.phase.send_replace(Phase::Leaving);
+
         let remotes: Vec<Arc<Remote>> = shared.book.read().values().map(Arc::clone).collect();
         for conn in remotes.iter().flat_map(|remote| remote.conns()) {
             conn.outbox.signal(Frame::Goaway("stopping".to_owned()));
         }
-        let served: Vec<Arc<InboundConnection>> =
+        let inbound: Vec<Arc<InboundConnection>> =
             shared.served.lock().values().map(Arc::clone).collect();
-        for served in served {
+        for inbound in inbound {
             let goaway = Frame::Goaway("stopping".to_owned());
-            served.conn.outbox.signal(goaway);
+            inbound.conn.outbox.signal(goaway);
         }
+
         drop(timeout(GOAWAY_TIMEOUT, shared.phase.closed()).await);
         shared.phase.send_replace(Phase::Stopped);
         drop(timeout(SHUTDOWN_TIMEOUT, shared.phase.closed()).await);
@@ -225,22 +232,24 @@ impl Transport for TcpTransport {
         to: NodeId,
         service: Service,
         body: Bytes,
-        within: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let within = if service == Service::Fleet {
-            within
+        let timeout = if service == Service::Fleet {
+            timeout
         } else {
-            self.timeout_scale().apply(within)
+            self.timeout_scale().apply(timeout)
         };
+
         let queued = super::check_body_size(&self.shared.limits, to, &body)
             .and_then(|()| self.shared.remote(to)?.conn(Lane::for_service(service)))
             .and_then(|conn| {
-                let ticket = conn.outbox.request(service, body, within)?;
+                let ticket = conn.outbox.request(service, body, timeout)?;
                 Ok((conn, ticket))
             });
+
         Box::pin(async move {
             let (conn, ticket) = queued?;
-            conn.outbox.wait(ticket, within).await
+            conn.outbox.wait(ticket, timeout).await
         })
     }
 
@@ -254,9 +263,9 @@ impl Transport for TcpTransport {
         self.shared.peers.subscribe()
     }
 
-    fn election_timeout(&self, of: NodeId) -> Duration {
-        let said = self.shared.election_timeouts.read().get(&of).copied();
-        said.unwrap_or(ELECTION_TIMEOUT)
+    fn election_timeout(&self, node: NodeId) -> Duration {
+        let advertised = self.shared.election_timeouts.read().get(&node).copied();
+        advertised.unwrap_or(ELECTION_TIMEOUT)
     }
 
     fn timeout_scale(&self) -> TimeoutScale {
@@ -288,8 +297,8 @@ impl Transport for TcpTransport {
     fn set_fast_failure_detection(&self, is_needed: bool) {
         let was_needed = self.shared.is_watchful.swap(is_needed, Ordering::Relaxed);
         if is_needed && !was_needed {
-            let book = self.shared.book.read();
-            book.values().for_each(|peer| peer.roused.notify_one());
+            let remotes = self.shared.book.read();
+            remotes.values().for_each(|peer| peer.roused.notify_one());
         }
     }
 }

@@ -104,20 +104,24 @@ impl Outbox {
         &self,
         service: Service,
         body: Bytes,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Ticket, PeerError> {
-        let (asker, answer) = oneshot::channel();
+        let (responder, response) = oneshot::channel();
         let mut state = self.state.lock();
         let id = state.next_id;
         state.next_id += 1;
+
         let frame = Frame::Request {
             service,
             id,
-            within,
+            within: timeout,
             body,
         };
-        self.queue(&mut state, service, frame, Some(asker))?;
-        Ok(Ticket { id, answer })
+        self.queue(&mut state, service, frame, Some(responder))?;
+        Ok(Ticket {
+            id,
+            answer: response,
+        })
     }
 
     /// Queues a notice.
@@ -134,6 +138,7 @@ impl Outbox {
         if self.queue(&mut state, service, frame, None).is_ok() || !state.open {
             return;
         }
+
         let frame = Frame::Response {
             id,
             outcome: Outcome::Unknown,
@@ -149,6 +154,7 @@ impl Outbox {
             },
         );
         drop(state);
+
         self.meters.queued.increment(1.0);
         self.ready.notify_one();
     }
@@ -170,29 +176,31 @@ impl Outbox {
         state: &mut State,
         service: Service,
         frame: Frame,
-        asker: Option<oneshot::Sender<RpcResult>>,
+        responder: Option<oneshot::Sender<RpcResult>>,
     ) -> Result<(), PeerError> {
         if !state.open {
             return Err(PeerError::NotConnected(self.peer));
         }
+
         let weight = frame.weight();
         let (count, bytes) = state
             .queues
             .get(service_index(service))
             .map_or((0, 0), |queue| (queue.waiting.len(), queue.bytes));
-        let full = count >= self.limits.queue_messages_max
+        let is_full = count >= self.limits.queue_messages_max
             || (count > 0 && bytes + weight > self.limits.queue_bytes_max);
-        if full {
+        if is_full {
             self.meters.busy(service);
             return Err(PeerError::Busy(self.peer));
         }
+
         state.push(
             service,
             QueuedFrame {
                 since: Instant::now(),
                 frame,
                 weight,
-                asker,
+                asker: responder,
             },
         );
         self.meters.queued.increment(1.0);
@@ -201,17 +209,21 @@ impl Outbox {
     }
 
     /// Waits up to `within` for the response. A request that is still queued then is canceled.
-    pub(super) async fn wait(&self, ticket: Ticket, within: Duration) -> RpcResult {
-        let Ticket { id, mut answer } = ticket;
-        match tokio::time::timeout(within, &mut answer).await {
-            Ok(Ok(answer)) => return answer,
+    pub(super) async fn wait(&self, ticket: Ticket, timeout: Duration) -> RpcResult {
+        let Ticket {
+            id,
+            answer: mut response,
+        } = ticket;
+        match tokio::time::timeout(timeout, &mut response).await {
+            Ok(Ok(response)) => return response,
             Ok(Err(_)) => return Err(PeerError::Unknown(self.peer)),
             Err(_) => {},
         }
+
         // Close the channel before checking the table, so that the request can no longer be sent.
-        answer.close();
-        if let Ok(answer) = answer.try_recv() {
-            return answer;
+        response.close();
+        if let Ok(response) = response.try_recv() {
+            return response;
         }
         if self.state.lock().asked.contains_key(&id) {
             return Err(PeerError::Unknown(self.peer));
@@ -222,24 +234,26 @@ impl Outbox {
     /// Completes a request. Returns `false` for an unknown ID.
     pub(super) fn complete(&self, id: u64, outcome: Outcome) -> bool {
         let mut state = self.state.lock();
-        let Some(asked) = state.asked.remove(&id) else {
+        let Some(request) = state.asked.remove(&id) else {
             return false;
         };
-        let mut held = false;
-        if let Some(queue) = state.queues.get_mut(service_index(asked.service)) {
+
+        let mut has_waiting = false;
+        if let Some(queue) = state.queues.get_mut(service_index(request.service)) {
             queue.under_way = queue.under_way.saturating_sub(1);
-            queue.under_way_bytes = queue.under_way_bytes.saturating_sub(asked.weight);
-            held = !queue.waiting.is_empty();
+            queue.under_way_bytes = queue.under_way_bytes.saturating_sub(request.weight);
+            has_waiting = !queue.waiting.is_empty();
         }
         drop(state);
-        if held {
+        if has_waiting {
             self.ready.notify_one();
         }
+
         let node = self.peer;
         // The caller may have stopped waiting.
-        drop(asked.asker.send(match outcome {
+        drop(request.asker.send(match outcome {
             Outcome::Done(body) => Ok(body),
-            Outcome::Refused(why) => Err(PeerError::Refused { node, why }),
+            Outcome::Refused(reason) => Err(PeerError::Refused { node, why: reason }),
             Outcome::Busy => Err(PeerError::Busy(node)),
             Outcome::Unknown => Err(PeerError::Unknown(node)),
         }));
@@ -253,36 +267,39 @@ impl Outbox {
 
     /// Dequeues up to `bytes_max` by priority: control frames, Raft, Control, then the other
     /// services round-robin.
-    pub(super) fn collect(&self, bytes_max: usize, into: &mut Vec<Frame>) {
+    pub(super) fn collect(&self, bytes_max: usize, frames: &mut Vec<Frame>) {
         let mut state = self.state.lock();
         let state = &mut *state;
-        into.extend(state.signals.drain(..));
+        frames.extend(state.signals.drain(..));
+
         let mut bytes = 0;
-        let mut taken = 0;
+        let mut count = 0;
         for service in [Service::Raft, Service::Control] {
             while bytes < bytes_max
                 && let Some(frame) = self.take(state, service)
             {
                 bytes += frame.weight();
-                taken += 1;
-                into.push(frame);
+                count += 1;
+                frames.push(frame);
             }
         }
-        let mut idle = 0;
-        while bytes < bytes_max && idle < NORMAL_PRIORITY.len() {
+
+        let mut empty_queues = 0;
+        while bytes < bytes_max && empty_queues < NORMAL_PRIORITY.len() {
             let service = NORMAL_PRIORITY.get(state.turn % NORMAL_PRIORITY.len());
             state.turn = (state.turn + 1) % NORMAL_PRIORITY.len();
             match service.and_then(|service| self.take(state, *service)) {
                 Some(frame) => {
                     bytes += frame.weight();
-                    taken += 1;
-                    idle = 0;
-                    into.push(frame);
+                    count += 1;
+                    empty_queues = 0;
+                    frames.push(frame);
                 },
-                None => idle += 1,
+                None => empty_queues += 1,
             }
         }
-        self.meters.queued.decrement(f64::from(taken));
+
+        self.meters.queued.decrement(f64::from(count));
     }
 
     /// The next frame of a service that may be sent now.
@@ -290,24 +307,33 @@ impl Outbox {
         let queue = state.queues.get_mut(service_index(service))?;
         loop {
             let next = queue.waiting.front()?;
-            let given_up = next.asker.as_ref().is_some_and(oneshot::Sender::is_closed);
-            let asks = next.asker.is_some() && !given_up;
+            let is_abandoned = next.asker.as_ref().is_some_and(oneshot::Sender::is_closed);
+            let is_request = next.asker.is_some() && !is_abandoned;
             let bytes = queue.under_way_bytes + next.weight;
-            let full = queue.under_way >= self.window
+            let is_full = queue.under_way >= self.window
                 || (queue.under_way > 0 && bytes > self.limits.request_bytes_max);
-            if asks && full {
+            if is_request && is_full {
                 return None;
             }
+
             let mut next = queue.waiting.pop_front()?;
             queue.bytes = queue.bytes.saturating_sub(next.weight);
-            if given_up {
+            if is_abandoned {
                 self.meters.queued.decrement(1.0);
                 continue;
             }
-            if let (Some(asker), Frame::Request { id, within, .. }) = (next.asker, &mut next.frame)
+
+            if let (
+                Some(responder),
+                Frame::Request {
+                    id,
+                    within: timeout,
+                    ..
+                },
+            ) = (next.asker, &mut next.frame)
             {
                 // The peer skips a request that has too little time left.
-                *within = within.saturating_sub(next.since.elapsed());
+                *timeout = timeout.saturating_sub(next.since.elapsed());
                 queue.under_way += 1;
                 queue.under_way_bytes += next.weight;
                 state.asked.insert(
@@ -315,7 +341,7 @@ impl Outbox {
                     InFlightRequest {
                         service,
                         weight: next.weight,
-                        asker,
+                        asker: responder,
                     },
                 );
             }
@@ -328,19 +354,21 @@ impl Outbox {
         let mut state = self.state.lock();
         state.open = false;
         state.signals.clear();
-        let asked = std::mem::take(&mut state.asked);
+        let in_flight = std::mem::take(&mut state.asked);
         let queues = std::mem::take(&mut state.queues);
         drop(state);
-        let mut left = 0;
-        for waiting in queues.into_iter().flat_map(|queue| queue.waiting) {
-            left += 1;
-            if let Some(asker) = waiting.asker {
-                drop(asker.send(Err(PeerError::NotConnected(self.peer))));
+
+        let mut dropped = 0;
+        for queued in queues.into_iter().flat_map(|queue| queue.waiting) {
+            dropped += 1;
+            if let Some(responder) = queued.asker {
+                drop(responder.send(Err(PeerError::NotConnected(self.peer))));
             }
         }
-        self.meters.queued.decrement(f64::from(left));
-        for asked in asked.into_values() {
-            drop(asked.asker.send(Err(PeerError::Unknown(self.peer))));
+        self.meters.queued.decrement(f64::from(dropped));
+
+        for in_flight in in_flight.into_values() {
+            drop(in_flight.asker.send(Err(PeerError::Unknown(self.peer))));
         }
     }
 }
@@ -360,10 +388,10 @@ const NORMAL_PRIORITY: [Service; 4] = [
 ];
 
 impl State {
-    fn push(&mut self, service: Service, waiting: QueuedFrame) {
+    fn push(&mut self, service: Service, queued: QueuedFrame) {
         if let Some(queue) = self.queues.get_mut(service_index(service)) {
-            queue.bytes += waiting.weight;
-            queue.waiting.push_back(waiting);
+            queue.bytes += queued.weight;
+            queue.waiting.push_back(queued);
         }
     }
 }

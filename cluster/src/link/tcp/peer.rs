@@ -80,8 +80,8 @@ impl Remote {
     /// The listed addresses, followed by the discovered one.
     pub(super) fn addresses(&self) -> Vec<String> {
         let mut addresses = self.addresses.lock().clone();
-        let found = self.found.lock().map(|socket| socket.to_string());
-        addresses.extend(found.filter(|found| !addresses.contains(found)));
+        let discovered = self.found.lock().map(|socket| socket.to_string());
+        addresses.extend(discovered.filter(|discovered| !addresses.contains(discovered)));
         addresses
     }
 
@@ -108,28 +108,33 @@ impl Remote {
 
     /// Updates the listed addresses.
     pub(super) fn set_addresses(&self, addresses: &[String]) {
-        let mut known = self.addresses.lock();
-        if *known != addresses {
-            addresses.clone_into(&mut known);
+        let mut current = self.addresses.lock();
+        if *current != addresses {
+            addresses.clone_into(&mut current);
             self.kick.notify_one();
         }
     }
 
     /// Closes all connections and stops reconnecting.
-    pub(super) fn leave(&self, why: &'static str) {
+    pub(super) fn leave(&self, reason: &'static str) {
         self.dropped.send_replace(true);
-        self.cut(why);
+        self.cut(reason);
     }
 
     /// Waits until the peer leaves the address book.
     pub(super) async fn left(&self) {
-        drop(self.dropped.subscribe().wait_for(|left| *left).await);
+        drop(
+            self.dropped
+                .subscribe()
+                .wait_for(|is_dropped| *is_dropped)
+                .await,
+        );
     }
 
     /// Closes all connections to the peer.
-    pub(super) fn cut(&self, why: &'static str) {
+    pub(super) fn cut(&self, reason: &'static str) {
         for conn in self.conns() {
-            conn.cut(why);
+            conn.cut(reason);
         }
     }
 
@@ -156,8 +161,8 @@ impl Remote {
 
     /// Installs a lane's connection.
     pub(super) fn up(&self, lane: Lane, boot: Boot, conn: &Arc<Conn>) {
-        if let Some(place) = self.lanes.get(lane as usize - 1) {
-            place.store(Some(Arc::clone(conn)));
+        if let Some(slot) = self.lanes.get(lane as usize - 1) {
+            slot.store(Some(Arc::clone(conn)));
         }
         self.has_closed.store(false, Ordering::Relaxed);
         *self.goaway_at.lock() = None;
@@ -166,18 +171,20 @@ impl Remote {
     }
 
     /// Removes a lane's connection and fails its pending requests.
-    pub(super) fn down(&self, lane: Lane, conn: &Conn, end: &CloseReason) {
-        if let Some(place) = self.lanes.get(lane as usize - 1) {
-            place.store(None);
+    pub(super) fn down(&self, lane: Lane, conn: &Conn, reason: &CloseReason) {
+        if let Some(slot) = self.lanes.get(lane as usize - 1) {
+            slot.store(None);
         }
+
         self.detector
             .lock()
-            .down(lane, end.is_reset(), Instant::now());
+            .down(lane, reason.is_reset(), Instant::now());
         self.has_closed
-            .fetch_or(end.is_closed_by_peer(), Ordering::Relaxed);
-        if matches!(end, CloseReason::Goaway(_)) {
+            .fetch_or(reason.is_closed_by_peer(), Ordering::Relaxed);
+        if matches!(reason, CloseReason::Goaway(_)) {
             *self.goaway_at.lock() = Some(Instant::now());
         }
+
         conn.outbox.close();
         self.changed.notify_one();
     }

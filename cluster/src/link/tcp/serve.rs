@@ -49,27 +49,35 @@ impl<'a> InboundSlot<'a> {
     pub(super) async fn take(shared: &'a Shared, from: NodeId, lane: Lane) -> InboundSlot<'a> {
         let meters = Arc::clone(&shared.meters);
         let outbox = Outbox::new(from, shared.limits, usize::MAX, meters);
-        let served = Arc::new(InboundConnection {
+        let inbound = Arc::new(InboundConnection {
             conn: Conn::new(outbox),
             over: watch::Sender::new(false),
         });
+
         let key = (from, lane);
         loop {
-            let older = {
-                let mut all = shared.served.lock();
-                let Some(older) = all.get(&key) else {
-                    all.insert(key, Arc::clone(&served));
+            let previous = {
+                let mut connections = shared.served.lock();
+                let Some(previous) = connections.get(&key) else {
+                    connections.insert(key, Arc::clone(&inbound));
                     break;
                 };
-                Arc::clone(older)
+                Arc::clone(previous)
             };
-            older.conn.cut("a newer connection replaced this one");
-            drop(older.over.subscribe().wait_for(|over| *over).await);
+            previous.conn.cut("a newer connection replaced this one");
+            drop(
+                previous
+                    .over
+                    .subscribe()
+                    .wait_for(|is_closed| *is_closed)
+                    .await,
+            );
         }
+
         InboundSlot {
             shared,
             key,
-            served,
+            served: inbound,
         }
     }
 
@@ -80,22 +88,23 @@ impl<'a> InboundSlot<'a> {
         shared: &Arc<Shared>,
     ) -> CloseReason {
         let conn = &self.served.conn;
-        let guest = InboundPeer {
+        let peer = InboundPeer {
             shared: Arc::clone(shared),
             conn: Arc::clone(conn),
             from: self.key.0,
             under_way: Arc::default(),
         };
-        let wire = ConnectionIo::new(&conn.outbox, &shared.meters, shared.limits.body_bytes_max);
+        let io = ConnectionIo::new(&conn.outbox, &shared.meters, shared.limits.body_bytes_max);
         let mut phase = shared.phase();
-        let watch = Keepalive::Listen {
+        let keepalive = Keepalive::Listen {
             every: IDLE_TIMEOUT,
         };
+
         tokio::select! {
             biased;
             end = conn.wait_for_cut() => end,
             _ = phase.wait_for(|phase| *phase == Phase::Stopped) => CloseReason::Cut("stopping"),
-            end = wire.run(stream, watch, |frame| guest.take(frame)) => end,
+            end = io.run(stream, keepalive, |frame| peer.take(frame)) => end,
         }
     }
 }
@@ -129,9 +138,9 @@ impl InboundPeer {
             Frame::Request {
                 service,
                 id,
-                within,
+                within: timeout,
                 body,
-            } => self.request(service, id, within, body).await,
+            } => self.request(service, id, timeout, body).await,
             Frame::Notice { service, body } => {
                 self.shared.dispatch.notice(self.from, service, body);
             },
@@ -145,40 +154,43 @@ impl InboundPeer {
     }
 
     /// Never waits. Requests that exceed the window are rejected as busy.
-    async fn request(&self, service: Service, id: u64, within: Duration, body: Bytes) {
+    async fn request(&self, service: Service, id: u64, request_timeout: Duration, body: Bytes) {
         let limits = &self.shared.limits;
         let size = body.len();
-        let Some(room) = self.under_way.get(service_index(service)) else {
+        let Some(usage) = self.under_way.get(service_index(service)) else {
             return;
         };
-        let requests = room.requests.fetch_add(1, Ordering::Relaxed);
-        let bytes = room.bytes.fetch_add(size, Ordering::Relaxed);
+        let requests = usage.requests.fetch_add(1, Ordering::Relaxed);
+        let bytes = usage.bytes.fetch_add(size, Ordering::Relaxed);
+
         let conn = Arc::clone(&self.conn);
-        let all = Arc::clone(&self.under_way);
+        let in_flight = Arc::clone(&self.under_way);
         let reply = Reply::new(move |outcome| {
-            if let Some(room) = all.get(service_index(service)) {
-                room.requests.fetch_sub(1, Ordering::Relaxed);
-                room.bytes.fetch_sub(size, Ordering::Relaxed);
+            if let Some(usage) = in_flight.get(service_index(service)) {
+                usage.requests.fetch_sub(1, Ordering::Relaxed);
+                usage.bytes.fetch_sub(size, Ordering::Relaxed);
             }
             conn.outbox.respond(service, id, outcome);
         });
+
         if requests >= limits.requests_max || (bytes > 0 && bytes > limits.request_bytes_max) {
             self.shared.meters.busy(service);
             reply.send(Outcome::Busy);
             return;
         }
+
         match self
             .shared
             .dispatch
-            .request(self.from, service, body, within)
+            .request(self.from, service, body, request_timeout)
             .await
         {
             FirstPoll::Ended(outcome) => reply.send(outcome),
             FirstPoll::Running(future) => {
-                let allowed = within.saturating_add(limits.overtime);
+                let time_limit = request_timeout.saturating_add(limits.overtime);
                 drop(tokio::spawn(async move {
-                    let ended = timeout(allowed, future).await;
-                    reply.send(ended.map_or(Outcome::Unknown, Outcome::from));
+                    let result = timeout(time_limit, future).await;
+                    reply.send(result.map_or(Outcome::Unknown, Outcome::from));
                 }));
             },
         }

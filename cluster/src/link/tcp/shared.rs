@@ -143,8 +143,8 @@ impl Shared {
         &self,
         credentials: &Credentials,
     ) -> Result<(), CredentialsError> {
-        let sides = TlsConfigs::new(credentials, &self.cluster_id, self.me)?;
-        *self.sides.write() = Arc::new(sides);
+        let tls_configs = TlsConfigs::new(credentials, &self.cluster_id, self.me)?;
+        *self.sides.write() = Arc::new(tls_configs);
         Ok(())
     }
 
@@ -153,8 +153,8 @@ impl Shared {
     }
 
     pub(super) fn remote(&self, node: NodeId) -> Result<Arc<Remote>, PeerError> {
-        let book = self.book.read();
-        let remote = book.get(&node).map(Arc::clone);
+        let remotes = self.book.read();
+        let remote = remotes.get(&node).map(Arc::clone);
         remote.ok_or(PeerError::NotConnected(node))
     }
 
@@ -177,6 +177,7 @@ impl Shared {
                 hello.election_timeout.unwrap_or(ELECTION_TIMEOUT),
             );
         }
+
         if let Ok(remote) = self.remote(hello.from) {
             if let Some(address) = hello.address {
                 remote.found_at(address);
@@ -189,8 +190,8 @@ impl Shared {
     }
 
     fn set_peer_election_timeout(&self, node: NodeId, timeout: Duration) {
-        let before = self.election_timeouts.write().insert(node, timeout);
-        if timeout != self.election_timeout && before != Some(timeout) {
+        let previous = self.election_timeouts.write().insert(node, timeout);
+        if timeout != self.election_timeout && previous != Some(timeout) {
             warn!(
                 node = node.0,
                 theirs_ms = timeout.as_millis(),
@@ -202,10 +203,10 @@ impl Shared {
 
     /// Records that a peer reported this node's removal.
     pub(super) fn record_removal(&self, peer: NodeId) {
-        self.removed.send_if_modified(|told| {
-            let is_news = told.is_none();
-            told.get_or_insert(peer);
-            is_news
+        self.removed.send_if_modified(|reporter| {
+            let is_first = reporter.is_none();
+            reporter.get_or_insert(peer);
+            is_first
         });
     }
 
@@ -220,10 +221,11 @@ impl Shared {
                 ..self.timing
             };
             let remotes: Vec<Arc<Remote>> = self.book.read().values().map(Arc::clone).collect();
-            let (peers, times): (Vec<Peer>, Vec<Option<Instant>>) = remotes
+            let (peers, change_times): (Vec<Peer>, Vec<Option<Instant>>) = remotes
                 .iter()
                 .map(|remote| remote.status(&timing, now))
                 .unzip();
+
             let connected = peers
                 .iter()
                 .filter(|peer| peer.reach == Reachability::Connected)
@@ -231,16 +233,17 @@ impl Shared {
             self.meters
                 .connected
                 .set(u32::try_from(connected).unwrap_or(u32::MAX));
-            self.peers.send_if_modified(|seen| {
-                let changed = *seen != peers;
-                *seen = peers;
+            self.peers.send_if_modified(|current| {
+                let changed = *current != peers;
+                *current = peers;
                 changed
             });
-            let next = times.into_iter().flatten().min();
-            let next = next.unwrap_or_else(|| now + Duration::from_hours(1));
+
+            let next_change = change_times.into_iter().flatten().min();
+            let next_change = next_change.unwrap_or_else(|| now + Duration::from_hours(1));
             tokio::select! {
                 () = self.changed.notified() => {},
-                () = sleep_until(next) => {},
+                () = sleep_until(next_change) => {},
                 _ = phase.wait_for(|phase| *phase != Phase::Running) => return,
             }
         }

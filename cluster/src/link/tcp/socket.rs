@@ -22,12 +22,12 @@ const USER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Idle connections use pings instead of TCP keepalive. With `TCP_USER_TIMEOUT`, one lost keepalive
 /// probe closes the connection, whereas a ping is retransmitted.
 pub(super) fn prepare(stream: &TcpStream) {
-    let prepared = stream.set_nodelay(true).and_then(|()| {
+    let result = stream.set_nodelay(true).and_then(|()| {
         let millis = u32::try_from(USER_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
         sockopt::set_tcp_user_timeout(stream, millis)?;
         Ok(())
     });
-    if let Err(error) = prepared {
+    if let Err(error) = result {
         debug!(%error, "cannot set the options of a cluster socket");
     }
 }
@@ -91,9 +91,9 @@ impl AsyncWrite for Socket {
     fn poll_write_vectored(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
+        slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.stream()?.poll_write_vectored(cx, pieces)
+        self.stream()?.poll_write_vectored(cx, slices)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -24,18 +24,21 @@ use crate::{
 impl Meta {
     /// Returns a [join handler](Self::join_handler) that also accepts the bootstrap secret.
     /// `authority` is the CA certificate, which a new member knows before it has a map.
-    pub fn bootstrap_handler(&self, secret: Option<&Secret>, authority: &[u8]) -> JoinHandler {
-        let (with_token, inner) = (self.join_handler(), Arc::downgrade(&self.inner));
+    pub fn bootstrap_handler(&self, secret: Option<&Secret>, ca: &[u8]) -> JoinHandler {
+        let token_handler = self.join_handler();
+        let inner = Arc::downgrade(&self.inner);
         let key = secret.map(BootstrapKey::new);
-        let status = SeedStatus::Member(sha256(authority));
+        let status = SeedStatus::Member(sha256(ca));
+
         Arc::new(move |from, body| {
             if !is_bootstrap_message(&body) {
-                return with_token(from, body);
+                return token_handler(from, body);
             }
             let verified = match &key {
                 Some(key) => key.verify_request(&body).map(|request| (key, request)),
                 None => Err("the member has no `cluster.bootstrap_secret_file`".to_owned()),
             };
+
             match verified {
                 Ok((key, BootstrapRequest::Probe(nonce))) => {
                     Box::pin(ready(Ok(key.sign_status(&nonce, &status))))
@@ -44,13 +47,13 @@ impl Meta {
                     _,
                     BootstrapRequest::Join {
                         name,
-                        public,
+                        public: public_key,
                         profile,
                     },
-                )) => Box::pin(admit(Weak::clone(&inner), from, name, public, profile)),
-                Err(why) => {
+                )) => Box::pin(admit(Weak::clone(&inner), from, name, public_key, profile)),
+                Err(reason) => {
                     counter!(JOINS, "outcome" => "refused").increment(1);
-                    Box::pin(ready(Err(why)))
+                    Box::pin(ready(Err(reason)))
                 },
             }
         })
@@ -61,7 +64,7 @@ async fn admit(
     inner: Weak<Inner>,
     from: SocketAddr,
     name: String,
-    public: Vec<u8>,
+    public_key: Vec<u8>,
     profile: Profile,
 ) -> Result<Bytes, String> {
     let inner = inner.upgrade().ok_or("the node is stopping")?;
@@ -77,7 +80,12 @@ async fn admit(
             Release::V0_3
         ));
     }
-    let key = sha256(&public);
-    let command = Command::AdmitNamed { name, key, profile };
-    inner.admit_with(command, from, &public).await
+
+    let key_hash = sha256(&public_key);
+    let command = Command::AdmitNamed {
+        name,
+        key: key_hash,
+        profile,
+    };
+    inner.admit_with(command, from, &public_key).await
 }

@@ -86,11 +86,13 @@ impl Bootstrap<'_> {
         let name = self.config.name.clone();
         let formation = Formation::new(rand::random(), name, self.config.expected_nodes);
         let formation = Arc::new(Mutex::new(formation));
+
         // TLS needs a certificate, although no prober verifies it.
-        let temporary = certificates::generate_ca(ClusterId(0), now)?;
+        let temporary_ca = certificates::generate_ca(ClusterId(0), now)?;
         let handler = probe_handler(key.clone(), Arc::clone(&formation));
         let address = self.bind;
-        let listener = link::join::listen(address, &temporary, handler);
+        let listener = link::join::listen(address, &temporary_ca, handler);
+
         tokio::select! {
             // The port must be open before this node probes its own address.
             biased;
@@ -105,27 +107,30 @@ impl Bootstrap<'_> {
         formation: &Mutex<Formation>,
     ) -> Result<Option<ClusterIdentity>, BootstrapError> {
         loop {
-            let rounds = self.seeds.iter().map(|seed| probe_seed(key, seed));
-            let (mut statuses, mut members, mut errors) = (Vec::new(), Vec::new(), Vec::new());
-            for probed in join_all(rounds).await.into_iter().flatten() {
-                match probed {
+            let probes = self.seeds.iter().map(|seed| probe_seed(key, seed));
+            let mut statuses = Vec::new();
+            let mut members = Vec::new();
+            let mut errors = Vec::new();
+            for result in join_all(probes).await.into_iter().flatten() {
+                match result {
                     Ok((address, status)) => {
                         if matches!(status, SeedStatus::Member(_)) {
                             members.push(address);
                         }
                         statuses.push(Some(status));
                     },
-                    Err(why) => {
-                        errors.push(why);
+                    Err(error) => {
+                        errors.push(error);
                         statuses.push(None);
                     },
                 }
             }
+
             let step = formation.lock().step(&statuses);
             match step {
                 FormationStep::Found => return Ok(None),
-                FormationStep::Join(authority) => {
-                    if let Some(identity) = self.join(key, &members, authority).await? {
+                FormationStep::Join(ca_sha256) => {
+                    if let Some(identity) = self.join(key, &members, ca_sha256).await? {
                         return Ok(Some(identity));
                     }
                     sleep(REJECTED_DELAY).await;
@@ -144,18 +149,19 @@ impl Bootstrap<'_> {
         &self,
         key: &BootstrapKey,
         members: &[SocketAddr],
-        authority: [u8; 32],
+        ca_sha256: [u8; 32],
     ) -> Result<Option<ClusterIdentity>, BootstrapError> {
         // The key is stored first, so that a retry after a crash gets the same node ID.
-        let private = identity::pending_join_key(self.data, &NO_TOKEN)?;
+        let private_key = identity::pending_join_key(self.data, &NO_TOKEN)?;
         let request = key.sign_request(&BootstrapRequest::Join {
             name: self.config.name.clone(),
-            public: certificates::derive_public_key(&private)?,
+            public: certificates::derive_public_key(&private_key)?,
             profile: self.profile.clone(),
         });
+
         for member in members {
             let address = member.to_string();
-            let response = link::join::request(&address, authority, request.clone(), SEED_TIMEOUT);
+            let response = link::join::request(&address, ca_sha256, request.clone(), SEED_TIMEOUT);
             let grant = match response.await {
                 Ok(response) => {
                     wire::decode::<JoinGrant>(&response).map_err(|error| error.to_string())
@@ -163,8 +169,8 @@ impl Bootstrap<'_> {
                 Err(error) => Err(error.to_string()),
             };
             match grant {
-                Ok(grant) => return Ok(Some(join::save_identity(self.data, grant, private)?)),
-                Err(why) => (self.on_wait)(format!("cannot join through {member}: {why}")),
+                Ok(grant) => return Ok(Some(join::save_identity(self.data, grant, private_key)?)),
+                Err(error) => (self.on_wait)(format!("cannot join through {member}: {error}")),
             }
         }
         Ok(None)
@@ -206,12 +212,13 @@ async fn probe(
     let request = key.sign_request(&BootstrapRequest::Probe(nonce));
     let status = match link::join::probe(&address.to_string(), request, PROBE_TIMEOUT).await {
         Ok(response) => key.verify_status(&nonce, &response),
-        Err(link::join::JoinError::Refused(why)) => Err(why),
+        Err(link::join::JoinError::Refused(reason)) => Err(reason),
         // These errors include the address.
         Err(error) => return Err(error.to_string()),
     };
+
     match status {
         Ok(status) => Ok((address, status)),
-        Err(why) => Err(format!("{address}: {why}")),
+        Err(reason) => Err(format!("{address}: {reason}")),
     }
 }

@@ -57,40 +57,46 @@ impl<'a> Batch<'a> {
     /// Validates a change and adds it to the batch.
     pub(super) fn decide(&mut self, request: &CatalogRequest, now: Timestamp) -> Verdict {
         let change = &request.change;
-        let place = (change.kind, change.name.clone());
-        if self.bytes > BYTES_MAX || self.changed.contains(&place) {
+        let key = (change.kind, change.name.clone());
+        if self.bytes > BYTES_MAX || self.changed.contains(&key) {
             return Verdict::Deferred;
         }
+
         let revision = self.head.revision + 1;
         let decision = match decide(&self.catalog, change, revision, now) {
             Ok(decision) => decision,
-            Err(rejected) => return Verdict::Decided(Err(rejected)),
+            Err(error) => return Verdict::Decided(Err(error)),
         };
-        let gone = cascading_deletes(&self.catalog, change, &decision, now);
-        if gone.iter().any(|gone| self.changed.contains(gone)) {
+        let cascaded = cascading_deletes(&self.catalog, change, &decision, now);
+        if cascaded
+            .iter()
+            .any(|cascaded| self.changed.contains(cascaded))
+        {
             return Verdict::Deferred;
         }
+
         let resource = match decision {
             Decision::Keep(since) => return Verdict::Decided(Ok(Outcome::Unchanged(since))),
             Decision::Put(resource) => Some(resource),
             Decision::Delete => None,
         };
-        let begun = (self.head, self.writes.len());
-        match self.write(request, resource.clone(), &gone) {
+
+        let savepoint = (self.head, self.writes.len());
+        match self.write(request, resource.clone(), &cascaded) {
             Ok(outcome) => {
                 self.catalog.put(change.kind, &change.name, resource);
-                for (kind, name) in &gone {
+                for (kind, name) in &cascaded {
                     self.catalog.put(*kind, name, None);
                 }
-                let written = self.writes.get(begun.1..).unwrap_or_default();
+                let written = self.writes.get(savepoint.1..).unwrap_or_default();
                 self.bytes += written.iter().map(rows::weight).sum::<u64>();
-                self.changed.insert(place);
-                self.changed.extend(gone);
+                self.changed.insert(key);
+                self.changed.extend(cascaded);
                 Verdict::Decided(Ok(outcome))
             },
             Err(error) => {
-                self.head = begun.0;
-                self.writes.truncate(begun.1);
+                self.head = savepoint.0;
+                self.writes.truncate(savepoint.1);
                 Verdict::Failed(error)
             },
         }
@@ -109,7 +115,7 @@ impl<'a> Batch<'a> {
         &mut self,
         request: &CatalogRequest,
         resource: Option<Resource>,
-        gone: &[(Kind, Name)],
+        cascaded: &[(Kind, Name)],
     ) -> Result<Outcome, RowError> {
         let Change { kind, name, .. } = &request.change;
         self.head.revision += 1;
@@ -118,7 +124,8 @@ impl<'a> Batch<'a> {
             None => self.delete((*kind, name))?,
         };
         self.log_change(request, (*kind, name), outcome)?;
-        for (kind, name) in gone {
+
+        for (kind, name) in cascaded {
             self.head.revision += 1;
             let outcome = self.delete((*kind, name))?;
             self.log_change(request, (*kind, name), outcome)?;
@@ -137,6 +144,7 @@ impl<'a> Batch<'a> {
             writes,
             ..
         } = self;
+
         let (outcome, older) = if let Some(before) = rows::current(*ledger, kind, name)? {
             let older = revisions::archive_revision(*ledger, head, (kind, name), before, writes)?;
             (Outcome::Changed(head.revision), older)
@@ -144,6 +152,7 @@ impl<'a> Batch<'a> {
             head.resources += 1;
             (Outcome::Created(head.revision), Vec::new())
         };
+
         let current = Current { resource, older };
         writes.push(rows::put_current(kind, name, &current)?);
         Ok(outcome)
@@ -168,16 +177,18 @@ impl<'a> Batch<'a> {
         (kind, name): (Kind, &Name),
         outcome: Outcome,
     ) -> Result<(), RowError> {
-        let note = ChangeRecord {
+        let record = ChangeRecord {
             request: request.id,
             kind,
             name: name.clone(),
             outcome,
         };
+
         let revision = self.head.revision;
-        self.writes.push(rows::put_change_record(revision, &note)?);
-        if let Some(old) = revision.checked_sub(replica::CHANGE_LOG_MAX) {
-            self.writes.push(rows::delete_change_record(old));
+        self.writes
+            .push(rows::put_change_record(revision, &record)?);
+        if let Some(expired) = revision.checked_sub(replica::CHANGE_LOG_MAX) {
+            self.writes.push(rows::delete_change_record(expired));
         }
         Ok(())
     }

@@ -35,13 +35,15 @@ impl CatalogStore {
             return Ok(*self.watch().borrow());
         };
         let meta = meta.upgrade().ok_or(MetaError::NoQuorum)?;
-        let came = Instant::now();
-        let whole = async {
-            let mut since = self.abreast.0.lock().await;
-            if since.is_some_and(|since| since > came) {
+
+        let requested_at = Instant::now();
+        let catch_up = async {
+            let mut last_started_at = self.abreast.0.lock().await;
+            if last_started_at.is_some_and(|last_started_at| last_started_at > requested_at) {
                 return Ok(*self.watch().borrow());
             }
-            let began = Instant::now();
+
+            let started_at = Instant::now();
             let mut map = meta.view.watch();
             // The sender lives as long as the view.
             drop(map.wait_for(|map| !map.nodes.is_empty()).await);
@@ -51,30 +53,32 @@ impl CatalogStore {
                 else {
                     return Err(MetaError::Unknown);
                 };
-                drop(self.watch().wait_for(|known| *known >= latest).await);
+                drop(self.watch().wait_for(|revision| *revision >= latest).await);
             }
-            *since = Some(began);
+            *last_started_at = Some(started_at);
             Ok(*self.watch().borrow())
         };
-        let caught_up = timeout(CATCH_UP_TIMEOUT, whole).await;
-        caught_up.unwrap_or(Err(MetaError::NoQuorum))
+
+        let result = timeout(CATCH_UP_TIMEOUT, catch_up).await;
+        result.unwrap_or(Err(MetaError::NoQuorum))
     }
 }
 
 /// Returns the latest revision. Leader only.
 pub(super) async fn latest(
-    desk: &DecisionLock,
+    lock: &DecisionLock,
     groups: &dyn Groups,
-    copy: &CatalogCache,
+    cache: &CatalogCache,
 ) -> MetaResponse {
-    let turn = match desk.acquire(groups).await {
-        Ok(turn) => turn,
-        Err(refused) => return refused,
+    let guard = match lock.acquire(groups).await {
+        Ok(guard) => guard,
+        Err(response) => return response,
     };
+
     match rows::head(groups) {
         Ok(head) => {
-            let known = copy.read(|known| known.revision);
-            turn.if_still_leader(MetaResponse::CatalogRevision(head.revision.max(known)))
+            let cached = cache.read(|cached| cached.revision);
+            guard.if_still_leader(MetaResponse::CatalogRevision(head.revision.max(cached)))
         },
         Err(error) => MetaResponse::Failed(error.to_string()),
     }

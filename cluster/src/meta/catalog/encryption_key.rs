@@ -26,8 +26,8 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 impl CatalogStore {
     /// Returns the encryption key if this node has it.
     pub fn local_encryption_key(&self) -> Option<Secret> {
-        let found = rows::read_encryption_key(self.keeper.groups());
-        found.unwrap_or_else(|error| {
+        let result = rows::read_encryption_key(self.keeper.groups());
+        result.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the encryption key for secrets");
             None
         })
@@ -38,9 +38,10 @@ impl CatalogStore {
         if let Some(key) = self.local_encryption_key() {
             return Ok(key);
         }
+
         match self.call_leader(MetaRequest::Seal).await? {
             MetaResponse::Done => {},
-            MetaResponse::Failed(why) => return Err(MetaError::Failed(why).into()),
+            MetaResponse::Failed(reason) => return Err(MetaError::Failed(reason).into()),
             MetaResponse::NotLeader(_) => return Err(MetaError::NoQuorum.into()),
             MetaResponse::Unknown
             | MetaResponse::Decided(_)
@@ -52,7 +53,8 @@ impl CatalogStore {
                 return Err(MetaError::Unknown.into());
             },
         }
-        let comes = async {
+
+        let replicated = async {
             loop {
                 if let Some(key) = self.local_encryption_key() {
                     return key;
@@ -60,30 +62,31 @@ impl CatalogStore {
                 view::changed(self.keeper.groups()).await;
             }
         };
-        let come = timeout(REPLICATION_TIMEOUT, comes).await;
-        come.map_err(|_late| MetaError::Unknown.into())
+        let result = timeout(REPLICATION_TIMEOUT, replicated).await;
+        result.map_err(|_late| MetaError::Unknown.into())
     }
 }
 
 impl CatalogService {
     /// Creates the key if it is missing. Leader only.
     pub(super) async fn create_encryption_key(&self) -> MetaResponse {
-        let mut turn = match self.decision_lock().acquire(self.groups()).await {
-            Ok(turn) => turn,
-            Err(refused) => return refused,
+        let mut guard = match self.decision_lock().acquire(self.groups()).await {
+            Ok(guard) => guard,
+            Err(response) => return response,
         };
         match rows::read_encryption_key(self.groups()) {
-            Ok(Some(_)) => return turn.if_still_leader(MetaResponse::Done),
+            Ok(Some(_)) => return guard.if_still_leader(MetaResponse::Done),
             Ok(None) => {},
             Err(error) => return MetaResponse::Failed(error.to_string()),
         }
+
         let key: [u8; 32] = rand::rng().random();
         let write = match rows::put_encryption_key(&Secret::new(key.to_vec())) {
             Ok(write) => write,
             Err(error) => return MetaResponse::Failed(error.to_string()),
         };
-        let written = turn.propose(vec![write]).await;
-        written.map_or_else(|refused| refused, |()| MetaResponse::Done)
+        let result = guard.propose(vec![write]).await;
+        result.map_or_else(|response| response, |()| MetaResponse::Done)
     }
 }
 

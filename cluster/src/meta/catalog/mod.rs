@@ -75,22 +75,23 @@ impl CatalogStore {
     pub fn standalone(
         groups: Arc<dyn Groups>,
         clock: Clock,
-        fatal: Arc<dyn Fn(String) + Send + Sync>,
+        on_fatal: Arc<dyn Fn(String) + Send + Sync>,
     ) -> Result<Self, RowError> {
-        let keeper = Arc::new(CatalogService::start(groups, clock)?);
-        let followed = Arc::clone(&keeper);
-        let following = tokio::spawn(critical("catalog_follower", async move {
+        let service = Arc::new(CatalogService::start(groups, clock)?);
+        let task_service = Arc::clone(&service);
+        let follower_task = tokio::spawn(critical("catalog_follower", async move {
             loop {
-                if let Err(error) = followed.refresh() {
-                    fatal(error.to_string());
+                if let Err(error) = task_service.refresh() {
+                    on_fatal(error.to_string());
                 }
-                view::changed(followed.groups()).await;
+                view::changed(task_service.groups()).await;
             }
         }));
+
         Ok(Self {
-            keeper,
+            keeper: service,
             meta: None,
-            following: Some(following),
+            following: Some(follower_task),
             abreast: LastCatchUp::default(),
         })
     }
@@ -107,7 +108,7 @@ impl CatalogStore {
 
     /// Calls `read` with the local catalog. It blocks updates, so it must be short.
     pub fn read<T>(&self, read: impl FnOnce(&Catalog) -> T) -> T {
-        self.keeper.cache().read(|known| read(&known.catalog))
+        self.keeper.cache().read(|cached| read(&cached.catalog))
     }
 
     /// Watches the local catalog revision.
@@ -130,11 +131,12 @@ impl CatalogStore {
         if let Some(meta) = self.meta.as_ref().and_then(Weak::upgrade) {
             change.check_release(meta.view.map().oldest_release())?;
         }
+
         let id = RequestId(rand::rng().random());
         let request = CatalogRequest { id, change };
         let outcome = match self.call_leader(MetaRequest::Catalog(request)).await? {
-            MetaResponse::Catalog(decided) => decided?,
-            MetaResponse::Failed(why) => return Err(MetaError::Failed(why).into()),
+            MetaResponse::Catalog(result) => result?,
+            MetaResponse::Failed(reason) => return Err(MetaError::Failed(reason).into()),
             MetaResponse::NotLeader(_) => return Err(MetaError::NoQuorum.into()),
             MetaResponse::Unknown
             | MetaResponse::Decided(_)
@@ -146,9 +148,10 @@ impl CatalogStore {
                 return Err(MetaError::Unknown.into());
             },
         };
-        let mut known = self.watch();
-        let is_known = known.wait_for(|revision| *revision >= outcome.revision());
-        drop(timeout(LOCAL_APPLY_TIMEOUT, is_known).await);
+
+        let mut revisions = self.watch();
+        let applied = revisions.wait_for(|revision| *revision >= outcome.revision());
+        drop(timeout(LOCAL_APPLY_TIMEOUT, applied).await);
         Ok(outcome)
     }
 
@@ -164,7 +167,7 @@ impl CatalogStore {
     ) -> Result<(), CatalogError> {
         match self.call_leader(MetaRequest::Uses(uses)).await? {
             MetaResponse::Done => Ok(()),
-            MetaResponse::Failed(why) => Err(MetaError::Failed(why).into()),
+            MetaResponse::Failed(reason) => Err(MetaError::Failed(reason).into()),
             MetaResponse::NotLeader(_) => Err(MetaError::NoQuorum.into()),
             MetaResponse::Unknown
             | MetaResponse::Decided(_)
@@ -177,21 +180,22 @@ impl CatalogStore {
     }
 
     /// Sends a request to the meta leader, retrying for a few seconds.
-    async fn call_leader(&self, ask: MetaRequest) -> Result<MetaResponse, CatalogError> {
+    async fn call_leader(&self, request: MetaRequest) -> Result<MetaResponse, CatalogError> {
         if let Some(meta) = &self.meta {
             let meta = meta.upgrade().ok_or(MetaError::NoQuorum)?;
             check_releases(&meta.view.map())?;
-            return Ok(meta.call_leader(&ask).await?);
+            return Ok(meta.call_leader(&request).await?);
         }
-        let mut answer = self.keeper.handle_request(&ask).await;
+
+        let mut response = self.keeper.handle_request(&request).await;
         for _ in 1..ATTEMPTS {
-            if !matches!(answer, MetaResponse::NotLeader(_) | MetaResponse::Unknown) {
+            if !matches!(response, MetaResponse::NotLeader(_) | MetaResponse::Unknown) {
                 break;
             }
             sleep(PAUSE).await;
-            answer = self.keeper.handle_request(&ask).await;
+            response = self.keeper.handle_request(&request).await;
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -211,8 +215,8 @@ fn check_releases(map: &ClusterMap) -> Result<(), CatalogError> {
 
 impl Drop for CatalogStore {
     fn drop(&mut self) {
-        if let Some(following) = &self.following {
-            following.abort();
+        if let Some(task) = &self.following {
+            task.abort();
         }
     }
 }

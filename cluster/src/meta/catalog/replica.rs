@@ -44,20 +44,20 @@ impl CachedCatalog {
     /// Returns the earlier outcome if this request is a retry.
     pub(super) fn previous_outcome(&self, request: &CatalogRequest) -> Option<Outcome> {
         let Change { kind, name, .. } = &request.change;
-        let own = self
+        let entries = self
             .requests
             .range((request.id, 0)..=(request.id, u64::MAX));
-        let mut newest_first = own
+        let mut newest_first = entries
             .rev()
             .filter_map(|(_, revision)| self.notes.get(revision));
         // Cascading deletions have their own records with the same request ID.
-        let is_it = |note: &&ChangeRecord| note.kind == *kind && note.name == *name;
-        Some(newest_first.find(is_it)?.outcome)
+        let is_match = |record: &&ChangeRecord| record.kind == *kind && record.name == *name;
+        Some(newest_first.find(is_match)?.outcome)
     }
 
-    fn record_change(&mut self, revision: u64, note: ChangeRecord) {
-        let request = note.request;
-        if let Some(replaced) = self.notes.insert(revision, note) {
+    fn record_change(&mut self, revision: u64, record: ChangeRecord) {
+        let request = record.request;
+        if let Some(replaced) = self.notes.insert(revision, record) {
             self.requests.remove(&(replaced.request, revision));
         }
         self.requests.insert((request, revision));
@@ -82,11 +82,11 @@ impl CatalogCache {
     /// Loads new changes. Returns `true` if the cache is complete, which it is not while rows are
     /// being replaced.
     pub(super) fn refresh(&self, ledger: &dyn Ledger) -> Result<bool, RowError> {
-        let _one = self.refreshing.lock();
+        let _guard = self.refreshing.lock();
         for _ in 0..ATTEMPTS {
             let head = rows::head(ledger)?;
             let (revision, resources) =
-                self.read(|known| (known.revision, known.catalog.len() as u64));
+                self.read(|cached| (cached.revision, cached.catalog.len() as u64));
             // Rows can temporarily fall behind the cache and catch up again.
             if head.revision < revision
                 || (head.revision == revision && head.resources == resources)
@@ -94,8 +94,12 @@ impl CatalogCache {
                 self.publish_revision(revision);
                 return Ok(head.revision == revision);
             }
-            let is_near = revision > 0 && head.revision - revision < CHANGE_LOG_MAX;
-            if !is_near || head.revision == revision || !self.follow(ledger, revision, &head)? {
+
+            let is_in_change_log = revision > 0 && head.revision - revision < CHANGE_LOG_MAX;
+            if !is_in_change_log
+                || head.revision == revision
+                || !self.follow(ledger, revision, &head)?
+            {
                 self.read_all(ledger, &head)?;
             }
         }
@@ -103,9 +107,9 @@ impl CatalogCache {
     }
 
     fn publish_revision(&self, revision: u64) {
-        self.revision.send_if_modified(|told| {
-            let is_new = *told != revision;
-            *told = revision;
+        self.revision.send_if_modified(|published| {
+            let is_new = *published != revision;
+            *published = revision;
             is_new
         });
     }
@@ -113,16 +117,17 @@ impl CatalogCache {
     /// Applies changes from the change log. Returns `false` if a record is missing.
     fn follow(&self, ledger: &dyn Ledger, since: u64, head: &Head) -> Result<bool, RowError> {
         for revision in since + 1..=head.revision {
-            let Some(note) = rows::read_change_record(ledger, revision)? else {
+            let Some(record) = rows::read_change_record(ledger, revision)? else {
                 return Ok(false);
             };
-            let (kind, name): (Kind, &Name) = (note.kind, &note.name);
+            let (kind, name): (Kind, &Name) = (record.kind, &record.name);
             let current = rows::current(ledger, kind, name)?;
             let resource = current.map(|current| current.resource);
-            let mut known = self.known.write();
-            known.catalog.put(kind, name, resource);
-            known.revision = revision;
-            known.record_change(revision, note);
+
+            let mut cached = self.known.write();
+            cached.catalog.put(kind, name, resource);
+            cached.revision = revision;
+            cached.record_change(revision, record);
         }
         Ok(true)
     }
@@ -130,21 +135,22 @@ impl CatalogCache {
     /// Reloads everything. Concurrent changes are logged after `head`. Missing rows with an
     /// unchanged head mean that a restore is running.
     fn read_all(&self, ledger: &dyn Ledger, head: &Head) -> Result<(), RowError> {
-        let mut known = CachedCatalog {
+        let mut cached = CachedCatalog {
             revision: head.revision,
             ..CachedCatalog::default()
         };
-        rows::each_change_record(ledger, |revision, note| {
+        rows::each_change_record(ledger, |revision, record| {
             if revision <= head.revision {
-                known.record_change(revision, note);
+                cached.record_change(revision, record);
             }
         })?;
         rows::each_current(ledger, |kind, name, current| {
-            known.catalog.put(kind, &name, Some(current.resource));
+            cached.catalog.put(kind, &name, Some(current.resource));
         })?;
-        let is_whole = known.catalog.len() as u64 == head.resources;
-        if is_whole || rows::head(ledger)? != *head {
-            *self.known.write() = known;
+
+        let is_complete = cached.catalog.len() as u64 == head.resources;
+        if is_complete || rows::head(ledger)? != *head {
+            *self.known.write() = cached;
         }
         Ok(())
     }

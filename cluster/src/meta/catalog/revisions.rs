@@ -23,20 +23,22 @@ pub(super) fn archive_revision(
     before: Current,
     writes: &mut Vec<Write>,
 ) -> Result<Vec<u64>, RowError> {
-    let ended = head.revision;
+    let replaced_at = head.revision;
     let older = OldRevision {
         kind,
         name: name.clone(),
         resource: before.resource,
     };
-    let write = rows::put_older(ended, &older)?;
+    let write = rows::put_older(replaced_at, &older)?;
     head.older_bytes += rows::weight(&write);
     writes.push(write);
-    let mut kept = before.older;
-    kept.push(ended);
-    let spare = kept.len().saturating_sub(OLDER_MAX);
-    let gone: Vec<u64> = kept.drain(..spare).collect();
-    delete_revisions(ledger, head, &gone, writes)?;
+
+    let mut retained = before.older;
+    retained.push(replaced_at);
+    let excess = retained.len().saturating_sub(OLDER_MAX);
+    let expired: Vec<u64> = retained.drain(..excess).collect();
+    delete_revisions(ledger, head, &expired, writes)?;
+
     let mut after = 0;
     while head.older_bytes > OLDER_BYTES_MAX {
         let oldest = rows::oldest(ledger, after)?;
@@ -52,17 +54,17 @@ pub(super) fn archive_revision(
             }
         }
     }
-    Ok(kept)
+    Ok(retained)
 }
 
 /// Deletes the given revisions if they still exist.
 pub(super) fn delete_revisions(
     ledger: &dyn Ledger,
     head: &mut Head,
-    gone: &[u64],
+    revisions: &[u64],
     writes: &mut Vec<Write>,
 ) -> Result<(), RowError> {
-    for revision in gone {
+    for revision in revisions {
         let delete = rows::delete_older(*revision);
         if let Some(bytes) = rows::older_bytes(ledger, *revision)?
             && !writes.contains(&delete)
@@ -83,9 +85,9 @@ pub(super) fn list(
     let Some(current) = rows::current(ledger, kind, name)? else {
         return Ok(None);
     };
-    let mut found = Vec::new();
+    let mut resources = Vec::new();
     for revision in current.older.iter().rev() {
-        found.extend(rows::older(ledger, *revision)?.map(|older| older.resource));
+        resources.extend(rows::older(ledger, *revision)?.map(|older| older.resource));
     }
-    Ok(Some(found))
+    Ok(Some(resources))
 }

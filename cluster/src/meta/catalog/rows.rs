@@ -77,8 +77,8 @@ pub(super) fn delete_current(kind: Kind, name: &Name) -> Write {
     Write::delete(Table::Catalog, resource_key(kind, name))
 }
 
-pub(super) fn put_change_record(revision: u64, note: &ChangeRecord) -> Result<Write, RowError> {
-    put(numbered(row::NOTE, revision), note)
+pub(super) fn put_change_record(revision: u64, record: &ChangeRecord) -> Result<Write, RowError> {
+    put(numbered(row::NOTE, revision), record)
 }
 
 pub(super) fn delete_change_record(revision: u64) -> Write {
@@ -142,11 +142,11 @@ fn decode<T: DeserializeOwned>(kind: u8, value: &[u8]) -> Result<T, RowError> {
 }
 
 fn get<T: DeserializeOwned>(ledger: &dyn Ledger, key: &[u8]) -> Result<Option<T>, RowError> {
-    let found = ledger
+    let stored = ledger
         .get(ShardId::META, Table::Catalog, key)
         .map_err(RowError::Read)?;
     let kind = key.first().copied().unwrap_or_default();
-    found.map(|value| decode(kind, &value)).transpose()
+    stored.map(|value| decode(kind, &value)).transpose()
 }
 
 /// Reads the counters, which are zero for an unused catalog.
@@ -181,9 +181,9 @@ pub(super) fn older(ledger: &dyn Ledger, revision: u64) -> Result<Option<OldRevi
 /// Bytes of an older revision, if it is kept.
 pub(super) fn older_bytes(ledger: &dyn Ledger, revision: u64) -> Result<Option<u64>, RowError> {
     let key = numbered(row::OLDER, revision);
-    let found = ledger.get(ShardId::META, Table::Catalog, &key);
-    let found = found.map_err(RowError::Read)?;
-    Ok(found.map(|value| value.len() as u64))
+    let stored = ledger.get(ShardId::META, Table::Catalog, &key);
+    let stored = stored.map_err(RowError::Read)?;
+    Ok(stored.map(|value| value.len() as u64))
 }
 
 /// Returns a page of old revisions after `after` with their sizes, oldest first.
@@ -212,7 +212,7 @@ fn number(key: &[u8]) -> Result<u64, RowError> {
 /// Visits every resource.
 pub(super) fn each_current(
     ledger: &dyn Ledger,
-    mut each: impl FnMut(Kind, Name, Current),
+    mut visit: impl FnMut(Kind, Name, Current),
 ) -> Result<(), RowError> {
     each_row(ledger, row::RESOURCE, |key, value| {
         let unknown = |kind: &u8| RowError::CatalogKind(*kind);
@@ -224,7 +224,8 @@ pub(super) fn each_current(
             .ok()
             .and_then(|name| Name::parse(name).ok());
         let name = name.ok_or(RowError::Name(row::RESOURCE))?;
-        each(kind, name, decode(row::RESOURCE, value)?);
+
+        visit(kind, name, decode(row::RESOURCE, value)?);
         Ok(())
     })
 }
@@ -232,10 +233,10 @@ pub(super) fn each_current(
 /// Visits every change log record.
 pub(super) fn each_change_record(
     ledger: &dyn Ledger,
-    mut each: impl FnMut(u64, ChangeRecord),
+    mut visit: impl FnMut(u64, ChangeRecord),
 ) -> Result<(), RowError> {
     each_row(ledger, row::NOTE, |key, value| {
-        each(number(key)?, decode(row::NOTE, value)?);
+        visit(number(key)?, decode(row::NOTE, value)?);
         Ok(())
     })
 }
@@ -243,7 +244,7 @@ pub(super) fn each_change_record(
 fn each_row(
     ledger: &dyn Ledger,
     kind: u8,
-    mut each: impl FnMut(&[u8], &[u8]) -> Result<(), RowError>,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), RowError>,
 ) -> Result<(), RowError> {
     let mut after: Option<Vec<u8>> = None;
     loop {
@@ -258,8 +259,9 @@ fn each_row(
             .map_err(RowError::Read)?;
         let is_full = page.len() == PAGE;
         for (key, value) in &page {
-            each(key, value)?;
+            visit(key, value)?;
         }
+
         match page.into_iter().next_back() {
             Some((key, _)) if is_full => after = Some(key),
             _ => return Ok(()),

@@ -42,15 +42,15 @@ struct PendingChange {
 impl CatalogService {
     /// Loads the catalog. Rows that are not readable yet are loaded later.
     pub(in super::super) fn start(groups: Arc<dyn Groups>, clock: Clock) -> Result<Self, RowError> {
-        let keeper = Self {
+        let service = Self {
             groups,
             clock,
             copy: CatalogCache::default(),
             desk: DecisionLock::default(),
             waiting: Mutex::default(),
         };
-        keeper.refresh()?;
-        Ok(keeper)
+        service.refresh()?;
+        Ok(service)
     }
 
     pub(super) fn groups(&self) -> &dyn Groups {
@@ -69,7 +69,7 @@ impl CatalogService {
     /// newer release.
     pub(in super::super) fn refresh(&self) -> Result<(), RowError> {
         match self.copy.refresh(self.groups.as_ref()) {
-            Ok(_is_whole) => Ok(()),
+            Ok(_is_complete) => Ok(()),
             Err(RowError::Read(ReadError::Damaged { .. })) => Ok(()),
             Err(RowError::Read(error)) => {
                 tracing::warn!(%error, "cannot read the catalog");
@@ -85,8 +85,11 @@ impl CatalogService {
     }
 
     /// Handles a leader-only catalog request.
-    pub(in super::super) async fn handle_request(&self, ask: &MetaRequest) -> MetaResponse {
-        match ask {
+    pub(in super::super) async fn handle_request(
+        &self,
+        meta_request: &MetaRequest,
+    ) -> MetaResponse {
+        match meta_request {
             MetaRequest::Catalog(request) => self.decide(request.clone()).await,
             MetaRequest::CatalogRevision => self.latest().await,
             MetaRequest::Uses(uses) => self.record_token_uses(uses).await,
@@ -104,36 +107,40 @@ impl CatalogService {
         &self,
         uses: &[(Name, Timestamp)],
     ) -> MetaResponse {
-        let mut turn = match self.desk.acquire(self.groups()).await {
-            Ok(turn) => turn,
-            Err(refused) => return refused,
+        let mut guard = match self.desk.acquire(self.groups()).await {
+            Ok(guard) => guard,
+            Err(rejection) => return rejection,
         };
-        let noted = match token_usage::last_use_writes(self.groups(), uses) {
-            Ok(writes) if writes.is_empty() => turn.ensure_term(),
-            Ok(writes) => turn.propose(writes).await,
+
+        let result = match token_usage::last_use_writes(self.groups(), uses) {
+            Ok(writes) if writes.is_empty() => guard.ensure_term(),
+            Ok(writes) => guard.propose(writes).await,
             Err(error) => Err(MetaResponse::Failed(error.to_string())),
         };
-        noted.map_or_else(|refused| refused, |()| MetaResponse::Done)
+        result.map_or_else(|rejection| rejection, |()| MetaResponse::Done)
     }
 
     /// Queues a change and waits for its outcome. The caller that holds the lock commits the queued
     /// changes of all callers.
     async fn decide(&self, request: CatalogRequest) -> MetaResponse {
-        let (tell, mut told) = oneshot::channel();
-        self.waiting
-            .lock()
-            .push_back(PendingChange { request, tell });
+        let (response_tx, mut response_rx) = oneshot::channel();
+        self.waiting.lock().push_back(PendingChange {
+            request,
+            tell: response_tx,
+        });
+
         loop {
-            let turn = tokio::select! {
+            let guard = tokio::select! {
                 biased;
-                answer = &mut told => return answer.unwrap_or(MetaResponse::Unknown),
+                answer = &mut response_rx => return answer.unwrap_or(MetaResponse::Unknown),
                 turn = self.desk.acquire(self.groups()) => turn,
             };
-            match turn {
-                Ok(mut turn) => self.commit_batch(&mut turn).await,
-                Err(refused) => return refused,
+            match guard {
+                Ok(mut guard) => self.commit_batch(&mut guard).await,
+                Err(rejection) => return rejection,
             }
-            match told.try_recv() {
+
+            match response_rx.try_recv() {
                 Ok(answer) => return answer,
                 // The lock holder was canceled mid-batch.
                 Err(TryRecvError::Closed) => return MetaResponse::Unknown,
@@ -142,68 +149,76 @@ impl CatalogService {
         }
     }
 
-    async fn commit_batch(&self, turn: &mut DecisionGuard<'_>) {
+    async fn commit_batch(&self, guard: &mut DecisionGuard<'_>) {
         let mut batch = match self.begin() {
             Ok(batch) => batch,
-            Err(why) => {
-                let waiting: Vec<_> = self.waiting.lock().drain(..).collect();
-                for one in waiting {
-                    one.tell
-                        .send(MetaResponse::Failed(why.clone()))
+            Err(reason) => {
+                let changes: Vec<_> = self.waiting.lock().drain(..).collect();
+                for change in changes {
+                    change
+                        .tell
+                        .send(MetaResponse::Failed(reason.clone()))
                         .unwrap_or_default();
                 }
                 return;
             },
         };
-        let mut decided = Vec::new();
-        while decided.len() < BATCH_SIZE {
-            let Some(one) = self.next() else { break };
-            let known = self.copy.read(|known| known.previous_outcome(&one.request));
-            let answer = match known {
+
+        let mut decisions = Vec::new();
+        while decisions.len() < BATCH_SIZE {
+            let Some(change) = self.next() else { break };
+            let cached = self
+                .copy
+                .read(|cached| cached.previous_outcome(&change.request));
+            let response = match cached {
                 Some(outcome) => MetaResponse::Catalog(Ok(outcome)),
-                None => match batch.decide(&one.request, (self.clock)()) {
-                    Verdict::Decided(decided) => MetaResponse::Catalog(decided),
+                None => match batch.decide(&change.request, (self.clock)()) {
+                    Verdict::Decided(decisions) => MetaResponse::Catalog(decisions),
                     Verdict::Failed(error) => MetaResponse::Failed(error.to_string()),
                     Verdict::Deferred => {
-                        self.waiting.lock().push_front(one);
+                        self.waiting.lock().push_front(change);
                         break;
                     },
                 },
             };
-            decided.push((one.tell, answer));
+            decisions.push((change.tell, response));
         }
+
         let writes = batch.finish();
-        let done = match writes {
-            Ok(writes) if writes.is_empty() => turn.ensure_term(),
-            Ok(writes) => turn.propose(writes).await,
+        let commit_result = match writes {
+            Ok(writes) if writes.is_empty() => guard.ensure_term(),
+            Ok(writes) => guard.propose(writes).await,
             Err(error) => Err(MetaResponse::Failed(error.to_string())),
         };
         // The next refresh reports any error.
         drop(self.refresh());
-        for (tell, answer) in decided {
-            let answer = done.as_ref().map_or_else(Clone::clone, |()| answer);
+
+        for (response_tx, response) in decisions {
+            let response = commit_result
+                .as_ref()
+                .map_or_else(Clone::clone, |()| response);
             // A caller that stopped waiting will retry.
-            tell.send(answer).unwrap_or_default();
+            response_tx.send(response).unwrap_or_default();
         }
     }
 
     fn begin(&self) -> Result<Batch<'_>, String> {
         let ledger = self.groups.as_ref();
-        let is_whole = self.copy.refresh(ledger);
-        if !is_whole.map_err(|error| error.to_string())? {
+        let is_complete = self.copy.refresh(ledger);
+        if !is_complete.map_err(|error| error.to_string())? {
             return Err("this node's replica of the catalog is incomplete".to_owned());
         }
         let head = rows::head(ledger).map_err(|error| error.to_string())?;
-        let catalog = self.copy.read(|known| known.catalog.clone());
+        let catalog = self.copy.read(|cached| cached.catalog.clone());
         Ok(Batch::new(ledger, catalog, head))
     }
 
     /// Pops the next change whose caller is still waiting.
     fn next(&self) -> Option<PendingChange> {
-        let mut waiting = self.waiting.lock();
-        while let Some(one) = waiting.pop_front() {
-            if !one.tell.is_closed() {
-                return Some(one);
+        let mut queue = self.waiting.lock();
+        while let Some(change) = queue.pop_front() {
+            if !change.tell.is_closed() {
+                return Some(change);
             }
         }
         None

@@ -13,10 +13,10 @@ pub(super) fn last_use_writes(
     uses: &[(Name, Timestamp)],
 ) -> Result<Vec<Write>, RowError> {
     let mut writes = Vec::new();
-    for (token, at) in uses {
-        let is_there = rows::current(ledger, Kind::Token, token)?.is_some();
-        if is_there && rows::last_use(ledger, token)?.is_none_or(|before| before < *at) {
-            writes.push(rows::put_last_use(token, *at)?);
+    for (token, used_at) in uses {
+        let exists = rows::current(ledger, Kind::Token, token)?.is_some();
+        if exists && rows::last_use(ledger, token)?.is_none_or(|previous| previous < *used_at) {
+            writes.push(rows::put_last_use(token, *used_at)?);
         }
     }
     Ok(writes)

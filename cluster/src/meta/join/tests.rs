@@ -21,8 +21,9 @@ fn join_wire_format_is_stable() {
         },
     };
     let secret = "01".repeat(32);
-    let asked = format!("01{secret}020203000a00000109000a0000010900017a0101010176");
-    assert_eq!(hex::encode(wire::encode(&request)), asked);
+    let request_hex = format!("01{secret}020203000a00000109000a0000010900017a0101010176");
+    assert_eq!(hex::encode(wire::encode(&request)), request_hex);
+
     let grant = JoinGrant {
         node: NodeId(2),
         cluster: ClusterId(7),
@@ -33,6 +34,6 @@ fn join_wire_format_is_stable() {
         spoken_key: 1,
         peers: vec![(NodeId(1), address)],
     };
-    let given = "010207400101010201010103010101000a00000109";
-    assert_eq!(hex::encode(wire::encode(&grant)), given);
+    let grant_hex = "010207400101010201010103010101000a00000109";
+    assert_eq!(hex::encode(wire::encode(&grant)), grant_hex);
 }

@@ -130,8 +130,8 @@ pub(super) struct LeaderReport {
     pub(super) caught_up: BTreeSet<NodeId>,
 }
 
-pub(super) fn encode_request(ask: &MetaRequest) -> Bytes {
-    let body = wire::encode(ask);
+pub(super) fn encode_request(request: &MetaRequest) -> Bytes {
+    let body = wire::encode(request);
     let mut frame = BytesMut::with_capacity(1 + body.len());
     frame.put_u8(CONTROL_KIND);
     frame.put_slice(&body);

@@ -34,15 +34,16 @@ fn request_wire_format_is_stable() {
         roles,
         version: "0.1.0".to_owned(),
     };
-    let lives = Duration::from_hours(1);
-    let replace_after = Some(lives);
+    let lifetime = Duration::from_hours(1);
+    let replace_after = Some(lifetime);
     let key = Secret::new(vec![7, 8]);
     let (replicas, learners) = (vec![node, NodeId(3)], Vec::new());
+
     let commands = [
         (
             Command::CreateToken {
                 hash: [1; 32],
-                lives,
+                lives: lifetime,
             },
             format!("01{ones}fb100e00"),
         ),
@@ -118,15 +119,17 @@ fn request_wire_format_is_stable() {
             "110202".to_owned(),
         ),
     ];
+
     for (command, golden) in commands {
         let id = RequestId(5);
-        let ask = MetaRequest::Command(Request { id, command });
+        let request = MetaRequest::Command(Request { id, command });
         assert_eq!(
-            hex::encode(encode_request(&ask)),
+            hex::encode(encode_request(&request)),
             format!("02010005{golden}"),
-            "{ask:?}"
+            "{request:?}"
         );
     }
+
     let fence = Fence {
         term: Term(4),
         epoch: 9,
@@ -138,16 +141,17 @@ fn request_wire_format_is_stable() {
         (Order::Change { voters, learners }, "02010200"),
         (Order::Transfer { to: node }, "0302"),
     ] {
-        let ask = MetaRequest::Order {
+        let request = MetaRequest::Order {
             fence,
             shard,
             order,
         };
         assert_eq!(
-            hex::encode(encode_request(&ask)),
+            hex::encode(encode_request(&request)),
             format!("0201020409fb2c01{golden}")
         );
     }
+
     assert_eq!(hex::encode(encode_request(&MetaRequest::Observe)), "020101");
     assert_eq!(hex::encode(encode_request(&MetaRequest::Seal)), "020105");
 }
@@ -161,10 +165,10 @@ fn catalog_change_wire_format_is_stable() {
     };
 
     let text = || "{}".to_owned();
-    let tags = || Some(RevisionMatch::OneOf(vec![7, 300]));
-    let asked = [
+    let revisions = || Some(RevisionMatch::OneOf(vec![7, 300]));
+    let encoded = [
         (Kind::Site, Verb::Create(text()), None, None),
-        (Kind::Group, Verb::Replace(text()), tags(), None),
+        (Kind::Group, Verb::Replace(text()), revisions(), None),
         (
             Kind::Policy,
             Verb::Merge(text()),
@@ -197,6 +201,7 @@ fn catalog_change_wire_format_is_stable() {
             change,
         })))
     });
+
     let golden = [
         "0201030500016e00027b7d00000162",
         "0201030501016e01027b7d01010207fb2c01000162",
@@ -208,7 +213,7 @@ fn catalog_change_wire_format_is_stable() {
         "0201030507016e0300000162",
         "0201030502016e050300000162",
     ];
-    assert_eq!(asked, golden);
+    assert_eq!(encoded, golden);
     assert_eq!(
         hex::encode(encode_request(&MetaRequest::CatalogRevision)),
         "020104"
@@ -226,7 +231,7 @@ fn revocation_wire_format_is_stable() {
     let id = CertificateId::new([0xab; 32]);
     let device = DeviceId::parse("d").unwrap();
     let (made_before, until) = (Timestamp::from_millis(3), Timestamp::from_millis(300));
-    let orders = vec![
+    let updates = vec![
         RevocationUpdate::Refuse { id, until },
         RevocationUpdate::Admit { id, until },
         RevocationUpdate::RefuseDevice {
@@ -236,12 +241,15 @@ fn revocation_wire_format_is_stable() {
         },
         RevocationUpdate::AdmitDevice { device, until },
     ];
-    let asked =
-        hex::encode(encode_request(&MetaRequest::Revoke(orders))).replace(&"ab".repeat(32), "ID");
+
+    let encoded =
+        hex::encode(encode_request(&MetaRequest::Revoke(updates))).replace(&"ab".repeat(32), "ID");
     let golden = "0201060400IDfb2c0101IDfb2c0102016403fb2c01030164fb2c01";
-    assert_eq!(asked, golden);
-    let answers = [Some(7), None].map(|row| hex::encode(wire::encode(&MetaResponse::Revoked(row))));
-    assert_eq!(answers, ["01080107", "010800"]);
+    assert_eq!(encoded, golden);
+
+    let responses =
+        [Some(7), None].map(|row| hex::encode(wire::encode(&MetaResponse::Revoked(row))));
+    assert_eq!(responses, ["01080107", "010800"]);
 }
 
 #[test]

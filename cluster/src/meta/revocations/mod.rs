@@ -68,22 +68,23 @@ impl RevocationStore {
     pub fn standalone(
         groups: Arc<dyn Groups>,
         clock: Clock,
-        fatal: Arc<dyn Fn(String) + Send + Sync>,
+        on_fatal: Arc<dyn Fn(String) + Send + Sync>,
     ) -> Result<Self, RowError> {
-        let keeper = Arc::new(RevocationService::start(groups, clock)?);
-        let followed = Arc::clone(&keeper);
-        let following = tokio::spawn(critical("revocation_follower", async move {
+        let service = Arc::new(RevocationService::start(groups, clock)?);
+        let task_service = Arc::clone(&service);
+        let refresh_task = tokio::spawn(critical("revocation_follower", async move {
             loop {
-                if let Err(error) = followed.refresh() {
-                    fatal(error.to_string());
+                if let Err(error) = task_service.refresh() {
+                    on_fatal(error.to_string());
                 }
-                view::changed(followed.groups()).await;
+                view::changed(task_service.groups()).await;
             }
         }));
+
         Ok(Self {
-            keeper,
+            keeper: service,
             meta: None,
-            following: Some(following),
+            following: Some(refresh_task),
         })
     }
 
@@ -108,9 +109,9 @@ impl RevocationStore {
 
     /// Submits entries to the meta leader. Retries for a few seconds, and the retries are
     /// idempotent. On return, this node enforces them unless it is overloaded.
-    pub async fn submit(&self, orders: &[RevocationUpdate]) -> Result<(), RevocationError> {
-        for some in orders.chunks(BATCH_SIZE) {
-            let answer = match &self.meta {
+    pub async fn submit(&self, updates: &[RevocationUpdate]) -> Result<(), RevocationError> {
+        for batch in updates.chunks(BATCH_SIZE) {
+            let response = match &self.meta {
                 Some(meta) => {
                     let meta = meta.upgrade().ok_or(MetaError::NoQuorum)?;
                     let map = meta.view.map();
@@ -122,15 +123,17 @@ impl RevocationStore {
                     if oldest < Release::V0_2 {
                         return Err(RevocationError::TooOld(oldest));
                     }
-                    meta.call_leader(&MetaRequest::Revoke(some.to_vec()))
+
+                    meta.call_leader(&MetaRequest::Revoke(batch.to_vec()))
                         .await?
                 },
-                None => self.decide_alone(some).await,
+                None => self.decide_alone(batch).await,
             };
-            let row = match answer {
+
+            let row = match response {
                 MetaResponse::Revoked(Some(row)) => row,
                 MetaResponse::Revoked(None) => return Err(RevocationError::Full),
-                MetaResponse::Failed(why) => return Err(MetaError::Failed(why).into()),
+                MetaResponse::Failed(reason) => return Err(MetaError::Failed(reason).into()),
                 MetaResponse::NotLeader(_) => return Err(MetaError::NoQuorum.into()),
                 MetaResponse::Unknown
                 | MetaResponse::Decided(_)
@@ -140,30 +143,31 @@ impl RevocationStore {
                 | MetaResponse::Survey(_)
                 | MetaResponse::Done => return Err(MetaError::Unknown.into()),
             };
-            let mut known = self.watch();
-            let is_known = known.wait_for(|known| *known >= row);
-            drop(timeout(LOCAL_APPLY_TIMEOUT, is_known).await);
+
+            let mut last_applied = self.watch();
+            let row_applied = last_applied.wait_for(|last_applied| *last_applied >= row);
+            drop(timeout(LOCAL_APPLY_TIMEOUT, row_applied).await);
         }
         Ok(())
     }
 
-    async fn decide_alone(&self, orders: &[RevocationUpdate]) -> MetaResponse {
-        let mut answer = self.keeper.decide(orders.to_vec()).await;
+    async fn decide_alone(&self, updates: &[RevocationUpdate]) -> MetaResponse {
+        let mut response = self.keeper.decide(updates.to_vec()).await;
         for _ in 1..ATTEMPTS {
-            if !matches!(answer, MetaResponse::NotLeader(_) | MetaResponse::Unknown) {
+            if !matches!(response, MetaResponse::NotLeader(_) | MetaResponse::Unknown) {
                 break;
             }
             sleep(PAUSE).await;
-            answer = self.keeper.decide(orders.to_vec()).await;
+            response = self.keeper.decide(updates.to_vec()).await;
         }
-        answer
+        response
     }
 }
 
 impl Drop for RevocationStore {
     fn drop(&mut self) {
-        if let Some(following) = &self.following {
-            following.abort();
+        if let Some(refresh_task) = &self.following {
+            refresh_task.abort();
         }
     }
 }

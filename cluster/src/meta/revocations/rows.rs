@@ -28,8 +28,8 @@ pub(super) fn put_head(head: &Head) -> Result<Write, RowError> {
     put(vec![row::HEAD], head)
 }
 
-pub(super) fn put_orders(number: u64, orders: &[RevocationUpdate]) -> Result<Write, RowError> {
-    put(key(number), &orders)
+pub(super) fn put_orders(number: u64, updates: &[RevocationUpdate]) -> Result<Write, RowError> {
+    put(key(number), &updates)
 }
 
 pub(super) fn delete_orders(number: u64) -> Write {
@@ -37,9 +37,9 @@ pub(super) fn delete_orders(number: u64) -> Write {
 }
 
 pub(super) fn head(ledger: &dyn Ledger) -> Result<Head, RowError> {
-    let found = ledger.get(ShardId::META, Table::Revocation, &[row::HEAD]);
-    let found = found.map_err(RowError::Read)?;
-    found.map_or_else(|| Ok(Head::default()), |value| decode(row::HEAD, &value))
+    let stored = ledger.get(ShardId::META, Table::Revocation, &[row::HEAD]);
+    let stored = stored.map_err(RowError::Read)?;
+    stored.map_or_else(|| Ok(Head::default()), |value| decode(row::HEAD, &value))
 }
 
 /// Up to `limit` rows after one, with their numbers.
@@ -48,9 +48,11 @@ pub(super) fn orders(
     after: u64,
     limit: usize,
 ) -> Result<Vec<(u64, Vec<RevocationUpdate>)>, RowError> {
-    let (table, after) = (Table::Revocation, key(after));
+    let table = Table::Revocation;
+    let after = key(after);
     let page = ledger.scan(ShardId::META, table, &[row::ORDERS], Some(&after), limit);
     let page = page.map_err(RowError::Read)?;
+
     let rows = page.iter().map(|(key, value)| {
         let number = key.get(1..).and_then(|number| number.try_into().ok());
         let number = number.ok_or(RowError::Name(row::ORDERS))?;

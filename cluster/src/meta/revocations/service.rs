@@ -40,7 +40,7 @@ pub(in super::super) struct RevocationService {
 impl RevocationService {
     /// Loads the list. Rows that are not readable yet are loaded later.
     pub(in super::super) fn start(groups: Arc<dyn Groups>, clock: Clock) -> Result<Self, RowError> {
-        let keeper = Self {
+        let service = Self {
             groups,
             clock,
             known: RwLock::default(),
@@ -49,8 +49,8 @@ impl RevocationService {
             desk: DecisionLock::default(),
             looked: Mutex::default(),
         };
-        keeper.refresh()?;
-        Ok(keeper)
+        service.refresh()?;
+        Ok(service)
     }
 
     pub(super) fn groups(&self) -> &dyn Groups {
@@ -69,7 +69,7 @@ impl RevocationService {
     /// release.
     pub(in super::super) fn refresh(&self) -> Result<(), RowError> {
         match self.follow() {
-            Ok(_is_whole) => Ok(()),
+            Ok(_is_complete) => Ok(()),
             Err(RowError::Read(ReadError::Damaged { .. })) => Ok(()),
             Err(RowError::Read(error)) => {
                 tracing::warn!(%error, "cannot read the certificate revocation list");
@@ -83,9 +83,10 @@ impl RevocationService {
     /// being replaced. The cursor advances only over rows that were read, so a row still being
     /// written is not skipped.
     fn follow(&self) -> Result<bool, RowError> {
-        let mut forgot = self.refreshing.lock();
+        let mut pruned_at = self.refreshing.lock();
         let ledger = self.groups.as_ref();
         let head = rows::head(ledger)?;
+
         let mut last = *self.last.borrow();
         while last < head.last {
             let page = rows::orders(ledger, last, PAGE)?;
@@ -93,18 +94,20 @@ impl RevocationService {
                 break;
             };
             last = *newest;
-            let mut known = self.known.write();
-            let orders = page.into_iter().flat_map(|(_, orders)| orders);
-            orders.for_each(|order| known.apply(order));
+            let mut revocations = self.known.write();
+            let updates = page.into_iter().flat_map(|(_, updates)| updates);
+            updates.for_each(|update| revocations.apply(update));
         }
+
         let now = (self.clock)();
-        if now.since(*forgot) >= PRUNE_INTERVAL {
+        if now.since(*pruned_at) >= PRUNE_INTERVAL {
             self.known.write().prune(now);
-            *forgot = now;
+            *pruned_at = now;
         }
-        self.last.send_if_modified(|told| {
-            let is_new = *told != last;
-            *told = last;
+
+        self.last.send_if_modified(|published| {
+            let is_new = *published != last;
+            *published = last;
             is_new
         });
         Ok(last == head.last)
@@ -112,72 +115,77 @@ impl RevocationService {
 
     /// Stores the new entries. Leader only. Responds with the last row number, or `None` if the
     /// list is full.
-    pub(in super::super) async fn decide(&self, orders: Vec<RevocationUpdate>) -> MetaResponse {
-        let decided = self.decide_with_lock(orders).await;
-        decided.unwrap_or_else(|refused| refused)
+    pub(in super::super) async fn decide(&self, updates: Vec<RevocationUpdate>) -> MetaResponse {
+        let result = self.decide_with_lock(updates).await;
+        result.unwrap_or_else(|rejection| rejection)
     }
 
     async fn decide_with_lock(
         &self,
-        orders: Vec<RevocationUpdate>,
+        updates: Vec<RevocationUpdate>,
     ) -> Result<MetaResponse, MetaResponse> {
-        let mut turn: DecisionGuard<'_> = self.desk.acquire(self.groups()).await?;
-        let failed = |error: RowError| MetaResponse::Failed(error.to_string());
-        if !self.follow().map_err(failed)? {
-            let why = "this node's replica of the revocation list is incomplete";
-            return Err(MetaResponse::Failed(why.to_owned()));
+        let mut guard: DecisionGuard<'_> = self.desk.acquire(self.groups()).await?;
+        let to_failure = |error: RowError| MetaResponse::Failed(error.to_string());
+        if !self.follow().map_err(to_failure)? {
+            let reason = "this node's replica of the revocation list is incomplete";
+            return Err(MetaResponse::Failed(reason.to_owned()));
         }
-        let mut head = rows::head(self.groups()).map_err(failed)?;
-        let new = self.new_entries(orders);
-        if new.is_empty() {
-            return Ok(turn.if_still_leader(MetaResponse::Revoked(Some(head.last))));
+
+        let mut head = rows::head(self.groups()).map_err(to_failure)?;
+        let new_updates = self.new_entries(updates);
+        if new_updates.is_empty() {
+            return Ok(guard.if_still_leader(MetaResponse::Revoked(Some(head.last))));
         }
-        let mut writes = self.delete_expired(&mut head).map_err(failed)?;
+
+        let mut writes = self.delete_expired(&mut head).map_err(to_failure)?;
         head.last += 1;
-        head.orders += new.len() as u64;
+        head.orders += new_updates.len() as u64;
         if head.orders > REVOCATION_UPDATES_MAX {
-            return Ok(turn.if_still_leader(MetaResponse::Revoked(None)));
+            return Ok(guard.if_still_leader(MetaResponse::Revoked(None)));
         }
-        writes.push(rows::put_orders(head.last, &new).map_err(failed)?);
-        writes.push(rows::put_head(&head).map_err(failed)?);
-        turn.propose(writes).await?;
+
+        writes.push(rows::put_orders(head.last, &new_updates).map_err(to_failure)?);
+        writes.push(rows::put_head(&head).map_err(to_failure)?);
+        guard.propose(writes).await?;
         // The next refresh reports any error.
         drop(self.refresh());
         Ok(MetaResponse::Revoked(Some(head.last)))
     }
 
     /// Returns the entries that must be stored, evaluating each after the previous ones.
-    fn new_entries(&self, orders: Vec<RevocationUpdate>) -> Vec<RevocationUpdate> {
-        let known = self.known.read();
-        if let [_one] = orders.as_slice() {
-            return orders
+    fn new_entries(&self, updates: Vec<RevocationUpdate>) -> Vec<RevocationUpdate> {
+        let revocations = self.known.read();
+        if let [_only] = updates.as_slice() {
+            return updates
                 .into_iter()
-                .flat_map(|one| known.updates_to_store(one))
+                .flat_map(|update| revocations.updates_to_store(update))
                 .collect();
         }
-        let mut next = known.clone();
-        drop(known);
-        let mut new = Vec::with_capacity(orders.len());
-        for order in orders {
-            for order in next.updates_to_store(order) {
-                next.apply(order.clone());
-                new.push(order);
+
+        let mut next = revocations.clone();
+        drop(revocations);
+        let mut new_updates = Vec::with_capacity(updates.len());
+        for update in updates {
+            for update in next.updates_to_store(update) {
+                next.apply(update.clone());
+                new_updates.push(update);
             }
         }
-        new
+        new_updates
     }
 
     /// Deletes the fully expired rows in the next page. The last row stays, because readers use its
     /// number to detect completeness.
     fn delete_expired(&self, head: &mut Head) -> Result<Vec<Write>, RowError> {
         let now = (self.clock)();
-        let mut looked = self.looked.lock();
-        let page = rows::orders(self.groups(), *looked, PAGE)?;
-        *looked = page.last().map_or(0, |(last, _)| *last);
+        let mut cursor = self.looked.lock();
+        let page = rows::orders(self.groups(), *cursor, PAGE)?;
+        *cursor = page.last().map_or(0, |(last, _)| *last);
+
         let mut writes = Vec::new();
-        for (number, orders) in page {
-            if number < head.last && orders.iter().all(|order| order.is_expired(now)) {
-                head.orders = head.orders.saturating_sub(orders.len() as u64);
+        for (number, updates) in page {
+            if number < head.last && updates.iter().all(|update| update.is_expired(now)) {
+                head.orders = head.orders.saturating_sub(updates.len() as u64);
                 writes.push(rows::delete_orders(number));
             }
         }

@@ -33,22 +33,24 @@ impl Group {
     /// no disk space, or after [`COMMIT_TIMEOUT`]. In the last two cases, later calls return
     /// [`ProposeError::StorageFull`] or [`ProposeError::Busy`] until the batch commits.
     pub(crate) async fn commit(&self, batch: Bytes) -> Result<(), ProposeError> {
-        let _writing = self.writing.lock().await;
+        let _write_guard = self.writing.lock().await;
         if self.fenced.load(Ordering::Acquire) {
             return Err(ProposeError::NotOwner);
         }
-        if let Some(refusal) = self.overdue() {
-            return Err(refusal);
+        if let Some(error) = self.overdue() {
+            return Err(error);
         }
         // Fail early if another batch or group already found the disks full.
         if self.quorum_was_full() && self.quorum_is_full().await {
             return Err(ProposeError::StorageFull);
         }
+
         let truncations = self.common.truncations.load(Ordering::Acquire);
         let mut write = std::pin::pin!(self.raft.client_write(Payload(batch)));
-        let begun = Instant::now();
-        let mut silent: Option<Instant> = None;
-        let mut ask_at = begun + self.config.election_max;
+        let started_at = Instant::now();
+        let mut lease_lost_at: Option<Instant> = None;
+        let mut next_check = started_at + self.config.election_max;
+
         let outcome = loop {
             if let Ok(outcome) = timeout(self.config.heartbeat, &mut write).await {
                 break outcome;
@@ -57,24 +59,28 @@ impl Group {
                 // Planted bug: acknowledges before a quorum has the entry.
                 return Ok(());
             }
+
             if let Some(leader) = self.leased_leader() {
-                silent = None;
-                if Instant::now() < ask_at {
+                lease_lost_at = None;
+                if Instant::now() < next_check {
                     continue;
                 }
-                ask_at = Instant::now() + self.config.election_max;
+                next_check = Instant::now() + self.config.election_max;
                 if self.quorum_is_full().await {
                     self.mark_overdue(leader, ProposeError::StorageFull);
                     return Err(ProposeError::Unknown);
                 }
-                if begun.elapsed() >= COMMIT_TIMEOUT && self.has_other_voters() {
+                if started_at.elapsed() >= COMMIT_TIMEOUT && self.has_other_voters() {
                     self.mark_overdue(leader, ProposeError::Busy);
                     return Err(ProposeError::Unknown);
                 }
-            } else if silent.get_or_insert_with(Instant::now).elapsed() >= self.config.heartbeat {
+            } else if lease_lost_at.get_or_insert_with(Instant::now).elapsed()
+                >= self.config.heartbeat
+            {
                 return Err(ProposeError::Unknown);
             }
         };
+
         match outcome {
             Ok(response) => match response.data {
                 Verdict::Applied => Ok(()),
@@ -129,22 +135,22 @@ impl Group {
         let (Some(mux), Some(members)) = (&self.mux, self.members()) else {
             return false;
         };
-        let roomy = self.voters_with_space(&members.voters).await;
+        let voters_with_space = self.voters_with_space(&members.voters).await;
         let is_full = members.voters.iter().any(|voter| mux.was_full(*voter));
-        is_full && is_below_quorum(roomy.len() + 1, members.voters.len())
+        is_full && is_below_quorum(voters_with_space.len() + 1, members.voters.len())
     }
 
-    fn mark_overdue(&self, leader: LeaderId<u64>, refusal: ProposeError) {
+    fn mark_overdue(&self, leader: LeaderId<u64>, error: ProposeError) {
         tracing::warn!(
             shard = %self.id,
-            why = %refusal,
+            why = %error,
             "a quorum of replicas does not store writes: the shard rejects writes until they recover"
         );
         let index = self.last_log().unwrap_or_default();
         *self.overdue.lock() = Some(Overdue {
             leader,
             index,
-            refusal,
+            refusal: error,
         });
     }
 
@@ -153,14 +159,13 @@ impl Group {
     fn overdue(&self) -> Option<ProposeError> {
         let mut overdue = self.overdue.lock();
         let applied = self.machine.progress().applied;
-        let waits = |given_up: &Overdue| {
-            given_up.index > applied && self.leased_leader() == Some(given_up.leader)
-        };
-        *overdue = overdue.filter(waits);
-        overdue.map(|given_up| given_up.refusal)
+        let is_pending =
+            |batch: &Overdue| batch.index > applied && self.leased_leader() == Some(batch.leader);
+        *overdue = overdue.filter(is_pending);
+        overdue.map(|batch| batch.refusal)
     }
 }
 
-const fn is_below_quorum(some: usize, of: usize) -> bool {
-    some * 2 <= of
+const fn is_below_quorum(count: usize, voters: usize) -> bool {
+    count * 2 <= voters
 }

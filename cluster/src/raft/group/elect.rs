@@ -54,26 +54,32 @@ pub(crate) enum TickAction {
 
 impl Group {
     /// Determines the next action. `down` returns `true` if the link to a node is down.
-    pub(crate) fn tick(&self, now: BootInstant, down: impl Fn(NodeId) -> bool) -> TickAction {
+    pub(crate) fn tick(&self, now: BootInstant, is_down: impl Fn(NodeId) -> bool) -> TickAction {
         let server = self.server.borrow().clone();
         let members = server.membership_config.membership();
         let mut timers = self.timers.lock();
+
         if server.state == ServerState::Leader {
             // Step down only once. A hung disk can keep openraft from processing it.
             if self.stepping_down.load(Ordering::Acquire) {
                 return TickAction::Wait;
             }
-            let act = self.tick_as_leader(&mut timers, server.vote.leader_id, members, now);
-            if act == TickAction::StepDown {
+            let action = self.tick_as_leader(&mut timers, server.vote.leader_id, members, now);
+            if action == TickAction::StepDown {
                 self.stepping_down.store(true, Ordering::Release);
             }
-            return act;
+            return action;
         }
-        (timers.leading, timers.mute, timers.spoke) = (None, None, false);
+
+        timers.leading = None;
+        timers.mute = None;
+        timers.spoke = false;
         if now < timers.promised {
-            (timers.prompted, timers.fallback) = (None, None);
+            timers.prompted = None;
+            timers.fallback = None;
             return TickAction::Wait;
         }
+
         let voters: BTreeSet<u64> = members.voter_ids().collect();
         if !voters.contains(&self.node)
             || server.state == ServerState::Shutdown
@@ -83,21 +89,23 @@ impl Group {
         {
             return TickAction::Wait;
         }
+
         let leader = server.vote.committed.then_some(server.vote.leader_id);
-        let prompted = leader
-            .is_some_and(|leader| timers.heard.is_none() || down(NodeId(leader.node_id)))
+        let is_urgent = leader
+            .is_some_and(|leader| timers.heard.is_none() || is_down(NodeId(leader.node_id)))
             || voters.len() == 1;
-        let due = if prompted {
+        let due = if is_urgent {
             let since = *timers.prompted.get_or_insert(now);
             since.plus(self.stagger(&voters, leader))
         } else {
             let wait = self.random_timeout();
-            let usual = *timers.fallback.get_or_insert_with(|| now.plus(wait));
+            let fallback_at = *timers.fallback.get_or_insert_with(|| now.plus(wait));
             // Without a known leader, there is no reason for the extra wait.
-            leader.map_or(usual, |_| {
-                usual.max(timers.promised.plus(self.allowance(now)))
+            leader.map_or(fallback_at, |_| {
+                fallback_at.max(timers.promised.plus(self.allowance(now)))
             })
         };
+
         if now < due || now < timers.not_before {
             return TickAction::CampaignSoon;
         }
@@ -107,6 +115,7 @@ impl Group {
         {
             return TickAction::CampaignSoon;
         }
+
         self.campaigning.store(true, Ordering::Release);
         TickAction::Campaign
     }
@@ -118,37 +127,44 @@ impl Group {
         members: &Membership<u64, EmptyNode>,
         now: BootInstant,
     ) -> TickAction {
-        let since = match timers.leading {
-            Some((known, since)) if known == leader => since,
+        let leading_since = match timers.leading {
+            Some((current, leading_since)) if current == leader => leading_since,
             Some(_) | None => {
-                (timers.leading, timers.mute) = (Some((leader, now)), None);
+                timers.leading = Some((leader, now));
+                timers.mute = None;
                 timers.spoke = false;
                 now
             },
         };
+
         // After an incomplete transfer, the followers would follow this leader forever.
         let is_over = self.leads_on_probation(leader, members) || self.lease.is_yielded(leader);
         if is_over && !self.fenced.load(Ordering::Acquire) {
-            let mute = *timers.mute.get_or_insert(now);
-            if now.since(mute) > self.config.election_min {
+            let yielded_at = *timers.mute.get_or_insert(now);
+            if now.since(yielded_at) > self.config.election_min {
                 return TickAction::StepDown;
             }
         } else {
             timers.mute = None;
         }
+
         self.track_lease(timers, leader, members, now);
         // Step down after two leases without a quorum. Followers that still receive heartbeats
         // would otherwise wait forever.
-        let quorum = self.lease.last_quorum(leader, members, now);
-        let heard = quorum.map_or(since, |quorum| quorum.max(since));
+        let quorum_at = self.lease.last_quorum(leader, members, now);
+        let last_contact =
+            quorum_at.map_or(leading_since, |quorum_at| quorum_at.max(leading_since));
         if timers.spoke {
-            timers.answered_in_time = heard;
+            timers.answered_in_time = last_contact;
         }
+
         // Responses that arrive too late for a lease do not renew the allowance, because another
         // node may be able to serve.
         let silence_max = self.config.election_max.saturating_mul(2);
-        let in_vain = now.since(timers.answered_in_time.max(since));
-        if now.since(heard) > silence_max && in_vain > silence_max + self.allowance(now) {
+        let time_without_lease = now.since(timers.answered_in_time.max(leading_since));
+        if now.since(last_contact) > silence_max
+            && time_without_lease > silence_max + self.allowance(now)
+        {
             return TickAction::StepDown;
         }
         TickAction::Heartbeat
@@ -170,12 +186,12 @@ impl Group {
         members: &Membership<u64, EmptyNode>,
         now: BootInstant,
     ) {
-        let speaks = self.lease.holds(leader, members, now);
+        let has_lease = self.lease.holds(leader, members, now);
         let yielded = self.fenced.load(Ordering::Acquire) || self.lease.is_yielded(leader);
-        if timers.spoke && !speaks && !yielded {
+        if timers.spoke && !has_lease && !yielded {
             counter!(names::LEASES_LOST).increment(1);
         }
-        timers.spoke = speaks;
+        timers.spoke = has_lease;
     }
 
     /// Remaining time for which this follower withholds its vote.
@@ -189,20 +205,21 @@ impl Group {
             return Some(leader);
         }
         let server = self.server.borrow();
-        let (vote, own) = (server.vote, server.vote.leader_id.node_id == self.node);
+        let vote = server.vote;
+        let is_own = server.vote.leader_id.node_id == self.node;
         drop(server);
-        let (leader, at) = self.timers.lock().heard?;
-        let fresh = BootInstant::now() < at.plus(self.config.election_max);
-        (vote.committed && !own && vote.leader_id == leader && fresh).then_some(leader)
+        let (leader, heard_at) = self.timers.lock().heard?;
+        let is_recent = BootInstant::now() < heard_at.plus(self.config.election_max);
+        (vote.committed && !is_own && vote.leader_id == leader && is_recent).then_some(leader)
     }
 
     /// The owner this member knows of: itself while it serves, or the leader it heard of last.
     pub(crate) fn owner(&self) -> Option<Owner> {
-        let own = self.term().map(|term| Owner {
+        let local_owner = self.term().map(|term| Owner {
             node: NodeId(self.node),
             term,
         });
-        own.or_else(|| {
+        local_owner.or_else(|| {
             let leader = self.leader().filter(|leader| leader.node_id != self.node)?;
             Some(Owner {
                 node: NodeId(leader.node_id),
@@ -231,32 +248,35 @@ impl Group {
         if self.followers.is_for_openraft(is_busy) {
             return false;
         }
+
         let (vote, members) = {
             let server = self.server.borrow();
             (server.vote, Arc::clone(&server.membership_config))
         };
         let leader = vote.leader_id;
-        let mut is_said = true;
+        let mut all_sent = true;
         let members = members.membership();
         let for_learners = self.followers.is_for_learners();
         let voters: Vec<u64> = members.voter_ids().collect();
+
         for (node, _) in members.nodes() {
-            let is_for_it = for_learners || voters.contains(node);
-            if *node == self.node || !is_for_it {
+            let is_recipient = for_learners || voters.contains(node);
+            if *node == self.node || !is_recipient {
                 continue;
             }
-            let Some(beat) = self.followers.next_heartbeat(*node, leader) else {
-                is_said = false;
+            let Some(heartbeat) = self.followers.next_heartbeat(*node, leader) else {
+                all_sent = false;
                 continue;
             };
+
             let credit = LeaseCredit {
                 lease: Arc::clone(&self.lease),
                 leader,
             };
-            let beat = Append::heartbeat(vote, beat.matched, beat.committed);
-            mux.send_heartbeat(NodeId(*node), self.id.0, beat, credit, &self.followers);
+            let heartbeat = Append::heartbeat(vote, heartbeat.matched, heartbeat.committed);
+            mux.send_heartbeat(NodeId(*node), self.id.0, heartbeat, credit, &self.followers);
         }
-        is_said
+        all_sent
     }
 
     /// Steps down after a lost quorum or an incomplete transfer.
@@ -271,6 +291,7 @@ impl Group {
             let leads = server.state == ServerState::Leader && server.vote.committed;
             leads.then_some(server.vote.leader_id)
         };
+
         if let Some(leader) = leader {
             if self.lease.is_yielded(leader) {
                 tracing::info!(
@@ -290,15 +311,17 @@ impl Group {
 
     /// Runs a pre-vote and, if it succeeds, an election.
     pub(crate) async fn campaign(self: Arc<Self>) {
-        let may = !self.is_on_probation() || self.confirm_sole_voter().await;
-        let would = may && self.pre_vote().await;
-        let won = would && self.elect(None).await;
-        let outcome = match (would, won) {
+        let may_campaign = !self.is_on_probation() || self.confirm_sole_voter().await;
+        let pre_vote_won = may_campaign && self.pre_vote().await;
+        let won = pre_vote_won && self.elect(None).await;
+
+        let outcome = match (pre_vote_won, won) {
             (_, true) => "won",
             (true, false) => "lost",
             (false, false) => "denied",
         };
         counter!(names::ELECTIONS, "outcome" => outcome).increment(1);
+
         let wait = if won {
             Duration::ZERO
         } else {
@@ -313,17 +336,19 @@ impl Group {
 
     /// Starts an election and returns `true` on a win. `despite` is the leader that requested it
     /// and thereby released its lease.
-    pub(super) async fn elect(&self, despite: Option<LeaderId<u64>>) -> bool {
-        if !self.timers.lock().begin_campaign(despite) {
+    pub(super) async fn elect(&self, released_leader: Option<LeaderId<u64>>) -> bool {
+        if !self.timers.lock().begin_campaign(released_leader) {
             return false;
         }
+
         crash::point("elect.before");
-        let told = self.raft.trigger().elect().await;
+        let triggered = self.raft.trigger().elect().await;
         self.timers.lock().campaign_queued();
-        if told.is_err() {
+        if triggered.is_err() {
             self.quarantine_if_stopped();
             return false;
         }
+
         let mut server = self.server.clone();
         let won =
             server.wait_for(|server| server.state == ServerState::Leader && server.vote.committed);
@@ -334,28 +359,32 @@ impl Group {
 
     async fn pre_vote(&self) -> bool {
         let members = self.server.borrow().membership_config.membership().clone();
-        let mut yes = BTreeSet::from([self.node]);
-        if is_quorum(&members, &yes) {
+        let mut granted = BTreeSet::from([self.node]);
+        if is_quorum(&members, &granted) {
             return true;
         }
+
         let Some(mux) = &self.mux else { return false };
-        let mut asked = JoinSet::new();
+        let mut requests = JoinSet::new();
         for voter in members.voter_ids().filter(|voter| *voter != self.node) {
-            let (mux, group) = (Arc::clone(mux), self.id.0);
-            let within = self.config.election_min * 2 / 3;
+            let mux = Arc::clone(mux);
+            let group = self.id.0;
+            let timeout = self.config.election_min * 2 / 3;
             let last = self.last_wire_log_id();
-            asked.spawn(async move {
-                let ask = RaftRequest::WouldVote { last };
+            requests.spawn(async move {
+                let request = RaftRequest::WouldVote { last };
                 (
                     voter,
-                    mux.call(NodeId(voter), group, &ask, None, within).await,
+                    mux.call(NodeId(voter), group, &request, None, timeout)
+                        .await,
                 )
             });
         }
-        while let Some(answered) = asked.join_next().await {
-            if let Ok((voter, Ok(RaftResponse::WouldVote { yes: true, .. }))) = answered {
-                yes.insert(voter);
-                if is_quorum(&members, &yes) {
+
+        while let Some(joined) = requests.join_next().await {
+            if let Ok((voter, Ok(RaftResponse::WouldVote { yes: true, .. }))) = joined {
+                granted.insert(voter);
+                if is_quorum(&members, &granted) {
                     return true;
                 }
             }
@@ -365,19 +394,20 @@ impl Group {
 
     /// Campaign delay by this voter's rank.
     fn stagger(&self, voters: &BTreeSet<u64>, leader: Option<LeaderId<u64>>) -> Duration {
-        let place = |voter: u64| {
+        let priority = |voter: u64| {
             let mut hasher = DefaultHasher::new();
             (self.id.0, voter).hash(&mut hasher);
             hasher.finish()
         };
+
         let others = voters
             .iter()
             .filter(|voter| leader.is_none_or(|leader| leader.node_id != **voter));
-        let before = others
-            .filter(|voter| place(**voter) < place(self.node))
+        let rank = others
+            .filter(|voter| priority(**voter) < priority(self.node))
             .count();
         let step = self.config.timeout_scale.apply(self.config.heartbeat);
-        step.saturating_mul(u32::try_from(before).unwrap_or(u32::MAX))
+        step.saturating_mul(u32::try_from(rank).unwrap_or(u32::MAX))
     }
 
     fn random_timeout(&self) -> Duration {
@@ -386,10 +416,10 @@ impl Group {
 }
 
 /// Returns `true` if `of` is a quorum of every voter set.
-pub(super) fn is_quorum(members: &Membership<u64, EmptyNode>, of: &BTreeSet<u64>) -> bool {
-    let sets = members.get_joint_config();
-    !sets.is_empty()
-        && sets
+pub(super) fn is_quorum(members: &Membership<u64, EmptyNode>, nodes: &BTreeSet<u64>) -> bool {
+    let voter_sets = members.get_joint_config();
+    !voter_sets.is_empty()
+        && voter_sets
             .iter()
-            .all(|voters| voters.intersection(of).count() > voters.len() / 2)
+            .all(|voters| voters.intersection(nodes).count() > voters.len() / 2)
 }

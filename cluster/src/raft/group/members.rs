@@ -113,17 +113,21 @@ impl Group {
         if voters.is_empty() {
             return None;
         }
+
         let learners: BTreeSet<NodeId> = members.learner_ids().map(NodeId).collect();
         let data = self.raft.data_metrics();
         let data = data.borrow();
         let progress = ReplicationProgress::new(&data);
-        let leads = server.state == ServerState::Leader;
+        let is_leader = server.state == ServerState::Leader;
         let caught_up = voters
             .iter()
             .chain(&learners)
-            .filter(|node| leads && progress.has_caught_up(**node, self.config.changes.lag_entries))
+            .filter(|node| {
+                is_leader && progress.has_caught_up(**node, self.config.changes.lag_entries)
+            })
             .copied()
             .collect();
+
         let old_voters = members.get_joint_config().first()?;
         let incoming = voters.iter().filter(|node| !old_voters.contains(&node.0));
         Some(Members {
@@ -170,13 +174,14 @@ impl Group {
         voters: &BTreeSet<NodeId>,
         learners: &BTreeSet<NodeId>,
     ) -> Result<Changed, ChangeError> {
-        let _only = self
+        let _change_guard = self
             .changing
             .try_lock()
-            .map_err(|_held| ChangeError::Busy)?;
+            .map_err(|_locked| ChangeError::Busy)?;
         if voters.is_empty() {
             return Err(ChangeError::Unsafe("no voter would remain"));
         }
+
         let deadline = Instant::now() + self.config.changes.catch_up;
         for step in 0..STEPS_MAX {
             if self.leased_leader().is_none() {
@@ -201,12 +206,12 @@ impl Group {
     /// One step; false if there is none left.
     async fn change_step(
         self: &Arc<Self>,
-        now: &Members,
+        current: &Members,
         voters: &BTreeSet<NodeId>,
         learners: &BTreeSet<NodeId>,
         deadline: Instant,
     ) -> Result<bool, ChangeError> {
-        let present: BTreeSet<NodeId> = now.voters.union(&now.learners).copied().collect();
+        let present: BTreeSet<NodeId> = current.voters.union(&current.learners).copied().collect();
         let wanted: BTreeSet<NodeId> = voters.union(learners).copied().collect();
         let missing: Vec<NodeId> = wanted.difference(&present).copied().collect();
         if !missing.is_empty() {
@@ -214,20 +219,23 @@ impl Group {
             self.propose_change(ChangeMembers::AddNodes(nodes)).await?;
             return Ok(true);
         }
-        if now.joint || now.voters != *voters {
-            let new: Vec<NodeId> = voters.difference(&now.voters).copied().collect();
-            self.wait_caught_up(&new, self.config.changes.lag_entries, deadline)
+
+        if current.joint || current.voters != *voters {
+            let new_voters: Vec<NodeId> = voters.difference(&current.voters).copied().collect();
+            self.wait_caught_up(&new_voters, self.config.changes.lag_entries, deadline)
                 .await?;
-            self.wait_ready(&new, deadline).await?;
+            self.wait_ready(&new_voters, deadline).await?;
             self.check_quorum(voters)?;
+
             if !voters.contains(&NodeId(self.node)) {
-                return self.transfer_before_removal(now, voters).await;
+                return self.transfer_before_removal(current, voters).await;
             }
             let ids = voters.iter().map(|node| node.0).collect();
             self.propose_change(ChangeMembers::ReplaceAllVoters(ids))
                 .await?;
             return Ok(true);
         }
+
         let excess: BTreeSet<u64> = present.difference(&wanted).map(|node| node.0).collect();
         if !excess.is_empty() {
             self.propose_change(ChangeMembers::RemoveNodes(excess))
@@ -243,13 +251,14 @@ impl Group {
         let Some(mux) = &self.mux else { return Ok(()) };
         for node in nodes.iter().copied() {
             loop {
-                let within = self.config.election_min;
-                let ready = mux
-                    .call(node, self.id.0, &RaftRequest::Ready, None, within)
+                let timeout = self.config.election_min;
+                let response = mux
+                    .call(node, self.id.0, &RaftRequest::Ready, None, timeout)
                     .await;
-                if matches!(ready, Ok(RaftResponse::Done(true))) {
+                if matches!(response, Ok(RaftResponse::Done(true))) {
                     break;
                 }
+
                 if Instant::now() >= deadline {
                     return Err(ChangeError::NotCaughtUp(node));
                 }
@@ -266,18 +275,19 @@ impl Group {
     /// The caller must retry on the new leader.
     async fn transfer_before_removal(
         self: &Arc<Self>,
-        now: &Members,
+        current: &Members,
         voters: &BTreeSet<NodeId>,
     ) -> Result<bool, ChangeError> {
-        let staying: Vec<NodeId> = voters.intersection(&now.voters).copied().collect();
-        let heir = staying
+        let staying: Vec<NodeId> = voters.intersection(&current.voters).copied().collect();
+        let successor = staying
             .iter()
-            .find(|node| now.caught_up.contains(node))
+            .find(|node| current.caught_up.contains(node))
             .or_else(|| staying.first());
-        if let Some(heir) = heir {
-            self.hand_over(*heir).await?;
-            return Err(ChangeError::NotLeader(Some(*heir)));
+        if let Some(successor) = successor {
+            self.hand_over(*successor).await?;
+            return Err(ChangeError::NotLeader(Some(*successor)));
         }
+
         // No current voter stays, so first add the new voters while keeping this node.
         let ids = voters
             .iter()
@@ -296,11 +306,12 @@ impl Group {
         let data = data.borrow();
         let progress = ReplicationProgress::new(&data);
         let lag = self.config.changes.lag_entries;
-        let have = voters
+        let caught_up = voters
             .iter()
             .filter(|node| node.0 == self.node || progress.has_caught_up(**node, lag))
             .count();
-        if have > voters.len() / 2 {
+
+        if caught_up > voters.len() / 2 {
             Ok(())
         } else {
             Err(ChangeError::Unsafe("most of the new voters are far behind"))
@@ -312,13 +323,14 @@ impl Group {
         &self,
         change: ChangeMembers<u64, EmptyNode>,
     ) -> Result<(), ChangeError> {
-        let within = self.config.timeout_scale.apply(self.config.changes.step);
+        let time_limit = self.config.timeout_scale.apply(self.config.changes.step);
         crash::point("members.before");
-        let changing = self.raft.change_membership(change, true);
-        let outcome: Result<ClientWriteResponse<Types>, _> = timeout(within, changing)
+        let proposal = self.raft.change_membership(change, true);
+        let outcome: Result<ClientWriteResponse<Types>, _> = timeout(time_limit, proposal)
             .await
-            .map_err(|_late| ChangeError::Busy)?;
+            .map_err(|_elapsed| ChangeError::Busy)?;
         crash::point("members.changed");
+
         let index = match outcome {
             Ok(response) => response.log_id.index,
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
@@ -340,13 +352,15 @@ impl Group {
                 return Err(ChangeError::NotLeader(None));
             },
         };
+
         // Wait for the metrics to show the change, because the next step reads them.
         let mut server = self.server.clone();
-        let seen = server.wait_for(|server| {
-            let at = server.membership_config.log_id();
-            at.is_some_and(|at| at.index >= index) || server.state != ServerState::Leader
+        let metrics_update = server.wait_for(|server| {
+            let log_id = server.membership_config.log_id();
+            log_id.is_some_and(|log_id| log_id.index >= index)
+                || server.state != ServerState::Leader
         });
-        drop(timeout(within, seen).await);
+        drop(timeout(time_limit, metrics_update).await);
         Ok(())
     }
 }

@@ -25,9 +25,9 @@ use crate::{
 pub(crate) async fn store_probation(
     log: &dyn GroupLog,
     shard: ShardId,
-    on: bool,
+    on_probation: bool,
 ) -> Result<(), String> {
-    let bytes = encode_meta(on).map_err(|error| error.to_string())?;
+    let bytes = encode_meta(on_probation).map_err(|error| error.to_string())?;
     identity::set(log, GroupId(u64::from(shard.0)), Meta::Probation, bytes).await
 }
 
@@ -74,22 +74,24 @@ impl Group {
         if others.is_empty() {
             return false;
         }
+
         for other in others {
-            let within = self.config.election_min;
-            let asked = mux.call(other, self.id.0, &RaftRequest::Ready, None, within);
-            if !matches!(asked.await, Err(CallError::NoGroup)) {
+            let timeout = self.config.election_min;
+            let response = mux.call(other, self.id.0, &RaftRequest::Ready, None, timeout);
+            if !matches!(response.await, Err(CallError::NoGroup)) {
                 return false;
             }
         }
-        let forgotten = self.persist_probation(false).await.is_ok();
-        if forgotten {
+
+        let is_cleared = self.persist_probation(false).await.is_ok();
+        if is_cleared {
             self.probation.store(false, Ordering::Release);
         }
-        forgotten
+        is_cleared
     }
 
-    async fn persist_probation(&self, on: bool) -> Result<(), String> {
-        store_probation(self.log.as_ref(), self.machine.shard(), on).await
+    async fn persist_probation(&self, on_probation: bool) -> Result<(), String> {
+        store_probation(self.log.as_ref(), self.machine.shard(), on_probation).await
     }
 
     /// Ends probation once a commit from the leader's own term is applied.
@@ -101,11 +103,12 @@ impl Group {
         if !self.is_on_probation() {
             return;
         }
-        let own = committed.filter(|id| id.leader_id == leader);
+        let leader_commit = committed.filter(|id| id.leader_id == leader);
         let applied = self.machine.progress().applied;
-        if own.is_none_or(|id| applied < id.index) {
+        if leader_commit.is_none_or(|id| applied < id.index) {
             return;
         }
+
         // Clear the flag on disk first. A crash in between only repeats the catch-up.
         let group = Arc::clone(self);
         tokio::spawn(async move {

@@ -29,12 +29,13 @@ impl Group {
     pub(crate) async fn handle_rpc(
         self: Arc<Self>,
         from: NodeId,
-        ask: RaftRequest,
-        vouched: bool,
+        request: RaftRequest,
+        is_verified: bool,
     ) -> RaftResponse {
         // Do not vote for a peer that has not passed the rollback check, nor while on probation.
-        let may_vote = vouched && !self.is_on_probation();
-        let hands = match &ask {
+        let may_vote = is_verified && !self.is_on_probation();
+
+        let semaphore = match &request {
             RaftRequest::Append(_) => Some(&self.appending),
             RaftRequest::Vote { .. } | RaftRequest::Release { .. } => Some(&self.voting),
             RaftRequest::WouldVote { .. }
@@ -44,11 +45,12 @@ impl Group {
             | RaftRequest::HasRoom
             | RaftRequest::Met { .. } => None,
         };
-        let held = hands.map(Semaphore::try_acquire).transpose();
-        let Ok(_held) = held else {
+        let permit = semaphore.map(Semaphore::try_acquire).transpose();
+        let Ok(_permit) = permit else {
             return RaftResponse::NoGroup;
         };
-        match ask {
+
+        match request {
             RaftRequest::Append(append) => self.append(append).await,
             RaftRequest::Vote { vote, last } => self.vote(vote, last, may_vote).await,
             RaftRequest::WouldVote { last } => self.handle_pre_vote(last, may_vote),
@@ -67,28 +69,31 @@ impl Group {
 
     /// Fast path for a heartbeat without new information. Returns `None` if openraft must handle
     /// the request.
-    pub(crate) fn handle_heartbeat(&self, ask: &RaftRequest) -> Option<RaftResponse> {
-        let RaftRequest::Append(append) = ask else {
+    pub(crate) fn handle_heartbeat(&self, request: &RaftRequest) -> Option<RaftResponse> {
+        let RaftRequest::Append(append) = request else {
             return None;
         };
         let vote = Vote::from(append.vote);
         if !append.entries.is_empty() || !vote.committed || self.is_on_probation() {
             return None;
         }
+
         let applied = self.machine.applied_index();
         let is_applied = |id: Id| id.index <= applied;
-        let (matched, committed) = (append.prev.map(Id::from), append.commit.map(Id::from));
-        let is_known = committed.is_none_or(is_applied)
+        let matched = append.prev.map(Id::from);
+        let committed = append.commit.map(Id::from);
+        let is_up_to_date = committed.is_none_or(is_applied)
             && matched.is_none_or(|id| is_applied(id) || self.last_id() == Some(id));
+
         // A stopped core must not appear healthy.
-        let is_well = !self.is_quarantined() && self.server.has_changed().is_ok();
+        let is_healthy = !self.is_quarantined() && self.server.has_changed().is_ok();
         let lease = self.config.election_max;
-        (is_known && is_well && self.timers.lock().accept_heartbeat(vote.leader_id, lease))
+        (is_up_to_date && is_healthy && self.timers.lock().accept_heartbeat(vote.leader_id, lease))
             .then_some(RaftResponse::Append(AppendResult::All))
     }
 
     async fn append(self: &Arc<Self>, append: Append) -> RaftResponse {
-        let leader = Vote::from(append.vote);
+        let vote = Vote::from(append.vote);
         let mut request = match append.into_request() {
             Ok(request) => request,
             Err(error) => {
@@ -99,28 +104,31 @@ impl Group {
                 return RaftResponse::NotUnderstood;
             },
         };
-        let taken = self.begin_append(leader.leader_id);
+
+        let ticket = self.begin_append(vote.leader_id);
         let committed = request.leader_commit;
-        let refused = self.strip_entries_if_full(&mut request);
+        let truncated_at = self.strip_entries_if_full(&mut request);
         let Ok(response) = self.raft.append_entries(request).await else {
             self.quarantine_if_stopped();
             return RaftResponse::NoGroup;
         };
-        let mut answer = AppendResult::from(response);
-        if let (Some(before), AppendResult::All) = (refused, &answer) {
+
+        let mut result = AppendResult::from(response);
+        if let (Some(last_accepted), AppendResult::All) = (truncated_at, &result) {
             // Throttle the leader, which resends the rest immediately.
             sleep(self.config.heartbeat).await;
-            answer = AppendResult::UpTo(Some(before.into()));
+            result = AppendResult::UpTo(Some(last_accepted.into()));
         }
-        let outvoted = matches!(answer, AppendResult::HigherVote(_));
+
+        let outvoted = matches!(result, AppendResult::HigherVote(_));
         if outvoted && Bug::NoTermFence.is_planted() {
             return RaftResponse::Append(AppendResult::All);
         }
-        if outvoted || self.finish_append(leader.leader_id, taken) {
+        if outvoted || self.finish_append(vote.leader_id, ticket) {
             if !outvoted {
-                self.maybe_end_probation(leader.leader_id, committed);
+                self.maybe_end_probation(vote.leader_id, committed);
             }
-            RaftResponse::Append(answer)
+            RaftResponse::Append(result)
         } else {
             RaftResponse::NotUnderstood
         }
@@ -131,23 +139,29 @@ impl Group {
     /// any.
     fn strip_entries_if_full(&self, request: &mut AppendEntriesRequest<Types>) -> Option<Id> {
         // An empty log has no ID to report. Its first few entries will fit.
-        let before = request.prev_log_id?;
+        let prev_log_id = request.prev_log_id?;
         if !matches!(
             self.log.admits(WritePurpose::Replication),
             Err(LogError::Full)
         ) {
             return None;
         }
-        let taken = if self.log.admits(WritePurpose::Maintenance).is_ok() {
+
+        let accepted = if self.log.admits(WritePurpose::Maintenance).is_ok() {
             needed_to_serve(&request.entries)
         } else {
             0
         };
-        if taken == request.entries.len() {
+        if accepted == request.entries.len() {
             return None;
         }
-        request.entries.truncate(taken);
-        Some(request.entries.last().map_or(before, |entry| entry.log_id))
+        request.entries.truncate(accepted);
+        Some(
+            request
+                .entries
+                .last()
+                .map_or(prev_log_id, |entry| entry.log_id),
+        )
     }
 
     /// See [`super::timers::Timers::begin_append`].
@@ -159,29 +173,31 @@ impl Group {
     pub(in crate::raft) fn finish_append(
         &self,
         leader: LeaderId<u64>,
-        taken: AppendTicket,
+        ticket: AppendTicket,
     ) -> bool {
         let lease = self.config.election_max;
-        self.timers.lock().finish_append(leader, lease, taken)
+        self.timers.lock().finish_append(leader, lease, ticket)
     }
 
     /// Rejects the vote while this node holds the lease, whose quorum includes this node. Otherwise
     /// openraft decides, and rejects while a granted lease is running.
-    async fn vote(&self, vote: WireVote, last: Option<WireLogId>, may: bool) -> RaftResponse {
-        let mine = self.server.borrow().vote;
-        let refused = || RaftResponse::Vote {
-            vote: mine.into(),
+    async fn vote(&self, vote: WireVote, last: Option<WireLogId>, may_vote: bool) -> RaftResponse {
+        let own_vote = self.server.borrow().vote;
+        let rejection = || RaftResponse::Vote {
+            vote: own_vote.into(),
             granted: false,
             last: self.last_wire_log_id(),
         };
-        if !may || self.leased_leader().is_some() || !self.timers.lock().try_begin_vote() {
-            return refused();
+        if !may_vote || self.leased_leader().is_some() || !self.timers.lock().try_begin_vote() {
+            return rejection();
         }
-        let deciding = self.lease.suspend();
+
+        let suspension = self.lease.suspend();
         let request = rpc::vote_request(vote, last);
         let candidate = request.vote.leader_id;
         let outcome = self.raft.vote(request).await;
         self.timers.lock().finish_vote();
+
         let Ok(response) = outcome else {
             self.quarantine_if_stopped();
             return RaftResponse::NoGroup;
@@ -191,28 +207,30 @@ impl Group {
             self.lease.relinquish(preceding_leader(candidate));
             self.timers.lock().released(preceding_leader(candidate));
         }
-        drop(deciding);
+        drop(suspension);
         rpc::to_vote_response(&response)
     }
 
-    fn handle_pre_vote(&self, last: Option<WireLogId>, may: bool) -> RaftResponse {
-        let no = |after_millis| RaftResponse::WouldVote {
+    fn handle_pre_vote(&self, last: Option<WireLogId>, may_vote: bool) -> RaftResponse {
+        let deny = |after_millis| RaftResponse::WouldVote {
             yes: false,
             after_millis,
         };
+
         if self.server.borrow().state == ServerState::Leader && self.leased_leader().is_some() {
-            return no(millis(self.config.heartbeat));
+            return deny(millis(self.config.heartbeat));
         }
-        if !may {
-            return no(millis(self.config.election_min));
+        if !may_vote {
+            return deny(millis(self.config.election_min));
         }
-        let promised = self.vote_blocked_for();
-        if !promised.is_zero() {
-            return no(millis(promised));
+        let blocked_for = self.vote_blocked_for();
+        if !blocked_for.is_zero() {
+            return deny(millis(blocked_for));
         }
         if last.map(Id::from) < self.last_id() {
-            return no(0);
+            return deny(0);
         }
+
         RaftResponse::WouldVote {
             yes: true,
             after_millis: 0,
@@ -230,8 +248,8 @@ impl Group {
 
     /// The leader of `vote` gives up the lease that this node granted it.
     async fn release(&self, from: NodeId, vote: Vote<u64>) -> bool {
-        let mine = self.server.borrow().vote;
-        if !vote.committed || vote.leader_id.node_id != from.0 || mine != vote {
+        let own_vote = self.server.borrow().vote;
+        if !vote.committed || vote.leader_id.node_id != from.0 || own_vote != vote {
             return false;
         }
         self.clear_leader(vote.leader_id).await
@@ -247,30 +265,33 @@ impl Group {
     pub(super) async fn clear_leader(&self, leader: LeaderId<u64>) -> bool {
         self.lease.relinquish(leader);
         self.timers.lock().invalidate_leader();
-        let nobody = Vote::new(leader.term, NODE_MAX + 1);
-        let nowhere = Id {
+
+        let dummy_vote = Vote::new(leader.term, NODE_MAX + 1);
+        let dummy_log_id = Id {
             leader_id: openraft::CommittedLeaderId::new(leader.term, NODE_MAX + 1),
             index: u64::MAX - 1,
         };
         let request = AppendEntriesRequest::<Types> {
-            vote: nobody,
-            prev_log_id: Some(nowhere),
+            vote: dummy_vote,
+            prev_log_id: Some(dummy_log_id),
             entries: Vec::new(),
             leader_commit: None,
         };
-        let taken = self.raft.append_entries(request).await;
-        if taken.is_err() {
+
+        let result = self.raft.append_entries(request).await;
+        if result.is_err() {
             self.quarantine_if_stopped();
         }
         self.timers.lock().released(leader);
-        taken.is_ok_and(|response| response.is_conflict())
+        result.is_ok_and(|response| response.is_conflict())
     }
 
     /// Campaigns immediately, because the leader of `vote` transferred leadership to this node.
     async fn take_over(&self, from: NodeId, vote: Vote<u64>) -> bool {
-        let mine = self.server.borrow().vote;
-        let known = mine.leader_id.term == vote.leader_id.term && vote.leader_id.node_id == from.0;
-        if !known || self.machine.is_quarantined() || self.is_on_probation() {
+        let own_vote = self.server.borrow().vote;
+        let is_from_leader =
+            own_vote.leader_id.term == vote.leader_id.term && vote.leader_id.node_id == from.0;
+        if !is_from_leader || self.machine.is_quarantined() || self.is_on_probation() {
             return false;
         }
         crash::point("transfer.taken");
@@ -300,6 +321,6 @@ fn preceding_leader(leader: LeaderId<u64>) -> LeaderId<u64> {
     }
 }
 
-fn millis(span: std::time::Duration) -> u32 {
-    u32::try_from(span.as_millis()).unwrap_or(u32::MAX)
+fn millis(duration: std::time::Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }

@@ -15,19 +15,21 @@ const COMPACTION_TIMEOUT: Duration = Duration::from_mins(10);
 impl Group {
     /// Takes a snapshot, stores the checkpoint and purges the log, keeping a tail for lagging
     /// peers. `all` keeps only the minimum tail.
-    pub(crate) async fn snapshot(&self, all: bool) -> Result<(), Damage> {
-        let tail = self.tail(all);
-        let failed = |what: &str, error: &dyn fmt::Display| {
-            Damage::new(format!("{what} of shard {}: {error}", self.id))
+    pub(crate) async fn snapshot(&self, purge_all: bool) -> Result<(), Damage> {
+        let tail = self.tail(purge_all);
+        let to_damage = |operation: &str, error: &dyn fmt::Display| {
+            Damage::new(format!("{operation} of shard {}: {error}", self.id))
         };
+
         let mark = self
             .machine
             .take_snapshot()
             .await
-            .map_err(|error| failed("snapshot", &error))?;
+            .map_err(|error| to_damage("snapshot", &error))?;
         let mark = Checkpoint::from_mark(&mark)
             .encode()
-            .map_err(|error| failed("mark", &error))?;
+            .map_err(|error| to_damage("mark", &error))?;
+
         crash::point("checkpoint.before");
         let (sender, receiver) = oneshot::channel();
         self.log.set_meta(
@@ -38,10 +40,11 @@ impl Group {
         );
         match receiver.await {
             Ok(Ok(())) => {},
-            Ok(Err(error)) => return Err(failed("checkpoint mark", &error)),
-            Err(error) => return Err(failed("checkpoint mark", &error)),
+            Ok(Err(error)) => return Err(to_damage("checkpoint mark", &error)),
+            Err(error) => return Err(to_damage("checkpoint mark", &error)),
         }
         crash::point("checkpoint.saved");
+
         self.machine.prepare();
         self.raft
             .trigger()
@@ -57,24 +60,29 @@ impl Group {
     /// Purges the entries before the last applied one. Returns `true` once that is durable.
     pub(crate) async fn compact_log(&self) -> bool {
         let applied = self.machine.progress().applied;
-        let Some(upto) = applied.checked_sub(1) else {
+        let Some(purge_index) = applied.checked_sub(1) else {
             return true;
         };
 
         let compaction = async {
-            let mut data = self.raft.data_metrics();
+            let mut metrics = self.raft.data_metrics();
             // The maintenance task takes the snapshot, so that it does not overlap with a rebuild.
-            let is_stale = data.borrow().snapshot.is_none_or(|id| id.index < applied);
+            let is_stale = metrics
+                .borrow()
+                .snapshot
+                .is_none_or(|id| id.index < applied);
             self.snapshot_requested.fetch_or(is_stale, Ordering::AcqRel);
-            let taken = data.wait_for(|data| data.snapshot.is_some_and(|id| id.index >= applied));
-            if taken.await.is_err() {
+            let snapshot_ready =
+                metrics.wait_for(|metrics| metrics.snapshot.is_some_and(|id| id.index >= applied));
+            if snapshot_ready.await.is_err() {
                 return false;
             }
 
-            if self.raft.trigger().purge_log(upto).await.is_err() {
+            if self.raft.trigger().purge_log(purge_index).await.is_err() {
                 return false;
             }
-            let purged = data.wait_for(|data| data.purged.is_some_and(|id| id.index >= upto));
+            let purged = metrics
+                .wait_for(|metrics| metrics.purged.is_some_and(|id| id.index >= purge_index));
             purged.await.is_ok()
         };
         timeout(COMPACTION_TIMEOUT, compaction)
@@ -94,45 +102,52 @@ impl Group {
     }
 
     /// Number of entries to keep, if below openraft's own setting.
-    fn tail(&self, all: bool) -> Option<u64> {
+    fn tail(&self, purge_all: bool) -> Option<u64> {
         let policy = self.config.snapshots;
         self.mux.as_ref()?;
-        if all {
+        if purge_all {
             return Some(policy.tail_entries);
         }
+
         let progress = self.machine.progress();
         let entries = progress
             .applied
             .saturating_sub(progress.snapshot.unwrap_or(0));
-        let each = progress.fresh_bytes / entries.max(1);
-        let tail = policy.peer_tail_bytes.checked_div(each)?;
+        let bytes_per_entry = progress.fresh_bytes / entries.max(1);
+        let tail = policy.peer_tail_bytes.checked_div(bytes_per_entry)?;
         (tail < policy.peer_tail_entries).then_some(tail.max(policy.tail_entries))
     }
 
     /// Purges the log up to `tail` entries before the new snapshot.
     async fn purge_keeping(&self, tail: u64) -> Result<(), Damage> {
-        let Some(at) = self.machine.progress().snapshot else {
+        let Some(snapshot_index) = self.machine.progress().snapshot else {
             return Ok(());
         };
-        let mut data = self.raft.data_metrics();
-        let known = data.wait_for(|data| data.snapshot.is_some_and(|id| id.index >= at));
-        if timeout(PURGE_TIMEOUT, known).await.is_err() {
+
+        let mut metrics = self.raft.data_metrics();
+        let snapshot_ready = metrics.wait_for(|metrics| {
+            metrics
+                .snapshot
+                .is_some_and(|id| id.index >= snapshot_index)
+        });
+        if timeout(PURGE_TIMEOUT, snapshot_ready).await.is_err() {
             return Ok(());
         }
-        let Some(upto) = at.checked_sub(tail) else {
+
+        let Some(purge_index) = snapshot_index.checked_sub(tail) else {
             return Ok(());
         };
         self.raft
             .trigger()
-            .purge_log(upto)
+            .purge_log(purge_index)
             .await
             .map_err(|error| stopped(&self.machine, &error))
     }
 
     /// Takes a durable snapshot without notifying openraft, so the log is not purged.
     pub(crate) async fn export_snapshot(&self) -> Result<Snapshot, Damage> {
-        let taken = self.machine.take_snapshot().await;
-        taken.map_err(|error| Damage::new(format!("snapshot of shard {}: {error}", self.id)))?;
+        let result = self.machine.take_snapshot().await;
+        result.map_err(|error| Damage::new(format!("snapshot of shard {}: {error}", self.id)))?;
         let latest = self.machine.latest_snapshot();
         latest.ok_or_else(|| Damage::new("the snapshot is gone".to_owned()))
     }

@@ -44,8 +44,11 @@ impl Opening {
     /// Blocks: reads records, and restores a snapshot where that is needed.
     pub(super) fn open(self) -> Result<Opened, Damage> {
         let mut store = self.log_store()?;
-        let (shard, state, log) = (self.shard, self.state.as_ref(), self.log.as_ref());
+        let shard = self.shard;
+        let state = self.state.as_ref();
+        let log = self.log.as_ref();
         state.begin_replay(shard);
+
         if self.with_peers {
             match recover::finish_install(shard, state, log, &store)? {
                 InstallStatus::Settled => {},
@@ -56,6 +59,7 @@ impl Opening {
         if recover::accept_loss(self.node, shard, state, log, &store)? {
             store = self.log_store()?;
         }
+
         let recovered = recover::recover(shard, state, log, &store)?;
         // A sole voter on probation may have lost the entries that added other voters.
         let probation = self.with_peers && self.is_on_probation()?;
@@ -65,6 +69,7 @@ impl Opening {
         if sole_voter {
             store.trust_whole_log();
         }
+
         let machine = Machine::new(
             shard,
             self.state,
@@ -84,8 +89,8 @@ impl Opening {
 
     fn is_on_probation(&self) -> Result<bool, Damage> {
         let id = GroupId(u64::from(self.shard.0));
-        let noted = self.log.meta(id, Meta::Probation);
-        noted.map_or(Ok(false), |bytes| {
+        let stored = self.log.meta(id, Meta::Probation);
+        stored.map_or(Ok(false), |bytes| {
             codec::decode_meta("probation", &bytes)
                 .map_err(|error| Damage::from_codec_error("probation", &error))
         })

@@ -273,10 +273,10 @@ async fn an_unrecoverable_shard_reports_the_missing_data() {
         log: node.log.clone(),
         fatal: Arc::default(),
     };
-    let why = wiped.refused().await;
+    let reason = wiped.refused().await;
     assert!(
-        why.contains("there is no snapshot") && why.contains("are missing"),
-        "{why}"
+        reason.contains("there is no snapshot") && reason.contains("are missing"),
+        "{reason}"
     );
 }
 
@@ -289,8 +289,8 @@ async fn a_log_that_ends_before_the_state_is_rejected() {
     }
     group.shutdown().await;
     node.log.truncate(GROUP, node.end() - 1, Box::new(drop));
-    let why = node.refused().await;
-    assert!(why.contains("lost acknowledged entries"), "{why}");
+    let reason = node.refused().await;
+    assert!(reason.contains("lost acknowledged entries"), "{reason}");
 }
 
 #[tokio::test]
@@ -299,11 +299,11 @@ async fn a_lost_vote_is_noticed() {
     let group = node.start().await;
     write(&group, "a").await;
     group.shutdown().await;
-    let old = types::encode_vote(&Vote::new(0, 1)).expect("encodes");
+    let old_vote = types::encode_vote(&Vote::new(0, 1)).expect("encodes");
     node.log
-        .set_meta(GROUP, Meta::Vote, old.into(), Box::new(drop));
-    let why = node.refused().await;
-    assert!(why.contains("lost a vote"), "{why}");
+        .set_meta(GROUP, Meta::Vote, old_vote.into(), Box::new(drop));
+    let reason = node.refused().await;
+    assert!(reason.contains("lost a vote"), "{reason}");
 }
 
 #[tokio::test]
@@ -321,15 +321,15 @@ async fn an_interrupted_initialization_is_completed() {
 async fn a_group_of_other_nodes_is_not_taken_over() {
     let node = Node::new();
     node.start().await.shutdown().await;
-    let why = node
+    let reason = node
         .try_start_as(NodeId(2))
         .await
         .err()
         .expect("refused")
         .to_string();
     assert!(
-        why.contains("this is node 2, but the group's members are [1]"),
-        "{why}"
+        reason.contains("this is node 2, but the group's members are [1]"),
+        "{reason}"
     );
 }
 
@@ -361,16 +361,19 @@ async fn with_entry(payload: Bytes) -> String {
 
 #[tokio::test]
 async fn a_batch_of_a_newer_release_stops_the_shard() {
-    let why = with_entry(Bytes::from_static(&[9, 1, 2, 3])).await;
-    assert!(why.contains("log entry 3: the batch has format 9"), "{why}");
+    let reason = with_entry(Bytes::from_static(&[9, 1, 2, 3])).await;
+    assert!(
+        reason.contains("log entry 3: the batch has format 9"),
+        "{reason}"
+    );
 }
 
 #[tokio::test]
 async fn a_batch_that_does_not_decode_stops_the_shard() {
-    let why = with_entry(Bytes::from_static(&[1, 1, 255, 255])).await;
+    let reason = with_entry(Bytes::from_static(&[1, 1, 255, 255])).await;
     assert!(
-        why.contains("log entry 3: the batch cannot be decoded"),
-        "{why}"
+        reason.contains("log entry 3: the batch cannot be decoded"),
+        "{reason}"
     );
 }
 
@@ -381,8 +384,11 @@ async fn an_entry_of_a_newer_release_stops_the_shard() {
     write(&group, "a").await;
     group.shutdown().await;
     node.append(node.end(), vec![7, 0]);
-    let why = node.refused().await;
-    assert!(why.contains("log entry 3: the entry has format 7"), "{why}");
+    let reason = node.refused().await;
+    assert!(
+        reason.contains("log entry 3: the entry has format 7"),
+        "{reason}"
+    );
 }
 
 /// At run time, the shard is quarantined with a reason and the process continues.
@@ -394,8 +400,8 @@ async fn an_undecodable_batch_quarantines_a_running_shard() {
         group.commit(Bytes::from_static(&[9])).await,
         Err(ProposeError::Unknown)
     );
-    let why = group.quarantined().expect("quarantined");
-    assert!(why.contains("the batch has format 9"), "{why}");
+    let reason = group.quarantined().expect("quarantined");
+    assert!(reason.contains("the batch has format 9"), "{reason}");
     assert_eq!(group.term(), None);
     assert!(node.fatal.lock().is_empty());
 }

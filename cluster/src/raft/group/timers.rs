@@ -53,9 +53,9 @@ pub(in crate::raft) struct AppendTicket {
 
 impl Timers {
     /// `promised` covers a promise that this node may have made just before it restarted.
-    pub(super) fn new(promised: BootInstant) -> Self {
+    pub(super) fn new(vote_blocked_until: BootInstant) -> Self {
         Self {
-            promised,
+            promised: vote_blocked_until,
             heard: None,
             elections: 0,
             followed: None,
@@ -96,12 +96,12 @@ impl Timers {
         &mut self,
         leader: LeaderId<u64>,
         lease: Duration,
-        taken: AppendTicket,
+        ticket: AppendTicket,
     ) -> bool {
-        if taken.elections != self.elections || self.standing > 0 {
+        if ticket.elections != self.elections || self.standing > 0 {
             return false;
         }
-        if taken.turns == self.turns {
+        if ticket.turns == self.turns {
             self.followed = Some(leader);
         }
         self.promise(leader, lease);
@@ -121,9 +121,9 @@ impl Timers {
     /// Returns `true` if the promise has expired. The fast path is then disabled until
     /// [`Timers::finish_vote`].
     pub(super) fn try_begin_vote(&mut self) -> bool {
-        let may = BootInstant::now() >= self.promised;
-        self.deciding += u32::from(may);
-        may
+        let may_vote = BootInstant::now() >= self.promised;
+        self.deciding += u32::from(may_vote);
+        may_vote
     }
 
     /// Call after openraft has processed a vote request.
@@ -143,8 +143,11 @@ impl Timers {
 
     /// Ends the promise to leaders up to `upto` after a granted vote or a release, and resets the
     /// election timers.
-    pub(super) fn released(&mut self, upto: LeaderId<u64>) {
-        if self.heard.is_none_or(|(heard, _)| heard <= upto) {
+    pub(super) fn released(&mut self, released_leader: LeaderId<u64>) {
+        if self
+            .heard
+            .is_none_or(|(last_leader, _)| last_leader <= released_leader)
+        {
             self.promised = BootInstant::default();
         }
         self.invalidate_leader();
@@ -155,15 +158,16 @@ impl Timers {
     /// Starts a campaign unless a promise forbids it. `despite` is a leader that released its
     /// promise. No append is acknowledged until [`Timers::campaign_queued`], because openraft could
     /// accept one just before the campaign breaks its promise.
-    pub(super) fn begin_campaign(&mut self, despite: Option<LeaderId<u64>>) -> bool {
+    pub(super) fn begin_campaign(&mut self, released_leader: Option<LeaderId<u64>>) -> bool {
         // An earlier leader cannot release a promise made to a later one.
-        let given_back = despite.is_some_and(|leader| {
-            let heard = self.heard.map(|(heard, _)| heard);
-            heard.is_none_or(|heard| heard <= leader)
+        let is_released = released_leader.is_some_and(|leader| {
+            let last_leader = self.heard.map(|(last_leader, _)| last_leader);
+            last_leader.is_none_or(|last_leader| last_leader <= leader)
         });
-        if !given_back && BootInstant::now() < self.promised {
+        if !is_released && BootInstant::now() < self.promised {
             return false;
         }
+
         self.invalidate_leader();
         self.elections += 1;
         self.standing += 1;

@@ -57,10 +57,10 @@ impl Group {
     /// Transfers ownership to another voter, rejecting proposals meanwhile. After an error, either
     /// nothing changed or the next owner is not yet known.
     pub(crate) async fn transfer(self: &Arc<Self>, to: NodeId) -> Result<(), ChangeError> {
-        let _only = self
+        let _change_guard = self
             .changing
             .try_lock()
-            .map_err(|_held| ChangeError::Busy)?;
+            .map_err(|_locked| ChangeError::Busy)?;
         self.hand_over(to).await
     }
 
@@ -71,15 +71,16 @@ impl Group {
         let Some(members) = self.members() else {
             return;
         };
-        let roomy = self.voters_with_space(&members.voters).await;
-        if roomy.len() * 2 <= members.voters.len() {
+        let voters_with_space = self.voters_with_space(&members.voters).await;
+        if voters_with_space.len() * 2 <= members.voters.len() {
             return;
         }
-        for heir in roomy.intersection(&members.caught_up) {
-            match self.transfer(*heir).await {
+
+        for successor in voters_with_space.intersection(&members.caught_up) {
+            match self.transfer(*successor).await {
                 Ok(()) => return,
                 Err(error) => {
-                    tracing::debug!(shard = %self.id, node = heir.0, %error, "the shard stays");
+                    tracing::debug!(shard = %self.id, node = successor.0, %error, "the shard stays");
                 },
             }
         }
@@ -88,26 +89,26 @@ impl Group {
     /// Returns the other voters that have disk space for commands.
     pub(super) async fn voters_with_space(&self, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let others = voters.iter().filter(|voter| voter.0 != self.node);
-        let mut roomy = BTreeSet::new();
+        let mut voters_with_space = BTreeSet::new();
         for voter in others.copied() {
             if self.peer_has_space(voter).await {
-                roomy.insert(voter);
+                voters_with_space.insert(voter);
             }
         }
-        roomy
+        voters_with_space
     }
 
     /// Older releases do not support this request and are assumed to have space.
-    async fn peer_has_space(&self, heir: NodeId) -> bool {
+    async fn peer_has_space(&self, peer: NodeId) -> bool {
         let Some(mux) = &self.mux else { return false };
-        let within = self.config.election_min;
-        let asked = mux.call(heir, self.id.0, &RaftRequest::HasRoom, None, within);
-        let answer = asked.await;
-        if let Ok(RaftResponse::Done(has_room)) = answer {
-            mux.record_disk_space(heir, has_room);
+        let timeout = self.config.election_min;
+        let call = mux.call(peer, self.id.0, &RaftRequest::HasRoom, None, timeout);
+        let response = call.await;
+        if let Ok(RaftResponse::Done(has_room)) = response {
+            mux.record_disk_space(peer, has_room);
         }
         matches!(
-            answer,
+            response,
             Ok(RaftResponse::Done(true)) | Err(CallError::UnexpectedResponse)
         )
     }
@@ -134,6 +135,7 @@ impl Group {
         if !mux.is_connected(to) {
             return Err(ChangeError::Unreachable(to));
         }
+
         let deadline = Instant::now()
             + self
                 .config
@@ -143,39 +145,46 @@ impl Group {
         self.wait_caught_up(&[to], self.config.changes.lag_entries, deadline)
             .await?;
         self.wait_electable(&mux, to, deadline).await?;
+
         let fence = self.fence();
         // Wait for the in-flight batch, which the target must also have.
-        let written = tokio::time::timeout_at(deadline, self.writing.lock()).await;
-        let _written = written.map_err(|_late| ChangeError::Busy)?;
+        let write_guard = tokio::time::timeout_at(deadline, self.writing.lock()).await;
+        let _write_guard = write_guard.map_err(|_elapsed| ChangeError::Busy)?;
         self.wait_caught_up(&[to], 0, deadline).await?;
         if self.leased_leader() != Some(leader) {
             return Err(self.not_leader());
         }
+
         let vote = self.server.borrow().vote;
         self.lease.relinquish(leader);
         crash::point("transfer.yielded");
-        let mut asked = JoinSet::new();
+
+        let mut releases = JoinSet::new();
         let others = members
             .voters
             .iter()
             .filter(|voter| **voter != to && voter.0 != self.node);
         for voter in others.copied() {
-            let (mux, group, within) = (Arc::clone(&mux), self.id.0, self.config.heartbeat);
-            asked.spawn(async move {
-                let ask = RaftRequest::Release { vote: vote.into() };
-                mux.call(voter, group, &ask, None, within).await
+            let mux = Arc::clone(&mux);
+            let group = self.id.0;
+            let time_limit = self.config.heartbeat;
+            releases.spawn(async move {
+                let request = RaftRequest::Release { vote: vote.into() };
+                mux.call(voter, group, &request, None, time_limit).await
             });
         }
-        while asked.join_next().await.is_some() {}
+        while releases.join_next().await.is_some() {}
+
         // Wait only briefly, because a slow disk may be the reason for the transfer. The lease is
         // already given up, and the target's election also ends this leadership.
         let group = Arc::clone(self);
-        let mut forgetting = tokio::spawn(async move { group.clear_leader(leader).await });
-        drop(timeout(self.config.heartbeat, &mut forgetting).await);
+        let mut clear_task = tokio::spawn(async move { group.clear_leader(leader).await });
+        drop(timeout(self.config.heartbeat, &mut clear_task).await);
         crash::point("transfer.forgotten");
-        let ask = RaftRequest::TakeOver { vote: vote.into() };
-        let within = self.config.election_min;
-        let outcome = mux.call(to, self.id.0, &ask, None, within).await;
+
+        let request = RaftRequest::TakeOver { vote: vote.into() };
+        let time_limit = self.config.election_min;
+        let outcome = mux.call(to, self.id.0, &request, None, time_limit).await;
         drop(fence);
         match outcome {
             Ok(RaftResponse::Done(true)) => Ok(()),
@@ -192,12 +201,12 @@ impl Group {
     async fn wait_electable(
         &self,
         mux: &Mux,
-        heir: NodeId,
+        successor: NodeId,
         deadline: Instant,
     ) -> Result<(), ChangeError> {
-        while !mux.verified_peers().has_mutually(heir) {
+        while !mux.verified_peers().has_mutually(successor) {
             if Instant::now() >= deadline {
-                return Err(ChangeError::Unreachable(heir));
+                return Err(ChangeError::Unreachable(successor));
             }
             if self.leased_leader().is_none() {
                 return Err(self.not_leader());
@@ -215,22 +224,25 @@ impl Group {
     ) -> Result<(), ChangeError> {
         let mut metrics = self.raft.data_metrics();
         loop {
-            let behind = {
-                let now = metrics.borrow_and_update();
-                let progress = ReplicationProgress::new(&now);
+            let lagging_node = {
+                let current = metrics.borrow_and_update();
+                let progress = ReplicationProgress::new(&current);
                 nodes
                     .iter()
                     .find(|node| !progress.has_caught_up(**node, lag))
                     .copied()
             };
-            let Some(behind) = behind else { return Ok(()) };
+            let Some(lagging_node) = lagging_node else {
+                return Ok(());
+            };
+
             if self.leased_leader().is_none() {
                 return Err(self.not_leader());
             }
             match tokio::time::timeout_at(deadline, metrics.changed()).await {
                 Ok(Ok(())) => {},
                 Ok(Err(_)) => return Err(self.not_leader()),
-                Err(_) => return Err(ChangeError::NotCaughtUp(behind)),
+                Err(_) => return Err(ChangeError::NotCaughtUp(lagging_node)),
             }
         }
     }

@@ -22,7 +22,7 @@ fn request_wire_format_is_stable() {
         commit: None,
         entries: vec![Bytes::from_static(b"ab")],
     };
-    for (ask, golden) in [
+    for (request, golden) in [
         (
             RaftRequest::Append(append),
             "00040201010301fb2c010001026162",
@@ -51,7 +51,7 @@ fn request_wire_format_is_stable() {
         ),
         (RaftRequest::HasRoom, "08"),
     ] {
-        assert_golden(&ask, golden);
+        assert_golden(&request, golden);
     }
 }
 

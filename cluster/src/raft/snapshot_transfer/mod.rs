@@ -77,26 +77,35 @@ pub(crate) async fn send(
     let body = snapshot.snapshot.0.ok_or("there is no snapshot")?;
     let source = blocking(move || body.source()).await?;
     let source = Arc::new(source.map_err(|error| error.to_string())?);
+
     let mark = {
         let source = Arc::clone(&source);
         blocking(move || source.mark()).await?
     };
-    let which = SnapshotRef {
+    let snapshot_ref = SnapshotRef {
         group,
         id: id_of(&mark.map_err(|error| error.to_string())?, source.length()),
         length: source.length(),
     };
+
     tracing::info!(
         shard = %GroupId(group),
         node = to.0,
-        bytes = which.length,
+        bytes = snapshot_ref.length,
         "sending a snapshot"
     );
     let sender = Sender { transport, to };
-    sender.send_chunks(which, &source).await?;
+    sender.send_chunks(snapshot_ref, &source).await?;
+
     let vote = vote.into();
     match sender
-        .call(&TransferRequest::Finish { which, vote }, INSTALL_TIMEOUT)
+        .call(
+            &TransferRequest::Finish {
+                which: snapshot_ref,
+                vote,
+            },
+            INSTALL_TIMEOUT,
+        )
         .await?
     {
         TransferResponse::Done(vote) => Ok(SnapshotResponse::new(vote.into())),
@@ -117,25 +126,32 @@ struct Sender {
 }
 
 impl Sender {
-    async fn send_chunks(&self, which: SnapshotRef, source: &Arc<Source>) -> Result<(), String> {
-        let (mut offset, mut tries) = (None, 0);
+    async fn send_chunks(
+        &self,
+        snapshot_ref: SnapshotRef,
+        source: &Arc<Source>,
+    ) -> Result<(), String> {
+        let mut offset = None;
+        let mut retries = 0;
         loop {
             let outcome = match offset {
                 None => {
-                    self.call(&TransferRequest::Begin(which), CHUNK_TIMEOUT)
+                    self.call(&TransferRequest::Begin(snapshot_ref), CHUNK_TIMEOUT)
                         .await
                 },
-                Some(offset) if offset >= which.length => return Ok(()),
-                Some(offset) => self.send_chunk(which, source, offset).await,
+                Some(offset) if offset >= snapshot_ref.length => return Ok(()),
+                Some(offset) => self.send_chunk(snapshot_ref, source, offset).await,
             };
+
             match outcome {
-                Ok(TransferResponse::Have(here)) => {
-                    (offset, tries) = (Some(here), 0);
+                Ok(TransferResponse::Have(received_bytes)) => {
+                    offset = Some(received_bytes);
+                    retries = 0;
                 },
                 Ok(TransferResponse::Done(_)) => return Err("unexpected response".to_owned()),
-                Err(error) if tries < TRIES_MAX => {
+                Err(error) if retries < TRIES_MAX => {
                     tracing::debug!(node = self.to.0, error, "resending a snapshot chunk");
-                    tries += 1;
+                    retries += 1;
                     offset = None;
                     tokio::time::sleep(RETRY_DELAY).await;
                 },
@@ -146,31 +162,36 @@ impl Sender {
 
     async fn send_chunk(
         &self,
-        which: SnapshotRef,
+        snapshot_ref: SnapshotRef,
         source: &Arc<Source>,
         offset: u64,
     ) -> Result<TransferResponse, String> {
         let source = Arc::clone(source);
         let bytes = blocking(move || source.read_at(offset, CHUNK_BYTES)).await?;
         let bytes = Bytes::from(bytes.map_err(|error| error.to_string())?);
-        let piece = TransferRequest::Piece {
-            which,
+
+        let request = TransferRequest::Piece {
+            which: snapshot_ref,
             offset,
             crc: crc32fast::hash(&bytes),
             bytes,
         };
-        self.call(&piece, CHUNK_TIMEOUT).await
+        self.call(&request, CHUNK_TIMEOUT).await
     }
 
     async fn call(
         &self,
-        ask: &TransferRequest,
-        within: Duration,
+        request: &TransferRequest,
+        timeout: Duration,
     ) -> Result<TransferResponse, String> {
-        let body = wire::encode(ask);
-        let answer = self.transport.request(self.to, Service::Bulk, body, within);
-        let answer = answer.await.map_err(|error: PeerError| error.to_string())?;
-        wire::decode(&answer).map_err(|error| error.to_string())
+        let body = wire::encode(request);
+        let response = self
+            .transport
+            .request(self.to, Service::Bulk, body, timeout);
+        let response = response
+            .await
+            .map_err(|error: PeerError| error.to_string())?;
+        wire::decode(&response).map_err(|error| error.to_string())
     }
 }
 

@@ -136,16 +136,17 @@ async fn catch_up_sees_all_acknowledged_changes() {
 #[tokio::test(start_paused = true)]
 async fn changes_that_were_confirmed_outlive_the_leader_that_made_them() {
     const CHANGES: usize = 500;
-    let (mut world, all) = three_node_cluster().await;
+    let (mut world, nodes) = three_node_cluster().await;
     until("a leader is elected", || world.leader().is_some()).await;
     let leader = world.leader().unwrap();
-    let asker = all.into_iter().find(|id| *id != leader).unwrap();
-    let catalog = Arc::new(world.at(asker).meta.catalog());
-    let asking = Arc::clone(&catalog);
-    let applying = tokio::spawn(async move {
+    let follower = nodes.into_iter().find(|id| *id != leader).unwrap();
+    let catalog = Arc::new(world.at(follower).meta.catalog());
+
+    let task_catalog = Arc::clone(&catalog);
+    let writer = tokio::spawn(async move {
         let mut confirmed = Vec::new();
         for number in 0..CHANGES {
-            match asking
+            match task_catalog
                 .change(change(&number.to_string(), described("x")))
                 .await
             {
@@ -159,26 +160,29 @@ async fn changes_that_were_confirmed_outlive_the_leader_that_made_them() {
         }
         confirmed
     });
+
     until("the changes are in progress", || {
-        catalog.read(|known| known.len() > 50)
+        catalog.read(|replica| replica.len() > 50)
     })
     .await;
-    assert!(!applying.is_finished());
+    assert!(!writer.is_finished());
     world.kill(leader).await;
-    let confirmed = applying.await.unwrap();
+    let confirmed = writer.await.unwrap();
     assert!(confirmed.len() > CHANGES / 2, "only {}", confirmed.len());
-    let rest: Vec<_> = all.into_iter().filter(|id| *id != leader).collect();
-    for id in rest {
-        let known = world.at(id).meta.catalog();
+
+    let survivors: Vec<_> = nodes.into_iter().filter(|id| *id != leader).collect();
+    for id in survivors {
+        let replica = world.at(id).meta.catalog();
         until("nothing that was confirmed is lost", || {
-            let is_there = |number: &usize| spec(&known, &number.to_string()).is_some();
-            confirmed.iter().all(is_there)
+            let exists = |number: &usize| spec(&replica, &number.to_string()).is_some();
+            confirmed.iter().all(exists)
         })
         .await;
     }
+
     for number in 0..CHANGES {
-        let again = catalog.change(change(&number.to_string(), described("x")));
-        again.await.unwrap();
+        let retry = catalog.change(change(&number.to_string(), described("x")));
+        retry.await.unwrap();
     }
     assert_eq!(catalog.read(Catalog::len), CHANGES);
 }

@@ -74,29 +74,30 @@ const OFF: &str = "off:1";
 
 /// Sends a join request with a seed list whose last entry is unreachable.
 pub(crate) async fn request_join(
-    desk: JoinHandler,
+    handler: JoinHandler,
     data: PathBuf,
     token: &JoinToken,
-    place: u16,
+    slot: u16,
 ) -> Result<ClusterIdentity, String> {
-    request_join_as(profile(place), desk, data, token).await
+    request_join_as(profile(slot), handler, data, token).await
 }
 
 async fn request_join_as(
     profile: Profile,
-    desk: JoinHandler,
+    handler: JoinHandler,
     data: PathBuf,
     token: &JoinToken,
 ) -> Result<ClusterIdentity, String> {
-    let send = |seed: String, _fingerprint, body, _within| {
-        let asked = desk(([127, 0, 0, 1], 9).into(), body);
+    let send = |seed: String, _fingerprint, body, _timeout| {
+        let response = handler(([127, 0, 0, 1], 9).into(), body);
         async move {
             if seed == OFF {
                 return Err(format!("{seed} cannot be reached"));
             }
-            asked.await
+            response.await
         }
     };
+
     let seeds = ["seed:1".to_owned(), OFF.to_owned()];
     let joined = join(&data, token, &seeds, profile, send).await;
     joined.map_err(|error| error.to_string())
@@ -143,14 +144,14 @@ impl TestCluster {
     }
 
     /// Joins and starts another node.
-    pub(crate) async fn join(&mut self, place: u16) -> NodeId {
+    pub(crate) async fn join(&mut self, slot: u16) -> NodeId {
         let seed = self.nodes.values().next().expect("a node is running");
-        let (meta, desk) = (Arc::clone(&seed.meta), seed.meta.join_handler());
+        let (meta, handler) = (Arc::clone(&seed.meta), seed.meta.join_handler());
         let token = meta.create_token(HOUR).await.expect("a token");
-        let identity = request_join_as(self.profile(place), desk, self.data(place), &token).await;
+        let identity = request_join_as(self.profile(slot), handler, self.data(slot), &token).await;
         let identity = identity.expect("the join succeeds");
         let node = identity.node;
-        self.boot(&identity, place).await;
+        self.boot(&identity, slot).await;
         node
     }
 
@@ -162,7 +163,7 @@ impl TestCluster {
         }
     }
 
-    async fn boot(&mut self, identity: &ClusterIdentity, place: u16) {
+    async fn boot(&mut self, identity: &ClusterIdentity, slot: u16) {
         let id = identity.node;
         let disk = self.disks.entry(id).or_default().clone();
         let boot = begin_boot(disk.log.as_ref())
@@ -170,6 +171,7 @@ impl TestCluster {
             .expect("the boot counter is stored");
         let mut config = Config::new(id, SHARDS);
         config.boot = Some(boot);
+
         let transport: Arc<dyn Transport> = self.net.node(id, boot);
         let control = Control::start(transport.as_ref());
         let shards = Shards::start(
@@ -177,11 +179,12 @@ impl TestCluster {
             disk.log,
             disk.state,
             Some(Arc::clone(&transport)),
-            Arc::new(|why| panic!("{why}")),
+            Arc::new(|reason| panic!("{reason}")),
         );
         let shards = shards.await.expect("shards start");
         let owners = Owners::start(Arc::clone(&shards), Arc::clone(&transport), &control);
-        let profile = self.profile(place);
+
+        let profile = self.profile(slot);
         let config = MetaConfig {
             init: identity.init_command(&profile),
             profile,
@@ -194,13 +197,14 @@ impl TestCluster {
         let groups = Arc::new(ShardGroups(Arc::clone(&shards)));
         let meta = Meta::start(groups, transport, nodes, config).expect("meta starts");
         control.register(Kind::Meta, meta.handler());
-        let running = Node {
+
+        let node = Node {
             shards,
             meta,
             _owners: owners,
             control,
         };
-        self.nodes.insert(id, running);
+        self.nodes.insert(id, node);
     }
 
     /// Ends a node's process in the middle of whatever it does.

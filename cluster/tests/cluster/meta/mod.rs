@@ -200,35 +200,37 @@ async fn the_new_address_of_a_node_reaches_a_leader_that_it_cannot_reach() {
 async fn a_token_admits_one_node_and_survives_a_lost_response() {
     let world = TestCluster::bootstrap().await;
     let meta = &world.at(NodeId(1)).meta;
-    let desk = meta.join_handler();
+    let handler = meta.join_handler();
     let token = meta.create_token(HOUR).await.unwrap();
     let text = token.to_string();
     assert_eq!(text.parse(), Ok(token.clone()));
     assert!(!format!("{token:?}").contains(text.rsplit('.').next().unwrap()));
+
     // The first response is lost.
-    let lost: umbel_cluster::meta::JoinHandler = {
-        let desk = Arc::clone(&desk);
+    let lossy_handler: umbel_cluster::meta::JoinHandler = {
+        let handler = Arc::clone(&handler);
         Arc::new(move |from, body| {
-            let answered = desk(from, body);
+            let response = handler(from, body);
             Box::pin(async move {
-                answered.await?;
+                response.await?;
                 Err("the link broke".to_owned())
             })
         })
     };
-    let first = request_join(lost, world.data(2), &token, 2).await;
+    let first = request_join(lossy_handler, world.data(2), &token, 2).await;
     assert!(first.unwrap_err().contains("the link broke"));
-    let again = request_join(Arc::clone(&desk), world.data(2), &token, 2)
+    let retry = request_join(Arc::clone(&handler), world.data(2), &token, 2)
         .await
         .unwrap();
-    assert_eq!(again.node, NodeId(2));
+    assert_eq!(retry.node, NodeId(2));
     assert_eq!(meta.map().counters.next_node, 3);
+
     // Another key and a wrong secret produce the same error.
-    let used = request_join(Arc::clone(&desk), world.data(3), &token, 3)
+    let used = request_join(Arc::clone(&handler), world.data(3), &token, 3)
         .await
         .unwrap_err();
     let wrong = text.replace(text.rsplit('.').next().unwrap(), &"A".repeat(43));
-    let wrong = request_join(desk, world.data(4), &wrong.parse().unwrap(), 4)
+    let wrong = request_join(handler, world.data(4), &wrong.parse().unwrap(), 4)
         .await
         .unwrap_err();
     assert_eq!(used, wrong);
@@ -242,7 +244,7 @@ async fn a_token_admits_one_node_and_survives_a_lost_response() {
 async fn a_canceled_decision_is_visible_to_the_next_one() {
     let world = TestCluster::bootstrap().await;
     let first = world.at(NodeId(1));
-    let desk = first.meta.join_handler();
+    let handler = first.meta.join_handler();
     let tokens = [
         first.meta.create_token(HOUR).await.unwrap(),
         first.meta.create_token(HOUR).await.unwrap(),
@@ -250,28 +252,31 @@ async fn a_canceled_decision_is_visible_to_the_next_one() {
     let log = world.log(NodeId(1));
     let end = || log.range(GroupId(u64::from(ShardId::META.0))).end;
     let before = end();
+
     log.hold();
     let (data, token) = (world.data(2), tokens[0].clone());
-    let asks = Arc::clone(&desk);
-    let lost = tokio::spawn(async move { request_join(asks, data, &token, 2).await });
+    let task_handler = Arc::clone(&handler);
+    let lost = tokio::spawn(async move { request_join(task_handler, data, &token, 2).await });
     until("the first decision is in flight", || end() > before).await;
     lost.abort();
     drop(lost.await);
+
     let (data, token) = (world.data(3), tokens[1].clone());
-    let asks = Arc::clone(&desk);
-    let second = tokio::spawn(async move { request_join(asks, data, &token, 3).await });
+    let task_handler = Arc::clone(&handler);
+    let second = tokio::spawn(async move { request_join(task_handler, data, &token, 3).await });
     until("the second waits behind it", || {
         let meta = first.shards.status().into_iter();
         let mut meta = meta.filter(|status| status.shard == ShardId::META);
         meta.any(|status| status.queued > 0)
     })
     .await;
+
     log.release();
     let second = second.await.unwrap().unwrap();
-    let first_again = request_join(desk, world.data(2), &tokens[0], 2)
+    let first_retry = request_join(handler, world.data(2), &tokens[0], 2)
         .await
         .unwrap();
-    assert_eq!((first_again.node, second.node), (NodeId(2), NodeId(3)));
+    assert_eq!((first_retry.node, second.node), (NodeId(2), NodeId(3)));
     let counters = first.meta.map().counters;
     assert_eq!(counters.next_node, 4);
 }

@@ -75,13 +75,15 @@ async fn f27_data_of_a_newer_release_quarantines_the_replica_and_is_kept() {
     world.put(SHARD, "a", "1").await;
     let (owner, _) = world.wait_for_owner(SHARD).await;
     let other = owner % 3 + 1;
+
     world.kill(other).await;
     damage(&mut world, other, OF_A_NEWER_RELEASE);
     world.boot(other).await;
     world.put(SHARD, "b", "2").await;
     until("it is stopped", || quarantined(&world, other)).await;
+
     // Wait as long as a restore from peers would take.
     sleep(Duration::from_secs(2)).await;
-    let why = quarantined(&world, other).expect("it stays down");
-    assert!(why.contains("format 119"), "{why}");
+    let reason = quarantined(&world, other).expect("it stays down");
+    assert!(reason.contains("format 119"), "{reason}");
 }

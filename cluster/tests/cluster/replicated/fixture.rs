@@ -114,19 +114,22 @@ impl TestCluster {
         let mut config = Config::new(id, self.shards);
         config.boot = Some(boot);
         (self.adjust)(&mut config);
+
         let transport = self.net.node(id, boot);
         transport.set_election_timeout(config.election_max);
         let transport: Arc<dyn Transport> = transport;
         let control = Control::start(transport.as_ref());
+
         let shards = Shards::start(
             config,
             disk.log,
             disk.state,
             Some(Arc::clone(&transport)),
-            Arc::new(|why| panic!("{why}")),
+            Arc::new(|reason| panic!("{reason}")),
         );
         let shards = shards.await.expect("shards start");
         let owners = Owners::start(Arc::clone(&shards), transport, &control);
+
         let running = Node {
             shards,
             owners,

@@ -22,11 +22,12 @@ struct OnDisk {
 }
 
 async fn start(net: &MemoryNet, id: u64, dir: &Path) -> OnDisk {
-    let log = LogOptions::new(dir.join("log"), Arc::new(|why| panic!("{why}")));
+    let log = LogOptions::new(dir.join("log"), Arc::new(|reason| panic!("{reason}")));
     // The previous instance may still hold its files.
     let log = Arc::new(until("the log opens", || Log::open(&log).ok()).await);
     let options = StateOptions::new(dir.join("state"), 1);
     let state = Arc::new(until("the state opens", || StateStore::open(&options).ok()).await);
+
     let mut config = Config::new(node(id), 1);
     let boot = begin_boot(log.as_ref())
         .await
@@ -35,13 +36,14 @@ async fn start(net: &MemoryNet, id: u64, dir: &Path) -> OnDisk {
     config.snapshots.entries = 20;
     config.snapshots.every = Duration::from_millis(20);
     config.snapshots.peer_tail_entries = 4;
+
     let transport: Arc<dyn Transport> = net.node(node(id), boot);
     let shards = Shards::start(
         config,
         log,
         Arc::clone(&state) as Arc<dyn State>,
         Some(transport),
-        Arc::new(|why| panic!("{why}")),
+        Arc::new(|reason| panic!("{reason}")),
     );
     OnDisk {
         shards: shards.await.expect("shards start"),

@@ -25,10 +25,10 @@ fn here() -> String {
 
 impl Handler for ThreadNameHandler {
     fn request(&self, _from: NodeId, _body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        let asked = here();
+        let request_thread = here();
         Box::pin(async move {
             tokio::task::yield_now().await;
-            Ok(Bytes::from(format!("{asked} {}", here())))
+            Ok(Bytes::from(format!("{request_thread} {}", here())))
         })
     }
 
@@ -37,31 +37,34 @@ impl Handler for ThreadNameHandler {
 
 #[tokio::test]
 async fn f22_device_traffic_uses_the_work_runtime_and_raft_traffic_does_not() {
-    let authority = TestCa::new();
-    let workshop = Builder::new_multi_thread()
+    let ca = TestCa::new();
+    let work_runtime = Builder::new_multi_thread()
         .worker_threads(1)
         .thread_name(WORK_THREAD)
         .enable_all()
         .build()
         .unwrap();
-    let mut settings = config(&authority, B, Boot(1));
-    settings.work = Some(workshop.handle().clone());
+    let mut settings = config(&ca, B, Boot(1));
+    settings.work = Some(work_runtime.handle().clone());
     let b = TcpTransport::start(settings).await.unwrap();
-    let a = start(&authority, A, Boot(1)).await;
+
+    let a = start(&ca, A, Boot(1)).await;
     for service in [Service::Fleet, Service::Control] {
         b.serve(service, Arc::new(ThreadNameHandler));
     }
     introduce(&a, &b);
     wait_for_reach(&*a, B, Reachability::Connected).await;
-    let patience = Duration::from_secs(10);
-    let ask = |service| a.request(B, service, Bytes::new(), patience);
-    let answer = ask(Service::Fleet).await.unwrap();
-    assert_eq!(answer, format!("{WORK_THREAD} {WORK_THREAD}"));
-    let answer = ask(Service::Control).await.unwrap();
-    let answer = String::from_utf8_lossy(&answer).into_owned();
-    assert!(!answer.contains(WORK_THREAD), "{answer}");
+
+    let timeout = Duration::from_secs(10);
+    let request = |service| a.request(B, service, Bytes::new(), timeout);
+    let response = request(Service::Fleet).await.unwrap();
+    assert_eq!(response, format!("{WORK_THREAD} {WORK_THREAD}"));
+    let response = request(Service::Control).await.unwrap();
+    let response = String::from_utf8_lossy(&response).into_owned();
+    assert!(!response.contains(WORK_THREAD), "{response}");
+
     // Stop both transports before the runtime.
     a.shutdown().await;
     b.shutdown().await;
-    workshop.shutdown_background();
+    work_runtime.shutdown_background();
 }

@@ -48,11 +48,12 @@ async fn shutdown_closes_the_link_immediately_and_leaves_no_task() {
 
 #[tokio::test]
 async fn a_removed_node_is_disconnected_and_banned() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
-    let b = start(&authority, B, Boot(1)).await;
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
+    let b = start(&ca, B, Boot(1)).await;
     introduce(&a, &b);
     wait_for_reach(&*b, A, Reachability::Connected).await;
+
     a.ban(B);
     wait_for_peer(&*b, A, |peer| peer.reach != Reachability::Connected).await;
     let mut refused = Box::pin(async {
@@ -63,19 +64,22 @@ async fn a_removed_node_is_disconnected_and_banned() {
     tokio::time::timeout(Duration::from_mins(1), &mut refused)
         .await
         .expect("its next connection is refused");
-    let mut told = b.watch_removal();
-    let told = tokio::time::timeout(Duration::from_mins(1), told.wait_for(Option::is_some));
-    let told = told.await.expect("in time").expect("runs").to_owned();
+
+    let mut removed_by = b.watch_removal();
+    let removed_by =
+        tokio::time::timeout(Duration::from_mins(1), removed_by.wait_for(Option::is_some));
+    let removed_by = removed_by.await.expect("in time").expect("runs").to_owned();
     assert_eq!(
-        told,
+        removed_by,
         Some(A),
         "it learns that it was removed, and from whom"
     );
     assert_eq!(*a.watch_removal().borrow(), None);
+
     set_peer_addresses(&a, &[(B, b.local_addr())]);
     assert!(a.peers().borrow().iter().all(|peer| peer.node != B));
-    let asked = a.notify(B, Service::Fleet, Bytes::new());
-    assert_eq!(asked, Err(PeerError::NotConnected(B)));
+    let result = a.notify(B, Service::Fleet, Bytes::new());
+    assert_eq!(result, Err(PeerError::NotConnected(B)));
 }
 
 #[tokio::test]
@@ -160,28 +164,30 @@ async fn many_small_messages_share_writes() {
 
 #[tokio::test]
 async fn a_request_that_was_never_sent_is_busy_and_not_unknown() {
-    let authority = TestCa::new();
-    let mut narrow = config(&authority, B, Boot(1));
-    narrow.limits.requests_max = 1;
-    let a = start(&authority, A, Boot(1)).await;
-    let b = TcpTransport::start(narrow).await.unwrap();
-    let diary = Recorder::new(false);
+    let ca = TestCa::new();
+    let mut limited_config = config(&ca, B, Boot(1));
+    limited_config.limits.requests_max = 1;
+    let a = start(&ca, A, Boot(1)).await;
+    let b = TcpTransport::start(limited_config).await.unwrap();
+    let recorder = Recorder::new(false);
     b.serve(
         Service::Fleet,
-        Arc::new(RecordingHandler(Arc::clone(&diary))),
+        Arc::new(RecordingHandler(Arc::clone(&recorder))),
     );
     introduce(&a, &b);
     wait_for_reach(&*a, B, Reachability::Connected).await;
-    let ask = |within| a.request(B, Service::Fleet, Bytes::from_static(b"x"), within);
-    let first = ask(Duration::from_secs(10));
-    diary.wait_for_entries(1).await;
-    let second = ask(Duration::from_millis(50)).await;
+
+    let request = |timeout| a.request(B, Service::Fleet, Bytes::from_static(b"x"), timeout);
+    let first = request(Duration::from_secs(10));
+    recorder.wait_for_entries(1).await;
+    let second = request(Duration::from_millis(50)).await;
     assert_eq!(second, Err(PeerError::Busy(B)));
-    diary.release();
+
+    recorder.release();
     first.await.unwrap();
-    ask(Duration::from_secs(10)).await.unwrap();
+    request(Duration::from_secs(10)).await.unwrap();
     assert_eq!(
-        diary.wait_for_entries(2).await.len(),
+        recorder.wait_for_entries(2).await.len(),
         2,
         "the second never arrived"
     );

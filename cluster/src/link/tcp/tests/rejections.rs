@@ -28,11 +28,8 @@ async fn wait_for_rejection(node: &TcpTransport, reason: RejectReason) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    let patience = timeout(TEST_TIMEOUT, counted).await;
-    assert!(
-        patience.is_ok(),
-        "no connection was rejected for {reason:?}"
-    );
+    let result = timeout(TEST_TIMEOUT, counted).await;
+    assert!(result.is_ok(), "no connection was rejected for {reason:?}");
 }
 
 fn hello() -> Hello {
@@ -71,10 +68,10 @@ async fn reply(stream: &mut TlsStream<TcpStream>, hello: &Hello) -> Reply {
     Reply::decode(packet.unwrap().unwrap()).unwrap()
 }
 
-async fn refusal(a: &TcpTransport, authority: &TestCa, hello: &Hello) -> String {
-    let mut stream = connect(a, &authority.node(CLUSTER, B), B).await;
+async fn refusal(a: &TcpTransport, ca: &TestCa, hello: &Hello) -> String {
+    let mut stream = connect(a, &ca.node(CLUSTER, B), B).await;
     match reply(&mut stream, hello).await {
-        Reply::Refused { why, .. } => why,
+        Reply::Refused { why: reason, .. } => reason,
         Reply::Welcome(_) => panic!("the connection was accepted"),
     }
 }
@@ -91,17 +88,18 @@ async fn t33_a_node_that_answers_at_the_address_of_another_is_refused() {
 
 #[tokio::test]
 async fn t33_a_node_cannot_impersonate_another() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
-    let mut stream = connect(&a, &authority.node(CLUSTER, C), C).await;
-    let Reply::Refused { why, .. } = reply(&mut stream, &hello()).await else {
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
+    let mut stream = connect(&a, &ca.node(CLUSTER, C), C).await;
+    let Reply::Refused { why: reason, .. } = reply(&mut stream, &hello()).await else {
         panic!("C impersonated B");
     };
-    assert!(why.contains("claims to be node 2"), "{why}");
+    assert!(reason.contains("claims to be node 2"), "{reason}");
     assert_eq!(a.refusals(RejectReason::Identity), 1);
+
     let stolen = TcpConfig {
-        credentials: authority.node(CLUSTER, B),
-        ..config(&authority, A, Boot(1))
+        credentials: ca.node(CLUSTER, B),
+        ..config(&ca, A, Boot(1))
     };
     assert!(
         TcpTransport::start(stolen).await.is_err(),
@@ -201,37 +199,43 @@ async fn a_foreign_ca_is_rejected_by_both_sides() {
 
 #[tokio::test]
 async fn another_cluster_under_the_same_ca_is_rejected() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
-    let mut garden = config(&authority, B, Boot(1));
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
+    let mut garden = config(&ca, B, Boot(1));
     garden.cluster_id = "garden".to_owned();
-    garden.credentials = authority.node("garden", B);
+    garden.credentials = ca.node("garden", B);
     let b = TcpTransport::start(garden).await.unwrap();
+
     introduce(&a, &b);
     wait_for_rejection(&a, RejectReason::Identity).await;
     wait_for_rejection(&b, RejectReason::Identity).await;
-    let mut lies = hello();
-    lies.cluster = "garden".to_owned();
-    let why = refusal(&a, &authority, &lies).await;
-    assert!(why.contains("garden") && why.contains(CLUSTER), "{why}");
+
+    let mut forged_hello = hello();
+    forged_hello.cluster = "garden".to_owned();
+    let reason = refusal(&a, &ca, &forged_hello).await;
+    assert!(
+        reason.contains("garden") && reason.contains(CLUSTER),
+        "{reason}"
+    );
     assert_eq!(a.refusals(RejectReason::Cluster), 1);
 }
 
 #[tokio::test]
 async fn a_wrong_target_or_duplicate_node_id_is_rejected() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
-    let mut lost = hello();
-    lost.to = C;
-    let why = refusal(&a, &authority, &lost).await;
-    assert!(why.contains("expects node"), "{why}");
-    let mut twin = hello();
-    twin.from = A;
-    let mut stream = connect(&a, &authority.node(CLUSTER, A), A).await;
-    let Reply::Refused { why, .. } = reply(&mut stream, &twin).await else {
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
+    let mut wrong_target = hello();
+    wrong_target.to = C;
+    let reason = refusal(&a, &ca, &wrong_target).await;
+    assert!(reason.contains("expects node"), "{reason}");
+
+    let mut duplicate = hello();
+    duplicate.from = A;
+    let mut stream = connect(&a, &ca.node(CLUSTER, A), A).await;
+    let Reply::Refused { why: reason, .. } = reply(&mut stream, &duplicate).await else {
         panic!("the connection was accepted");
     };
-    assert!(why.contains("own ID"), "{why}");
+    assert!(reason.contains("own ID"), "{reason}");
 }
 
 #[tokio::test]
@@ -366,26 +370,30 @@ async fn a_new_connection_replaces_the_old_one() {
 
 #[tokio::test]
 async fn a_join_request_requires_the_pinned_ca() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
     let address = a.local_addr().to_string();
-    let ask = |pin, question: &'static [u8]| {
+    let request_join = |pin, body: &'static [u8]| {
         let address = address.clone();
-        async move { join::request(&address, pin, Bytes::from_static(question), TEST_TIMEOUT).await }
+        async move { join::request(&address, pin, Bytes::from_static(body), TEST_TIMEOUT).await }
     };
-    a.serve_join(Arc::new(|_, question| {
+    a.serve_join(Arc::new(|_, body| {
         Box::pin(async move {
-            match &question[..] {
+            match &body[..] {
                 b"token" => Ok(Bytes::from_static(b"welcome")),
                 _ => Err("the token is not valid".to_owned()),
             }
         })
     }));
-    assert_eq!(ask(authority.sha256(), b"token").await.unwrap(), "welcome");
-    let refused = ask(authority.sha256(), b"guess").await;
+
+    assert_eq!(
+        request_join(ca.sha256(), b"token").await.unwrap(),
+        "welcome"
+    );
+    let refused = request_join(ca.sha256(), b"guess").await;
     assert!(matches!(refused, Err(join::JoinError::Refused(why)) if why.contains("token")));
     let other = TestCa::new();
-    let mistrusted = ask(other.sha256(), b"token").await;
+    let mistrusted = request_join(other.sha256(), b"token").await;
     assert!(matches!(
         mistrusted,
         Err(join::JoinError::Mistrusted { .. })
@@ -422,21 +430,22 @@ async fn a_cluster_id_that_is_no_dns_label_is_refused_at_the_start() {
 /// directions.
 #[tokio::test]
 async fn an_outdated_release_is_rejected_with_a_reason() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
     a.set_oldest_release(Release(0, 2, 0));
     let old = Hello {
         software: "0.1.0".to_owned(),
         ..hello()
     };
-    let why = refusal(&a, &authority, &old).await;
+    let reason = refusal(&a, &ca, &old).await;
     assert!(
-        why.contains("0.1.0") && why.contains("0.2.0 or later"),
-        "{why}"
+        reason.contains("0.1.0") && reason.contains("0.2.0 or later"),
+        "{reason}"
     );
+
     let older = TcpConfig {
         software: "0.1.9".to_owned(),
-        ..config(&authority, B, Boot(1))
+        ..config(&ca, B, Boot(1))
     };
     let b = TcpTransport::start(older).await.unwrap();
     set_peer_addresses(&a, &[(B, b.local_addr())]);

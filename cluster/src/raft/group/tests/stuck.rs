@@ -25,25 +25,30 @@ async fn a_stuck_disk_holds_a_few_appends_and_refuses_the_others_at_once() {
     let node = Node::new();
     let group = Arc::new(node.start().await);
     node.log.hold();
-    let mut asked = tokio::task::JoinSet::new();
+
+    let mut requests = tokio::task::JoinSet::new();
     for _ in 0..APPENDS_MAX + 20 {
-        asked.spawn(Arc::clone(&group).handle_rpc(NodeId(2), beat_of(99), true));
+        requests.spawn(Arc::clone(&group).handle_rpc(NodeId(2), beat_of(99), true));
     }
     for _ in 0..20 {
-        let answer = timeout(TEST_TIMEOUT, asked.join_next()).await;
-        let answer = answer.expect("refused at once").expect("asked").unwrap();
-        assert!(matches!(answer, RaftResponse::NoGroup), "{answer:?}");
+        let response = timeout(TEST_TIMEOUT, requests.join_next()).await;
+        let response = response.expect("refused at once").expect("asked").unwrap();
+        assert!(matches!(response, RaftResponse::NoGroup), "{response:?}");
     }
+
     // The disk answers again, and so does the group.
     node.log.release();
-    while let Some(answer) = timeout(TEST_TIMEOUT, asked.join_next())
+    while let Some(response) = timeout(TEST_TIMEOUT, requests.join_next())
         .await
         .expect("answered")
     {
-        assert!(matches!(answer, Ok(RaftResponse::Append(_))), "{answer:?}");
+        assert!(
+            matches!(response, Ok(RaftResponse::Append(_))),
+            "{response:?}"
+        );
     }
-    let again = Arc::clone(&group).handle_rpc(NodeId(2), beat_of(99), true);
-    assert!(matches!(again.await, RaftResponse::Append(_)));
+    let retry = Arc::clone(&group).handle_rpc(NodeId(2), beat_of(99), true);
+    assert!(matches!(retry.await, RaftResponse::Append(_)));
 }
 
 /// A transfer that was dropped between giving the leadership away and ending it.

@@ -115,22 +115,23 @@ async fn a_core_that_panics_quarantines_the_shard() {
         failing: false.into(),
         panicking: false.into(),
     });
-    let parts = GroupDeps {
+    let deps = GroupDeps {
         log: Arc::clone(&log) as _,
         ..node.parts(NodeId(1))
     };
-    let group = start(parts).await.expect("starts");
+    let group = start(deps).await.expect("starts");
     timeout(TEST_TIMEOUT, group.settled())
         .await
         .expect("owns the shard");
     let term = group.term().expect("owned").0;
+
     log.panicking.store(true, Ordering::Relaxed);
     assert_eq!(
         group.commit(batch(term, "a")).await,
         Err(ProposeError::Unknown)
     );
     assert_eq!(group.term(), None);
-    let why = group.quarantined().expect("quarantined");
-    assert!(why.contains("ended"), "{why}");
+    let reason = group.quarantined().expect("quarantined");
+    assert!(reason.contains("ended"), "{reason}");
     group.shutdown().await;
 }

@@ -27,19 +27,28 @@ pub(crate) struct Receiver(pub(crate) Weak<LocalReplicas>);
 
 impl Handler for Receiver {
     fn request(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        let hosted = self.0.upgrade();
+        let replicas = self.0.upgrade();
         Box::pin(async move {
-            let hosted = hosted.ok_or("the node is stopping")?;
-            let ask: TransferRequest = wire::decode(&body).map_err(|error| error.to_string())?;
-            let (TransferRequest::Begin(which)
-            | TransferRequest::Piece { which, .. }
-            | TransferRequest::Finish { which, .. }) = &ask;
-            let group = u16::try_from(which.group)
+            let replicas = replicas.ok_or("the node is stopping")?;
+            let request: TransferRequest =
+                wire::decode(&body).map_err(|error| error.to_string())?;
+
+            let (TransferRequest::Begin(snapshot_ref)
+            | TransferRequest::Piece {
+                which: snapshot_ref,
+                ..
+            }
+            | TransferRequest::Finish {
+                which: snapshot_ref,
+                ..
+            }) = &request;
+            let group = u16::try_from(snapshot_ref.group)
                 .ok()
-                .and_then(|number| hosted.get(ShardId(number))?.group())
+                .and_then(|number| replicas.get(ShardId(number))?.group())
                 .ok_or("the node has no such group")?;
-            let answer = group.handle_snapshot_request(from, ask).await?;
-            Ok(wire::encode(&answer))
+
+            let response = group.handle_snapshot_request(from, request).await?;
+            Ok(wire::encode(&response))
         })
     }
 
@@ -52,17 +61,20 @@ impl Group {
     async fn handle_snapshot_request(
         &self,
         from: NodeId,
-        ask: TransferRequest,
+        request: TransferRequest,
     ) -> Result<TransferResponse, String> {
         // Serialize requests, because two senders may have the same snapshot.
-        let _only = self.receiving.lock().await;
+        let _snapshot_guard = self.receiving.lock().await;
+
         let shard = self.machine.shard();
-        match ask {
+        match request {
             TransferRequest::Begin(SnapshotRef { id, .. }) => {
-                let here = self
+                let received_bytes = self
                     .machine
                     .blocking(move |state| state.begin_receive(shard, id));
-                Ok(TransferResponse::Have(here.await.map_err(error_text)?))
+                Ok(TransferResponse::Have(
+                    received_bytes.await.map_err(error_text)?,
+                ))
             },
             TransferRequest::Piece {
                 which: SnapshotRef { id, .. },
@@ -73,46 +85,53 @@ impl Group {
                 if crc32fast::hash(&bytes) != crc {
                     return Err("a snapshot chunk arrived damaged".to_owned());
                 }
-                let here = self
+                let received_bytes = self
                     .machine
                     .blocking(move |state| state.receive(shard, id, offset, &bytes));
-                Ok(TransferResponse::Have(here.await.map_err(error_text)?))
+                Ok(TransferResponse::Have(
+                    received_bytes.await.map_err(error_text)?,
+                ))
             },
-            TransferRequest::Finish { which, vote } => self.finish(from, which, vote.into()).await,
+            TransferRequest::Finish {
+                which: snapshot_ref,
+                vote,
+            } => self.finish(from, snapshot_ref, vote.into()).await,
         }
     }
 
     async fn finish(
         &self,
         from: NodeId,
-        which: SnapshotRef,
+        snapshot_ref: SnapshotRef,
         vote: Vote<u64>,
     ) -> Result<TransferResponse, String> {
         let shard = self.machine.shard();
-        let SnapshotRef { id, length, .. } = which;
-        let checking = self.machine.blocking(move |state| {
+        let SnapshotRef { id, length, .. } = snapshot_ref;
+        let verification = self.machine.blocking(move |state| {
             if state.begin_receive(shard, id)? != length {
                 return Ok(None);
             }
             state.finish_receive(shard, id).map(Some)
         });
-        let Some(received) = checking.await.map_err(error_text)? else {
+        let Some(received) = verification.await.map_err(error_text)? else {
             return Err("bytes of the snapshot are missing".to_owned());
         };
+
         // Persist the sender's vote before the snapshot, so that the vote is never behind the log.
-        let greeting = AppendEntriesRequest::<Types> {
+        let heartbeat = AppendEntriesRequest::<Types> {
             vote,
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,
         };
         self.begin_append(vote.leader_id);
-        let greeted = self.raft.append_entries(greeting).await;
-        let greeted = greeted.map_err(|error| error.to_string())?;
-        if let AppendEntriesResponse::HigherVote(higher) = greeted {
-            return Ok(TransferResponse::Done(higher.into()));
+        let heartbeat_response = self.raft.append_entries(heartbeat).await;
+        let heartbeat_response = heartbeat_response.map_err(|error| error.to_string())?;
+        if let AppendEntriesResponse::HigherVote(higher_vote) = heartbeat_response {
+            return Ok(TransferResponse::Done(higher_vote.into()));
         }
         crash::point("install.greeted");
+
         let received = self.machine.adopt(received).await.map_err(error_text)?;
         let meta = snapshot_meta(&received.mark).map_err(|damage| damage.to_string())?;
         let index = received.mark.index;
@@ -120,7 +139,8 @@ impl Group {
             meta,
             snapshot: Box::new(SnapshotBody(Some(received))),
         };
-        let taken = self.begin_append(vote.leader_id);
+
+        let ticket = self.begin_append(vote.leader_id);
         match self.raft.install_full_snapshot(vote, snapshot).await {
             Ok(response) => {
                 tracing::info!(
@@ -129,7 +149,7 @@ impl Group {
                     index,
                     "snapshot received"
                 );
-                if response.vote == vote && !self.finish_append(vote.leader_id, taken) {
+                if response.vote == vote && !self.finish_append(vote.leader_id, ticket) {
                     return Err("the receiver is a candidate in an election".to_owned());
                 }
                 Ok(TransferResponse::Done(response.vote.into()))

@@ -135,15 +135,15 @@ impl State for Slow {
 
 type SnapshotResult = Result<umbel_storage::snapshot::Snapshot, StateError>;
 
-async fn start(node: u64, log: &MemoryLog, state: Arc<dyn State>, begin: StartMode) -> Arc<Group> {
-    let parts = GroupDeps {
+async fn start(node: u64, log: &MemoryLog, state: Arc<dyn State>, mode: StartMode) -> Arc<Group> {
+    let deps = GroupDeps {
         log: Arc::new(log.clone()),
         state,
-        fatal: Arc::new(|why| panic!("{why}")),
+        fatal: Arc::new(|reason| panic!("{reason}")),
         config: Arc::new(Config::new(NodeId(node), 64)),
         mux: None,
     };
-    let group = Group::start(SHARD, parts, begin, watch::Sender::new(0)).await;
+    let group = Group::start(SHARD, deps, mode, watch::Sender::new(0)).await;
     Arc::new(group.expect("starts"))
 }
 
