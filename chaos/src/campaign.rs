@@ -91,18 +91,18 @@ pub(crate) async fn kill(options: Options) -> Result<ExitCode> {
 pub(crate) async fn powercut(options: Options) -> Result<ExitCode> {
     let folder = folder(options.folder.as_ref())?;
     let seed = announce("powercut", &options, &folder);
-    let void = check_controls(options.control_cycles, options.file_system, &folder).await?;
+    let void_reason = check_controls(options.control_cycles, options.file_system, &folder).await?;
     let disk = Disk::create(&folder, options.file_system, DISK_BYTES)?;
     let config = single_node_config(&disk.path().join("data"));
     let launcher = Launcher::new(&options.umbel, &folder, &config)?;
     let run = Run::start(&options, seed, launcher).await?;
     let history = run.faults(&options, seed, Some(&disk)).await?;
-    conclude("powercut", &options, seed, &history, void, &folder)
+    conclude("powercut", &options, seed, &history, void_reason, &folder)
 }
 
 /// Returns the requested working directory, or creates a temporary one.
-pub(crate) fn folder(wanted: Option<&PathBuf>) -> Result<PathBuf> {
-    match wanted {
+pub(crate) fn folder(requested: Option<&PathBuf>) -> Result<PathBuf> {
+    match requested {
         Some(folder) => {
             std::fs::create_dir_all(folder)?;
             Ok(std::fs::canonicalize(folder)?)
@@ -133,16 +133,19 @@ pub(crate) async fn check_controls(
     file_system: FileSystem,
     folder: &Path,
 ) -> Result<Option<String>> {
-    let good = control::losses(Kind::Good, cycles, folder, file_system).await?;
-    let bad = control::losses(Kind::Bad, cycles, folder, file_system).await?;
-    println!("controls: the good writer lost in {good} of {cycles} cuts, the bad one in {bad}");
+    let good_losses = control::losses(Kind::Good, cycles, folder, file_system).await?;
+    let bad_losses = control::losses(Kind::Bad, cycles, folder, file_system).await?;
+    println!(
+        "controls: the good writer lost in {good_losses} of {cycles} cuts, the bad one in {bad_losses}"
+    );
+
     Ok(if cycles == 0 {
         Some("no control was run".to_owned())
-    } else if good > 0 {
+    } else if good_losses > 0 {
         Some(format!(
-            "the known-good writer lost data in {good} of {cycles} cuts"
+            "the known-good writer lost data in {good_losses} of {cycles} cuts"
         ))
-    } else if bad == 0 {
+    } else if bad_losses == 0 {
         Some(format!(
             "the known-bad writer lost nothing in {cycles} cuts"
         ))
@@ -156,7 +159,7 @@ fn conclude(
     options: &Options,
     seed: u64,
     history: &History,
-    void: Option<String>,
+    void_reason: Option<String>,
     folder: &Path,
 ) -> Result<ExitCode> {
     let events = history.events();
@@ -165,7 +168,7 @@ fn conclude(
         fault,
         seed,
         cycles: options.cycles,
-        void,
+        void: void_reason,
         verdict,
     }
     .conclude(&events, folder)
@@ -186,25 +189,27 @@ impl Run {
     async fn start(options: &Options, seed: u64, launcher: Launcher) -> Result<Self> {
         let history = Arc::new(History::new());
         let node = launcher.start()?;
-        let (place, at) = watch::channel(Some(node.ports()?));
-        let sites = NodeHandles::new([NodeHandle::new(0, at, Handle::current())]);
+        let (endpoints, endpoints_receiver) = watch::channel(Some(node.ports()?));
+        let nodes = NodeHandles::new([NodeHandle::new(0, endpoints_receiver, Handle::current())]);
+
         let (stop, stopped) = watch::channel(false);
         let mut clients = JoinSet::new();
         let mut readers = Readers::new();
         for n in 0..options.queues {
             let queue = Queue::new(n, seed, Arc::clone(&history));
-            queue.prepare(&sites).await?;
-            clients.spawn(queue.clone().publish(sites.clone(), stopped.clone()));
-            readers.spawn(queue, sites.clone());
+            queue.prepare(&nodes).await?;
+            clients.spawn(queue.clone().publish(nodes.clone(), stopped.clone()));
+            readers.spawn(queue, nodes.clone());
         }
         for n in 0..options.workers {
             let worker = Worker::new(n, options.devices, seed, Arc::clone(&history));
-            clients.spawn(worker.work(sites.clone(), stopped.clone()));
+            clients.spawn(worker.work(nodes.clone(), stopped.clone()));
         }
+
         Ok(Self {
             launcher,
             node,
-            place,
+            place: endpoints,
             stop,
             clients,
             readers,
@@ -223,11 +228,12 @@ impl Run {
         for cycle in 0..options.cycles as usize {
             self.catch_up(cycle * OPERATIONS_PER_FAULT).await;
             sleep(Duration::from_millis(rng.random_range(BETWEEN_FAULTS))).await;
-            if let Some(ended) = self.node.exit_status()? {
-                bail!("the node ended by itself: {ended}");
+            if let Some(status) = self.node.exit_status()? {
+                bail!("the node ended by itself: {status}");
             }
             self.inject_fault(disk).await?;
         }
+
         sleep(RECOVERY_PERIOD).await;
         self.stop.send_replace(true);
         while let Some(client) = self.clients.join_next().await {
@@ -239,8 +245,8 @@ impl Run {
     }
 
     async fn catch_up(&self, operations: usize) {
-        let until = Instant::now() + CATCH_UP_TIMEOUT;
-        while self.history.operations() < operations && Instant::now() < until {
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        while self.history.operations() < operations && Instant::now() < deadline {
             sleep(Duration::from_millis(20)).await;
         }
     }
@@ -251,8 +257,10 @@ impl Run {
             sleep(FREEZE_DELAY).await;
             disk.cut()?;
         }
+
         self.place.send_replace(None);
         self.node.kill()?;
+
         if let Some(disk) = disk {
             disk.restore()?;
         }

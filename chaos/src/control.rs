@@ -53,6 +53,7 @@ pub(crate) fn write(options: &Options) -> Result<()> {
     if let Some(folder) = options.file.parent() {
         fs::File::open(folder)?.sync_all()?;
     }
+
     let mut out = io::stdout().lock();
     for number in 1_u64.. {
         file.write_all(&number.to_be_bytes())?;
@@ -72,15 +73,15 @@ pub(crate) async fn losses(
     folder: &Path,
     file_system: FileSystem,
 ) -> Result<u32> {
-    let mut lost = 0;
+    let mut losses = 0;
     for _ in 0..cycles {
         let disk = Disk::create(folder, file_system, DISK_BYTES)?;
         let file = disk.path().join("control");
-        let told = cut_under(kind, &file, &disk).await?;
-        let kept = fs::read(&file).map_or(0, |bytes| bytes.len() / RECORD_BYTES);
-        lost += u32::from((kept as u64) < told);
+        let acknowledged = cut_under(kind, &file, &disk).await?;
+        let stored = fs::read(&file).map_or(0, |bytes| bytes.len() / RECORD_BYTES);
+        losses += u32::from((stored as u64) < acknowledged);
     }
-    Ok(lost)
+    Ok(losses)
 }
 
 /// Cuts the power while a writer runs. Returns the last acknowledged number.
@@ -93,24 +94,26 @@ async fn cut_under(kind: Kind, file: &Path, disk: &Disk) -> Result<u64> {
         .kill_on_drop(true)
         .spawn()?;
     let mut lines = BufReader::new(child.stdout.take().context("piped above")?).lines();
-    let mut told = 0;
+
+    let mut acknowledged = 0;
     let reading = async {
         while let Some(line) = lines.next_line().await? {
-            told = line.parse()?;
+            acknowledged = line.parse()?;
         }
         anyhow::Ok(())
     };
-    if let Ok(ended) = timeout(WRITING, reading).await {
-        ended?;
+    if let Ok(result) = timeout(WRITING, reading).await {
+        result?;
     }
-    let id = child.id().context("the control has ended")?;
+
+    let pid = child.id().context("the control has ended")?;
     kill_process(
-        Pid::from_raw(i32::try_from(id)?).context("process id")?,
+        Pid::from_raw(i32::try_from(pid)?).context("process id")?,
         Signal::STOP,
     )?;
     sleep(FREEZE_DELAY).await;
     disk.cut()?;
     child.kill().await?;
     disk.restore()?;
-    Ok(told)
+    Ok(acknowledged)
 }

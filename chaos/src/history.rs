@@ -57,6 +57,7 @@ impl Outcome {
         if body.get("clientToken")? != token {
             return None;
         }
+
         Some(match body.get("code").and_then(Value::as_u64) {
             None => Self::Ok {
                 version: body.get("version")?.as_u64()?,
@@ -316,7 +317,8 @@ impl History {
     /// Whether the last number acknowledged to a queue has been received.
     pub fn is_drained(&self, queue: &str) -> bool {
         let events = self.events.lock().expect("the lock is not poisoned");
-        let last = |of: &BTreeMap<String, Vec<u64>>| of.get(queue)?.iter().max().copied();
+        let last =
+            |by_queue: &BTreeMap<String, Vec<u64>>| by_queue.get(queue)?.iter().max().copied();
         last(&events.received) >= last(&events.acknowledged)
     }
 
@@ -328,11 +330,11 @@ impl History {
             .clone()
     }
 
-    fn queue_event(&self, queue: &str, what: &'static str, number: u64, port: u16) -> QueueEvent {
+    fn queue_event(&self, queue: &str, kind: &'static str, number: u64, port: u16) -> QueueEvent {
         QueueEvent {
             at: self.now(),
             queue: queue.to_owned(),
-            what,
+            what: kind,
             number,
             port,
         }

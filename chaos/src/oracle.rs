@@ -71,10 +71,10 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    fn check(&mut self, holds: bool, breach: impl FnOnce() -> String) {
+    fn check(&mut self, holds: bool, violation: impl FnOnce() -> String) {
         self.compared += 1;
         if !holds {
-            self.violations.push(breach());
+            self.violations.push(violation());
         }
     }
 
@@ -111,6 +111,7 @@ pub fn check_history(events: &Events) -> Verdict {
         let received = events.received.get(queue).map_or(&[][..], Vec::as_slice);
         check_queue(queue, acknowledged, received, &mut verdict);
     }
+
     delivery::check(events, &mut verdict);
     connections::check(events, &mut verdict);
     verdict.receptions_per_message = ratio(verdict.receptions, verdict.received);
@@ -121,8 +122,8 @@ pub fn check_history(events: &Events) -> Verdict {
     clippy::cast_precision_loss,
     reason = "counts of one run are far below 2^52"
 )]
-fn ratio(all: u64, of: u64) -> f64 {
-    all as f64 / of.max(1) as f64
+fn ratio(count: u64, total: u64) -> f64 {
+    count as f64 / total.max(1) as f64
 }
 
 fn check_device(device: &str, operations: &[Operation], verdict: &mut Verdict) {
@@ -130,8 +131,8 @@ fn check_device(device: &str, operations: &[Operation], verdict: &mut Verdict) {
     let lost = markers_lost(operations);
     verdict.unknown += lost.len() as u64;
     check_real_time_order(device, operations, verdict);
-    let found = check_reads(device, operations, &confirmed, &lost, verdict);
-    check_version_gaps(device, &confirmed, &found, lost.len(), verdict);
+    let revealed = check_reads(device, operations, &confirmed, &lost, verdict);
+    check_version_gaps(device, &confirmed, &revealed, lost.len(), verdict);
     check_conflicts(device, operations, verdict);
     check_accepted_conditions(device, operations, verdict);
 }
@@ -170,21 +171,22 @@ fn markers_lost(operations: &[Operation]) -> BTreeMap<u64, Duration> {
 
 /// Rule 2. Sweeps over start times and tracks the highest version among the completed operations.
 fn check_real_time_order(device: &str, operations: &[Operation], verdict: &mut Verdict) {
-    let versioned = |operation: &&Operation| matches!(operation.outcome, Outcome::Ok { .. });
-    let mut by_begin: Vec<&Operation> = operations.iter().filter(versioned).collect();
+    let has_version = |operation: &&Operation| matches!(operation.outcome, Outcome::Ok { .. });
+    let mut by_begin: Vec<&Operation> = operations.iter().filter(has_version).collect();
     let mut by_end = by_begin.clone();
     by_begin.sort_by_key(|operation| operation.began);
     by_end.sort_by_key(|operation| operation.ended);
+
     let mut ended = by_end.into_iter().peekable();
     let mut floor = 0;
     for operation in by_begin {
-        while let Some(before) = ended.next_if(|other| other.ended < operation.began) {
-            floor = floor.max(version_of(before));
+        while let Some(earlier) = ended.next_if(|other| other.ended < operation.began) {
+            floor = floor.max(version_of(earlier));
         }
         let version = version_of(operation);
-        let update = matches!(operation.action, Action::Update { .. });
+        let is_update = matches!(operation.action, Action::Update { .. });
         verdict.check(
-            if update {
+            if is_update {
                 version > floor
             } else {
                 version >= floor
@@ -192,10 +194,11 @@ fn check_real_time_order(device: &str, operations: &[Operation], verdict: &mut V
             || format!("{device}: {operation:?} after version {floor} was returned"),
         );
     }
+
     for operation in operations.iter().filter(|o| o.outcome == Outcome::Missing) {
         let existed = operations
             .iter()
-            .any(|o| versioned(&o) && o.ended < operation.began);
+            .any(|o| has_version(&o) && o.ended < operation.began);
         verdict.check(!existed, || {
             format!("{device}: the shadow is gone: {operation:?}")
         });
@@ -217,7 +220,7 @@ fn check_reads(
     lost: &BTreeMap<u64, Duration>,
     verdict: &mut Verdict,
 ) -> BTreeMap<u64, u64> {
-    let mut found: BTreeMap<u64, u64> = BTreeMap::new();
+    let mut revealed: BTreeMap<u64, u64> = BTreeMap::new();
     for operation in operations
         .iter()
         .filter(|o| matches!(o.action, Action::Read))
@@ -232,40 +235,42 @@ fn check_reads(
             });
             continue;
         };
-        let fits = if let Some(known) = confirmed.get(&version).or_else(|| found.get(&version)) {
-            *known == marker
-        } else {
-            let began_before = lost
-                .get(&marker)
-                .is_some_and(|began| *began < operation.ended);
-            let fresh = !found.values().any(|other| *other == marker);
-            found.insert(version, marker);
-            began_before && fresh
-        };
-        verdict.check(fits, || {
+
+        let is_consistent =
+            if let Some(expected) = confirmed.get(&version).or_else(|| revealed.get(&version)) {
+                *expected == marker
+            } else {
+                let began_before = lost
+                    .get(&marker)
+                    .is_some_and(|started_at| *started_at < operation.ended);
+                let is_unused = !revealed.values().any(|other| *other == marker);
+                revealed.insert(version, marker);
+                began_before && is_unused
+            };
+        verdict.check(is_consistent, || {
             format!("{device}: version {version} shows marker {marker}: {operation:?}")
         });
     }
-    found
+    revealed
 }
 
 /// Rule 5.
 fn check_version_gaps(
     device: &str,
     confirmed: &BTreeMap<u64, u64>,
-    found: &BTreeMap<u64, u64>,
+    revealed: &BTreeMap<u64, u64>,
     lost: usize,
     verdict: &mut Verdict,
 ) {
     let highest = confirmed
         .keys()
-        .chain(found.keys())
+        .chain(revealed.keys())
         .max()
         .copied()
         .unwrap_or_default();
-    let holes = highest - confirmed.len() as u64;
-    verdict.check(holes <= lost as u64, || {
-        format!("{device}: {holes} versions up to {highest} belong to no acknowledged update, but only {lost} responses were lost")
+    let gaps = highest - confirmed.len() as u64;
+    verdict.check(gaps <= lost as u64, || {
+        format!("{device}: {gaps} versions up to {highest} belong to no acknowledged update, but only {lost} responses were lost")
     });
 }
 
@@ -283,15 +288,16 @@ fn check_conflicts(device: &str, operations: &[Operation], verdict: &mut Verdict
             continue;
         };
         verdict.conflicts += 1;
-        let reached = operations
+
+        let was_reached = operations
             .iter()
             .any(|o| version_of(o) == expected && o.ended < operation.began);
-        let left = operations.iter().any(|o| {
-            let update = matches!(o.action, Action::Update { .. });
+        let was_exceeded = operations.iter().any(|o| {
+            let is_update = matches!(o.action, Action::Update { .. });
             let may_be_later = version_of(o) > expected || o.outcome == Outcome::Unknown;
-            update && may_be_later && o.began < operation.ended
+            is_update && may_be_later && o.began < operation.ended
         });
-        verdict.check(!reached || left, || {
+        verdict.check(!was_reached || was_exceeded, || {
             format!("{device}: a conflict although the version was {expected}: {operation:?}")
         });
     }
@@ -345,16 +351,18 @@ fn check_epochs(client: &str, epochs: &[u64], verdict: &mut Verdict) {
 fn check_queue(queue: &str, acknowledged: &[u64], received: &[u64], verdict: &mut Verdict) {
     verdict.queued += acknowledged.len() as u64;
     verdict.idle_queues += u64::from(acknowledged.is_empty());
-    let mut first: Vec<u64> = Vec::new();
+
+    let mut first_arrivals: Vec<u64> = Vec::new();
     let mut seen = BTreeSet::new();
     let confirmed: BTreeSet<u64> = acknowledged.iter().copied().collect();
     for number in received {
         // An unacknowledged message was sent on a broken connection, so messages of the next
         // connection may overtake it.
         if seen.insert(*number) && confirmed.contains(number) {
-            first.push(*number);
+            first_arrivals.push(*number);
         }
     }
+
     verdict.received += seen.len() as u64;
     verdict.receptions += received.len() as u64;
     for number in acknowledged {
@@ -362,7 +370,8 @@ fn check_queue(queue: &str, acknowledged: &[u64], received: &[u64], verdict: &mu
             format!("{queue}: message {number} was acknowledged and never arrived")
         });
     }
-    for pair in first.windows(2) {
+
+    for pair in first_arrivals.windows(2) {
         if let [before, after] = pair {
             verdict.check(before < after, || {
                 format!("{queue}: message {after} arrived before {before}")

@@ -56,12 +56,13 @@ impl Queue {
     }
 
     /// Opens the reader's session; nothing may be published before.
-    pub(crate) async fn prepare(&self, sites: &NodeHandles) -> Result<()> {
-        let up = sites
+    pub(crate) async fn prepare(&self, nodes: &NodeHandles) -> Result<()> {
+        let node = nodes
             .any(&mut seeded_rng(self.seed, RngPurpose::Queue(self.n)))
             .await?;
-        let (this, endpoints) = (self.clone(), up.endpoints);
-        up.run(async move { this.prepare_on(endpoints).await })
+        let this = self.clone();
+        let endpoints = node.endpoints;
+        node.run(async move { this.prepare_on(endpoints).await })
             .await?
     }
 
@@ -81,21 +82,24 @@ impl Queue {
     /// Publishes numbers until stopped, each after the previous PUBACK.
     pub(crate) async fn publish(
         self,
-        sites: NodeHandles,
+        nodes: NodeHandles,
         stop: watch::Receiver<bool>,
     ) -> Result<()> {
         let mut rng = seeded_rng(self.seed, RngPurpose::Publisher(self.n));
         let mut number = 0;
         while !*stop.borrow() {
-            let up = sites.any(&mut rng).await?;
-            let (this, endpoints, stop) = (self.clone(), up.endpoints, stop.clone());
+            let node = nodes.any(&mut rng).await?;
+            let this = self.clone();
+            let endpoints = node.endpoints;
+            let stop = stop.clone();
             let session = async move {
-                let ended = this.publish_on(endpoints, &mut number, &stop).await;
-                (number, ended)
+                let result = this.publish_on(endpoints, &mut number, &stop).await;
+                (number, result)
             };
-            let ended;
-            (number, ended) = up.run(session).await?;
-            if ended.is_err() {
+
+            let result;
+            (number, result) = node.run(session).await?;
+            if result.is_err() {
                 sleep(self.pause).await;
             }
         }
@@ -110,6 +114,7 @@ impl Queue {
     ) -> Result<()> {
         let id = format!("chaos-publisher-{}", self.n);
         let (client, mut events) = connect(&id, endpoints, true).await?;
+
         while !*stop.borrow() {
             *number += 1;
             client
@@ -119,6 +124,7 @@ impl Queue {
                 matches!(packet, Packet::PubAck(_))
             })
             .await?;
+
             let port = endpoints.mqtt.port();
             self.history.acknowledged(&self.name, *number, port);
             sleep(self.pause).await;
@@ -128,30 +134,34 @@ impl Queue {
 
     /// Reads intermittently. At the end, stays connected until all acknowledged messages have
     /// arrived.
-    pub(crate) async fn read(self, sites: NodeHandles, stop: watch::Receiver<bool>) -> Result<()> {
+    pub(crate) async fn read(self, nodes: NodeHandles, stop: watch::Receiver<bool>) -> Result<()> {
         let mut rng = seeded_rng(self.seed, RngPurpose::Queue(self.n));
         while !*stop.borrow() {
-            let up = sites.any(&mut rng).await?;
-            let stay = Instant::now() + Duration::from_millis(rng.random_range(50..1000));
-            let (this, endpoints, stop) = (self.clone(), up.endpoints, stop.clone());
+            let node = nodes.any(&mut rng).await?;
+            let stay_until = Instant::now() + Duration::from_millis(rng.random_range(50..1000));
+            let this = self.clone();
+            let endpoints = node.endpoints;
+            let stop = stop.clone();
             let session = async move {
-                this.receive(endpoints, stay, || *stop.borrow())
+                this.receive(endpoints, stay_until, || *stop.borrow())
                     .await
                     .is_ok()
             };
             // Connection errors are expected.
-            up.run(session).await?;
+            node.run(session).await?;
             sleep(Duration::from_millis(rng.random_range(0..300))).await;
         }
+
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while Instant::now() < deadline && !self.drained() {
-            let up = sites.any(&mut rng).await?;
-            let (this, endpoints) = (self.clone(), up.endpoints);
+            let node = nodes.any(&mut rng).await?;
+            let this = self.clone();
+            let endpoints = node.endpoints;
             let session = async move {
                 let drained = || this.drained();
                 this.receive(endpoints, deadline, drained).await.is_ok()
             };
-            up.run(session).await?;
+            node.run(session).await?;
         }
         Ok(())
     }
@@ -161,13 +171,14 @@ impl Queue {
     async fn receive(
         &self,
         endpoints: Endpoints,
-        until: Instant,
-        enough: impl Fn() -> bool + Send,
+        deadline: Instant,
+        is_done: impl Fn() -> bool + Send,
     ) -> Result<()> {
         let (client, mut events) = connect(&self.reader(), endpoints, false).await?;
-        let mut unsent = 0_u32;
-        while unsent > 0 || !enough() && Instant::now() < until {
-            let Ok(event) = timeout_at(until, events.poll()).await else {
+
+        let mut unsent_acks = 0_u32;
+        while unsent_acks > 0 || !is_done() && Instant::now() < deadline {
+            let Ok(event) = timeout_at(deadline, events.poll()).await else {
                 continue;
             };
             match event? {
@@ -176,9 +187,9 @@ impl Queue {
                     let port = endpoints.mqtt.port();
                     self.history.received(&self.name, number, port);
                     client.try_ack(&message)?;
-                    unsent += 1;
+                    unsent_acks += 1;
                 },
-                Event::Outgoing(Outgoing::PubAck(_)) => unsent = unsent.saturating_sub(1),
+                Event::Outgoing(Outgoing::PubAck(_)) => unsent_acks = unsent_acks.saturating_sub(1),
                 _ => {},
             }
         }
@@ -206,19 +217,19 @@ impl Readers {
     }
 
     /// Begins to read a queue.
-    pub(crate) fn spawn(&mut self, queue: Queue, sites: NodeHandles) {
-        self.running.spawn(queue.read(sites, self.stop.subscribe()));
+    pub(crate) fn spawn(&mut self, queue: Queue, nodes: NodeHandles) {
+        self.running.spawn(queue.read(nodes, self.stop.subscribe()));
     }
 
     /// Waits for the readers to drain their queues. Returns the first error.
     pub(crate) async fn end(&mut self) -> Result<()> {
         self.stop.send_replace(true);
-        let mut first = Ok(());
+        let mut outcome = Ok(());
         while let Some(reader) = self.running.join_next().await {
-            let ended = reader.map_err(anyhow::Error::from).flatten();
-            first = first.and(ended);
+            let result = reader.map_err(anyhow::Error::from).flatten();
+            outcome = outcome.and(result);
         }
-        first
+        outcome
     }
 }
 

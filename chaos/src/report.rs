@@ -30,35 +30,39 @@ impl Report<'_> {
         if self.void.is_none() && self.verdict.is_void() {
             self.void = Some("too little was compared".to_owned());
         }
-        let v = &self.verdict;
+
+        let verdict = &self.verdict;
         println!(
             "{}: {} cycles, {} updates acknowledged, {} unknown, {} reads, {} conflicts, {} epochs, {} queued, {} comparisons, {} violations",
             self.fault,
             self.cycles,
-            v.acknowledged,
-            v.unknown,
-            v.reads,
-            v.conflicts,
-            v.epochs,
-            v.queued,
-            v.compared,
-            v.violations.len()
+            verdict.acknowledged,
+            verdict.unknown,
+            verdict.reads,
+            verdict.conflicts,
+            verdict.epochs,
+            verdict.queued,
+            verdict.compared,
+            verdict.violations.len()
         );
         println!(
             "queues: {} messages acknowledged to publishers, {} received, {:.3} receptions per message",
-            v.queued, v.received, v.receptions_per_message
+            verdict.queued, verdict.received, verdict.receptions_per_message
         );
-        for violation in v.violations.iter().take(SHOWN_MAX) {
+
+        for violation in verdict.violations.iter().take(SHOWN_MAX) {
             println!("  {violation}");
         }
-        if let Some(why) = &self.void {
-            println!("void: {why}");
+        if let Some(reason) = &self.void {
+            println!("void: {reason}");
         }
+
         fs::write(
             folder.join("report.json"),
             serde_json::to_vec_pretty(&self)?,
         )
         .context("report.json")?;
+
         let passed = self.void.is_none() && self.verdict.violations.is_empty();
         if !passed {
             fs::write(folder.join("history.json"), serde_json::to_vec(events)?)?;

@@ -22,8 +22,8 @@ pub(crate) enum RngPurpose {
 }
 
 /// Returns the generator for one purpose.
-pub(crate) fn seeded_rng(seed: u64, concern: RngPurpose) -> StdRng {
-    let lane = match concern {
+pub(crate) fn seeded_rng(seed: u64, purpose: RngPurpose) -> StdRng {
+    let stream = match purpose {
         RngPurpose::Faults => 0,
         RngPurpose::Worker(n) => 1 << 16 | u64::from(n),
         RngPurpose::Queue(n) => 2 << 16 | u64::from(n),
@@ -32,5 +32,5 @@ pub(crate) fn seeded_rng(seed: u64, concern: RngPurpose) -> StdRng {
         RngPurpose::Rollouts(n) => 5 << 16 | u64::from(n),
         RngPurpose::Data(n) => 6 << 16 | u64::from(n),
     };
-    StdRng::seed_from_u64(seed ^ lane.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    StdRng::seed_from_u64(seed ^ stream.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }

@@ -27,10 +27,14 @@ impl NodeHandle {
     /// Creates the handle for node `n`. `place` holds its endpoints, or `None` while it is down.
     pub(crate) fn new(
         n: usize,
-        place: watch::Receiver<Option<Endpoints>>,
+        endpoints: watch::Receiver<Option<Endpoints>>,
         runtime: Handle,
     ) -> Self {
-        Self { place, runtime, n }
+        Self {
+            place: endpoints,
+            runtime,
+            n,
+        }
     }
 
     /// Waits until the node is up, and returns its endpoints.
@@ -59,33 +63,34 @@ pub(crate) struct LiveNode {
 }
 
 impl NodeHandles {
-    pub(crate) fn new(sites: impl IntoIterator<Item = NodeHandle>) -> Self {
-        Self(sites.into_iter().collect())
+    pub(crate) fn new(handles: impl IntoIterator<Item = NodeHandle>) -> Self {
+        Self(handles.into_iter().collect())
     }
 
     /// Picks a random running node, waiting for one if necessary.
     pub(crate) async fn any(&self, rng: &mut impl Rng) -> Result<LiveNode> {
-        let up: Vec<&NodeHandle> = self.0.iter().filter(|s| s.endpoints().is_some()).collect();
+        let live: Vec<&NodeHandle> = self.0.iter().filter(|s| s.endpoints().is_some()).collect();
         // Draw no random number without a choice, so that single-node runs keep their schedules.
-        let site = match up[..] {
+        let handle = match live[..] {
             [] => {
-                let waiting = self.0.iter().map(|site| {
-                    let mut site = site.clone();
-                    Box::pin(async move { site.wait_up().await.map(|_| site) })
+                let waiting = self.0.iter().map(|handle| {
+                    let mut handle = handle.clone();
+                    Box::pin(async move { handle.wait_up().await.map(|_| handle) })
                 });
                 select_all(waiting).await.0?
             },
-            [site] => site.clone(),
-            _ => up
-                .get(rng.random_range(0..up.len()))
-                .map(|site| (*site).clone())
+            [handle] => handle.clone(),
+            _ => live
+                .get(rng.random_range(0..live.len()))
+                .map(|handle| (*handle).clone())
                 .context("drawn from what is there")?,
         };
-        let endpoints = site.clone().wait_up().await?;
+
+        let endpoints = handle.clone().wait_up().await?;
         Ok(LiveNode {
             endpoints,
-            node: site.n,
-            runtime: site.runtime,
+            node: handle.n,
+            runtime: handle.runtime,
         })
     }
 
@@ -122,7 +127,8 @@ impl LiveNode {
         token: Option<&str>,
         body: String,
     ) -> Result<HttpResponse> {
-        let (server, url) = (self.endpoints.http, format!("/api/v1/{path}"));
+        let server = self.endpoints.http;
+        let url = format!("/api/v1/{path}");
         let bearer = token.map(|token| format!("Bearer {token}"));
         let response = self.run(async move {
             let mut headers = vec![("content-type", "application/json")];

@@ -43,19 +43,21 @@ const REQUESTS_MAX: usize = 1_024;
 pub(crate) async fn connect(
     id: &str,
     endpoints: Endpoints,
-    clean: bool,
+    clean_session: bool,
 ) -> Result<(AsyncClient, EventLoop)> {
     let mut options = MqttOptions::new(id, endpoints.mqtt.ip().to_string(), endpoints.mqtt.port());
     options
         .set_keep_alive(Duration::from_secs(30))
-        .set_clean_session(clean)
+        .set_clean_session(clean_session)
         // The library acknowledges up to ten messages before it yields them. A reader that
         // disconnects would lose them, and the node would be blamed.
-        .set_manual_acks(!clean);
+        .set_manual_acks(!clean_session);
     let (client, mut events) = AsyncClient::new(options, REQUESTS_MAX);
+
     let mut network = NetworkOptions::new();
     network.set_connection_timeout(5).set_tcp_nodelay(true);
     events.set_network_options(network);
+
     await_packet(&mut events, "CONNACK", |packet| {
         matches!(packet, Packet::ConnAck(_))
     })
@@ -67,12 +69,12 @@ pub(crate) async fn connect(
 pub(crate) async fn await_packet(
     events: &mut EventLoop,
     name: &'static str,
-    is_due: impl Fn(&Packet) -> bool,
+    is_expected: impl Fn(&Packet) -> bool,
 ) -> Result<()> {
     let received = async {
         loop {
             if let Event::Incoming(packet) = events.poll().await?
-                && is_due(&packet)
+                && is_expected(&packet)
             {
                 return anyhow::Ok(());
             }
@@ -123,39 +125,42 @@ impl Worker {
     /// Runs until stopped, then checks that the device is still served.
     pub(crate) async fn work(
         mut self,
-        sites: NodeHandles,
+        nodes: NodeHandles,
         stop: watch::Receiver<bool>,
     ) -> Result<()> {
         while !*stop.borrow() {
-            let up = sites.any(&mut self.rng).await?;
-            self.node = up.node;
-            let (endpoints, stop) = (up.endpoints, stop.clone());
+            let node = nodes.any(&mut self.rng).await?;
+            self.node = node.node;
+            let endpoints = node.endpoints;
+            let stop = stop.clone();
             let session = async move {
-                let ended = self.connected(endpoints, &stop).await;
-                (self, ended)
+                let result = self.connected(endpoints, &stop).await;
+                (self, result)
             };
-            let ended;
-            (self, ended) = up.run(session).await?;
+            let result;
+            (self, result) = node.run(session).await?;
             // The error is already in the history as an unknown outcome.
-            if ended.is_err() {
+            if result.is_err() {
                 sleep(RECONNECT_DELAY).await;
             }
         }
+
         // The faults are over, but an election may still be in progress.
-        let mut tries = 0;
+        let mut attempts = 0;
         loop {
-            let up = sites.any(&mut self.rng).await?;
-            self.node = up.node;
-            let endpoints = up.endpoints;
-            let last = async move {
-                let used = self.final_check(endpoints).await;
-                (self, used)
+            let node = nodes.any(&mut self.rng).await?;
+            self.node = node.node;
+            let endpoints = node.endpoints;
+            let check = async move {
+                let result = self.final_check(endpoints).await;
+                (self, result)
             };
-            let used;
-            (self, used) = up.run(last).await?;
-            tries += 1;
-            if used.is_ok() || tries == FINAL_CHECK_ATTEMPTS {
-                return used;
+            let result;
+            (self, result) = node.run(check).await?;
+
+            attempts += 1;
+            if result.is_ok() || attempts == FINAL_CHECK_ATTEMPTS {
+                return result;
             }
             sleep(FINAL_CHECK_RETRY_DELAY).await;
         }
@@ -192,6 +197,7 @@ impl Worker {
         let epoch = client.pointer("/epoch").and_then(Value::as_u64);
         self.history
             .epoch(&self.id, epoch.context("epoch of a client")?);
+
         while !*stop.borrow() {
             let action = self.choose();
             self.step(&mut connection, action).await?;
@@ -218,28 +224,34 @@ impl Worker {
 
     /// An error means that the connection is lost, and with it the outcome.
     async fn step(&mut self, connection: &mut Connection, action: Action) -> Result<Outcome> {
-        let began = self.history.now();
-        let answer = connection
-            .request(&self.device, &action, &format!("{}-{began:?}", self.id))
+        let started_at = self.history.now();
+        let result = connection
+            .request(
+                &self.device,
+                &action,
+                &format!("{}-{started_at:?}", self.id),
+            )
             .await;
-        let lost = answer.as_ref().err().map(ToString::to_string);
-        let outcome = answer.unwrap_or(Outcome::Unknown);
+        let failure = result.as_ref().err().map(ToString::to_string);
+        let outcome = result.unwrap_or(Outcome::Unknown);
         if let Outcome::Ok { version, .. } = outcome {
             self.last_version = version;
         }
-        let ended = self.history.now();
+
+        let ended_at = self.history.now();
         self.history.operation(
             &self.device,
             Operation {
                 action,
-                began,
-                ended,
+                began: started_at,
+                ended: ended_at,
                 outcome: outcome.clone(),
                 node: self.node,
             },
         );
-        match lost {
-            Some(why) => bail!(why),
+
+        match failure {
+            Some(error) => bail!(error),
             None => Ok(outcome),
         }
     }
@@ -261,6 +273,7 @@ impl Connection {
             "get/rejected",
         ]
         .map(|suffix| SubscribeFilter::new(shadow(&worker.device, suffix), QoS::AtLeastOnce));
+
         client.subscribe_many(filters).await?;
         await_packet(&mut events, "SUBACK", |packet| {
             matches!(packet, Packet::SubAck(_))
@@ -281,7 +294,8 @@ impl Connection {
                 body.to_string(),
             )
             .await?;
-        let answered = async {
+
+        let response = async {
             loop {
                 if let Event::Incoming(Packet::Publish(message)) = self.events.poll().await?
                     && let Some(outcome) =
@@ -291,7 +305,7 @@ impl Connection {
                 }
             }
         };
-        timeout(RESPONSE_TIMEOUT, answered)
+        timeout(RESPONSE_TIMEOUT, response)
             .await
             .context("no answer")?
     }

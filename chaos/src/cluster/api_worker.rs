@@ -70,11 +70,11 @@ impl HttpWorker {
     /// Runs until stopped.
     pub(super) async fn work(
         mut self,
-        sites: NodeHandles,
+        nodes: NodeHandles,
         stop: watch::Receiver<bool>,
     ) -> Result<()> {
         while !*stop.borrow() {
-            let up = sites.any(&mut self.rng).await?;
+            let node = nodes.any(&mut self.rng).await?;
             let action = match self.rng.random_range(0..10) {
                 0..2 => Action::Read,
                 draw => {
@@ -86,7 +86,8 @@ impl HttpWorker {
                     }
                 },
             };
-            let outcome = step(&self.history, &self.device, action, &up).await?;
+
+            let outcome = step(&self.history, &self.device, action, &node).await?;
             if let Outcome::Ok { version, .. } = outcome {
                 self.last_version = version;
             }
@@ -100,21 +101,22 @@ impl HttpWorker {
 pub(super) async fn until_served(
     history: &Arc<History>,
     device: &str,
-    up: &LiveNode,
-    within: Duration,
+    node: &LiveNode,
+    timeout: Duration,
     mut action: impl FnMut() -> Action,
 ) -> Result<()> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
-        let outcome = step(history, device, action(), up).await?;
+        let outcome = step(history, device, action(), node).await?;
         // The oracle decides whether the shadow may be missing.
         if matches!(outcome, Outcome::Ok { .. } | Outcome::Missing) {
             return Ok(());
         }
+
         ensure!(
-            began.elapsed() < within,
-            "node {} does not serve {device} within {within:?}: {outcome:?}",
-            up.node
+            started_at.elapsed() < timeout,
+            "node {} does not serve {device} within {timeout:?}: {outcome:?}",
+            node.node
         );
         sleep(REQUEST_INTERVAL).await;
     }
@@ -128,10 +130,10 @@ pub(super) struct ResponseProbe {
 }
 
 impl ResponseProbe {
-    pub(super) const fn new(devices: u16, within: Duration) -> Self {
+    pub(super) const fn new(devices: u16, timeout: Duration) -> Self {
         Self {
             devices,
-            within,
+            within: timeout,
             count: 0,
         }
     }
@@ -139,29 +141,33 @@ impl ResponseProbe {
     /// Repeatedly sends one update per device and node, for the duration `lasts`.
     pub(super) async fn run(
         &mut self,
-        sites: &NodeHandles,
+        nodes: &NodeHandles,
         history: &Arc<History>,
-        lasts: Duration,
+        duration: Duration,
     ) -> Result<()> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
-            let mut all = Vec::new();
-            for up in sites.iter().filter_map(NodeHandle::live) {
+            let mut requests = Vec::new();
+            for node in nodes.iter().filter_map(NodeHandle::live) {
                 for n in 0..self.devices {
                     self.count += 1;
                     let marker = PROBE_MARKERS | self.count;
-                    all.push(answered(
+                    requests.push(answered(
                         history,
                         device(n, self.devices),
-                        up.clone(),
+                        node.clone(),
                         self.within,
                         marker,
                     ));
                 }
             }
+
             // Wait for all requests, so that each is recorded in the history.
-            join_all(all).await.into_iter().collect::<Result<()>>()?;
-            if began.elapsed() >= lasts {
+            join_all(requests)
+                .await
+                .into_iter()
+                .collect::<Result<()>>()?;
+            if started_at.elapsed() >= duration {
                 return Ok(());
             }
             sleep(REQUEST_INTERVAL).await;
@@ -172,19 +178,19 @@ impl ResponseProbe {
 async fn answered(
     history: &Arc<History>,
     device: String,
-    up: LiveNode,
-    within: Duration,
+    node: LiveNode,
+    timeout: Duration,
     marker: u64,
 ) -> Result<()> {
     let action = Action::Update {
         marker,
         expected: None,
     };
-    let answer = request(history, &device, action, &up, within).await?;
+    let outcome = request(history, &device, action, &node, timeout).await?;
     ensure!(
-        answer.is_some(),
-        "node {} does not answer an update of {device} within {within:?}",
-        up.node
+        outcome.is_some(),
+        "node {} does not answer an update of {device} within {timeout:?}",
+        node.node
     );
     Ok(())
 }
@@ -194,10 +200,10 @@ async fn step(
     history: &Arc<History>,
     device: &str,
     action: Action,
-    up: &LiveNode,
+    node: &LiveNode,
 ) -> Result<Outcome> {
-    let answer = request(history, device, action, up, RESPONSE_TIMEOUT).await?;
-    Ok(answer.unwrap_or(Outcome::Unknown))
+    let outcome = request(history, device, action, node, RESPONSE_TIMEOUT).await?;
+    Ok(outcome.unwrap_or(Outcome::Unknown))
 }
 
 /// Sends a request and records it. Returns `None` without a valid response.
@@ -205,19 +211,23 @@ async fn request(
     history: &Arc<History>,
     device: &str,
     action: Action,
-    up: &LiveNode,
-    within: Duration,
+    node: &LiveNode,
+    time_limit: Duration,
 ) -> Result<Option<Outcome>> {
-    let began = history.now();
-    let (server, asked, of) = (up.endpoints.http, action.clone(), device.to_owned());
-    let answer = async move { timeout(within, ask(server, &of, &asked)).await };
-    let outcome = up.run(answer).await?.ok().and_then(Result::ok);
+    let started_at = history.now();
+    let server = node.endpoints.http;
+    let owned_action = action.clone();
+    let owned_device = device.to_owned();
+    let response =
+        async move { timeout(time_limit, ask(server, &owned_device, &owned_action)).await };
+    let outcome = node.run(response).await?.ok().and_then(Result::ok);
+
     let operation = Operation {
         action,
-        began,
+        began: started_at,
         ended: history.now(),
         outcome: outcome.clone().unwrap_or(Outcome::Unknown),
-        node: up.node,
+        node: node.node,
     };
     history.operation(device, operation);
     Ok(outcome)
@@ -225,19 +235,21 @@ async fn request(
 
 async fn ask(server: std::net::SocketAddr, device: &str, action: &Action) -> Result<Outcome> {
     let path = format!("/api/v1/devices/{device}/shadows/$classic");
-    let answer = match action {
+    let response = match action {
         Action::Read => http::request_async(server, "GET", &path, &[], b"").await?,
         Action::Update { marker, expected } => {
             let body = json!({ "reported": { "marker": marker } }).to_string();
-            let tag = expected.map(|version| format!("\"{version}\""));
+            let etag = expected.map(|version| format!("\"{version}\""));
             let mut headers = vec![("content-type", "application/merge-patch+json")];
-            if let Some(tag) = &tag {
-                headers.push(("if-match", tag));
+            if let Some(etag) = &etag {
+                headers.push(("if-match", etag));
             }
             http::request_async(server, "PATCH", &path, &headers, body.as_bytes()).await?
         },
     };
-    let (status, body) = (answer.status, answer.json());
+
+    let status = response.status;
+    let body = response.json();
     let version = body.get("version").and_then(Value::as_u64);
     let marker = body.pointer("/reported/marker").and_then(Value::as_u64);
     Ok(match (status, version) {
@@ -269,17 +281,17 @@ mod tests {
     /// A node that answers every request with 503.
     async fn refusing() -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let http = listener.local_addr().unwrap();
+        let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let mut request = [0; 1024];
-                let asked = stream.read(&mut request).await.unwrap();
-                assert!(asked > 0, "empty request");
+                let bytes_read = stream.read(&mut request).await.unwrap();
+                assert!(bytes_read > 0, "empty request");
                 let busy = b"HTTP/1.0 503 Service Unavailable\r\n\r\n{}";
                 stream.write_all(busy).await.unwrap();
             }
         });
-        http
+        address
     }
 
     fn site(http: SocketAddr) -> NodeHandle {
@@ -299,17 +311,18 @@ mod tests {
 
     #[tokio::test]
     async fn the_probe_accepts_a_rejection_but_not_a_timeout() {
-        let ask = async |http, within| {
+        let run_probe = async |http, timeout| {
             let history = Arc::new(History::new());
-            let sites = NodeHandles::new([site(http)]);
-            let mut due = ResponseProbe::new(2, within);
-            due.run(&sites, &history, Duration::ZERO).await
+            let nodes = NodeHandles::new([site(http)]);
+            let mut probe = ResponseProbe::new(2, timeout);
+            probe.run(&nodes, &history, Duration::ZERO).await
         };
-        ask(refusing().await, PROBE_TIMEOUT).await.unwrap();
+
+        run_probe(refusing().await, PROBE_TIMEOUT).await.unwrap();
         // The kernel accepts the connections, but nothing reads from them.
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let asked = ask(silent.local_addr().unwrap(), Duration::from_millis(100)).await;
-        let error = asked.unwrap_err().to_string();
+        let result = run_probe(silent.local_addr().unwrap(), Duration::from_millis(100)).await;
+        let error = result.unwrap_err().to_string();
         assert!(error.contains("does not answer"), "{error}");
     }
 }

@@ -58,55 +58,59 @@ pub(super) struct SteadyDevices {
 impl SteadyDevices {
     /// Starts watchers and then devices on every node. Returns when those of the running nodes are
     /// connected.
-    pub(super) async fn start(sites: &NodeHandles, history: &Arc<History>) -> Result<Self> {
+    pub(super) async fn start(nodes: &NodeHandles, history: &Arc<History>) -> Result<Self> {
         let mut this = Self {
             seen: Arc::default(),
             history: Arc::clone(history),
             tasks: JoinSet::new(),
         };
-        let mut all = Vec::new();
-        for (n, site) in sites.iter().enumerate() {
+
+        let mut readiness = Vec::new();
+        for (n, node) in nodes.iter().enumerate() {
             let (ready, is_ready) = watch::channel(false);
             let id = format!("watcher-{n}");
-            this.spawn(site, ready, id, watch_once);
-            all.extend(site.live().map(|_| is_ready));
+            this.spawn(node, ready, id, watch_once);
+            readiness.extend(node.live().map(|_| is_ready));
         }
-        for mut ready in all.drain(..) {
+        for mut ready in readiness.drain(..) {
             ready.wait_for(|ready| *ready).await?;
         }
-        for (n, site) in sites.iter().enumerate() {
+
+        for (n, node) in nodes.iter().enumerate() {
             for k in 0..DEVICES_PER_NODE {
                 let (ready, is_ready) = watch::channel(false);
-                this.spawn(site, ready, format!("{PREFIX}{n}-{k}"), send_once);
-                all.extend(site.live().map(|_| is_ready));
+                this.spawn(node, ready, format!("{PREFIX}{n}-{k}"), send_once);
+                readiness.extend(node.live().map(|_| is_ready));
             }
         }
-        for mut ready in all {
+        for mut ready in readiness {
             ready.wait_for(|ready| *ready).await?;
         }
         Ok(this)
     }
 
     /// Runs `once` in a loop, because connections end when their node is killed.
-    fn spawn<W, F>(&mut self, site: &NodeHandle, ready: watch::Sender<bool>, id: String, once: W)
+    fn spawn<W, F>(&mut self, node: &NodeHandle, ready: watch::Sender<bool>, id: String, session: W)
     where
         W: Fn(Recorder, Endpoints, Arc<watch::Sender<bool>>) -> F + Send + 'static,
         F: Future<Output = Result<()>> + Send + 'static,
     {
-        let sight = Recorder {
+        let recorder = Recorder {
             id,
             seen: Arc::clone(&self.seen),
             history: Arc::clone(&self.history),
         };
-        let (site, ready) = (site.clone(), Arc::new(ready));
+
+        let node = node.clone();
+        let ready = Arc::new(ready);
         self.tasks.spawn(async move {
             loop {
-                if let Some(up) = site.live() {
-                    let work = once(sight.clone(), up.endpoints, Arc::clone(&ready));
-                    let ended = up.run(work).await;
+                if let Some(live) = node.live() {
+                    let work = session(recorder.clone(), live.endpoints, Arc::clone(&ready));
+                    let result = live.run(work).await;
                     let was_ready = *ready.borrow();
-                    if let (true, Ok(Err(error))) = (was_ready, ended) {
-                        sight.record_disruption(format!("{}: {error:#}", sight.id));
+                    if let (true, Ok(Err(error))) = (was_ready, result) {
+                        recorder.record_disruption(format!("{}: {error:#}", recorder.id));
                     }
                 }
                 sleep(RECONNECT_DELAY).await;
@@ -116,25 +120,31 @@ impl SteadyDevices {
 
     /// Returns the violations during faults that must not affect devices. Fails if the watchers
     /// received no events.
-    pub(super) fn violations(&self, happened: &[FaultRecord]) -> Result<Vec<String>> {
-        let seen = self.seen.lock().expect("the lock is not poisoned");
-        ensure!(seen.events > 0, "the watchers of devices saw nothing");
-        let mut breaches = Vec::new();
-        for fault in happened
+    pub(super) fn violations(&self, faults: &[FaultRecord]) -> Result<Vec<String>> {
+        let observed = self.seen.lock().expect("the lock is not poisoned");
+        ensure!(observed.events > 0, "the watchers of devices saw nothing");
+
+        let mut violations = Vec::new();
+        for fault in faults
             .iter()
             .filter(|fault| fault.kind.must_keep_devices_online())
         {
-            let inside =
-                |seen: &&Disruption| seen.at >= fault.at && seen.at <= fault.until + fault.healed;
-            for Disruption { what, at } in seen.gone.iter().filter(inside) {
-                let after = at.saturating_sub(fault.at);
-                breaches.push(format!(
-                    "{after:?} after the beginning of {}: {what}",
+            let is_during_fault = |observed: &&Disruption| {
+                observed.at >= fault.at && observed.at <= fault.until + fault.healed
+            };
+            for Disruption {
+                what: description,
+                at,
+            } in observed.gone.iter().filter(is_during_fault)
+            {
+                let offset = at.saturating_sub(fault.at);
+                violations.push(format!(
+                    "{offset:?} after the beginning of {}: {description}",
                     fault.what
                 ));
             }
         }
-        Ok(breaches)
+        Ok(violations)
     }
 }
 
@@ -147,9 +157,14 @@ struct Recorder {
 }
 
 impl Recorder {
-    fn record_disruption(&self, what: String) {
+    fn record_disruption(&self, description: String) {
         let at = self.history.now();
-        self.edit(|seen| seen.gone.push(Disruption { at, what }));
+        self.edit(|observations| {
+            observations.gone.push(Disruption {
+                at,
+                what: description,
+            })
+        });
     }
 
     fn edit(&self, change: impl FnOnce(&mut Observations)) {
@@ -158,13 +173,14 @@ impl Recorder {
 }
 
 async fn watch_once(
-    sight: Recorder,
+    recorder: Recorder,
     endpoints: Endpoints,
     ready: Arc<watch::Sender<bool>>,
 ) -> Result<()> {
-    let (client, mut events) = connect(&sight.id, endpoints, true).await?;
+    let (client, mut events) = connect(&recorder.id, endpoints, true).await?;
     let filter = "$aws/events/presence/+/+";
     client.subscribe(filter, QoS::AtLeastOnce).await?;
+
     loop {
         // The guarantee does not cover the watcher's own connection.
         let Ok(event) = events.poll().await else {
@@ -175,13 +191,13 @@ async fn watch_once(
                 ready.send_replace(true);
             },
             Event::Incoming(Packet::Publish(message)) => {
-                sight.edit(|seen| seen.events += 1);
+                recorder.edit(|observations| observations.events += 1);
                 let name = message.topic.rsplit('/').next().unwrap_or_default();
                 if message.topic.contains("/disconnected/") && name.starts_with(PREFIX) {
                     let body = String::from_utf8_lossy(&message.payload);
-                    sight.record_disruption(format!(
+                    recorder.record_disruption(format!(
                         "{} was told that {name} is gone: {body}",
-                        sight.id
+                        recorder.id
                     ));
                 }
             },
@@ -192,15 +208,16 @@ async fn watch_once(
 
 /// Connects and pings without a client-side timeout, so that only the node can end the connection.
 async fn send_once(
-    sight: Recorder,
+    recorder: Recorder,
     endpoints: Endpoints,
     ready: Arc<watch::Sender<bool>>,
 ) -> Result<()> {
     let mut stream = TcpStream::connect(endpoints.mqtt).await?;
     stream.set_nodelay(true)?;
-    let id = sight.id.as_bytes();
+
+    let id = recorder.id.as_bytes();
     let length = u8::try_from(id.len())?;
-    let head = [
+    let header = [
         0x10,
         12 + length,
         0,
@@ -216,18 +233,20 @@ async fn send_once(
         0,
         length,
     ];
-    stream.write_all(&[&head[..], id].concat()).await?;
-    let mut answer = [0; 4];
-    stream.read_exact(&mut answer).await?;
-    ensure!(answer == [0x20, 2, 0, 0], "CONNACK {answer:?}");
+    stream.write_all(&[&header[..], id].concat()).await?;
+
+    let mut connack = [0; 4];
+    stream.read_exact(&mut connack).await?;
+    ensure!(connack == [0x20, 2, 0, 0], "CONNACK {connack:?}");
     ready.send_replace(true);
-    let (mut from, mut to) = stream.split();
-    let mut every = interval(PING_INTERVAL);
+
+    let (mut reader, mut writer) = stream.split();
+    let mut ping_timer = interval(PING_INTERVAL);
     let mut bytes = [0; 64];
     loop {
         tokio::select! {
-            _ = every.tick() => to.write_all(&[0xc0, 0]).await.context("a ping could not be sent")?,
-            read = from.read(&mut bytes) => {
+            _ = ping_timer.tick() => writer.write_all(&[0xc0, 0]).await.context("a ping could not be sent")?,
+            read = reader.read(&mut bytes) => {
                 ensure!(read.context("the connection broke")? > 0, "the node closed the connection");
             },
         }

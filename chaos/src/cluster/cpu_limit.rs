@@ -17,15 +17,15 @@ pub(super) struct CpuLimit {
 
 impl CpuLimit {
     /// Limits a process to `permille` thousandths of a core.
-    pub(super) fn new(id: u32, permille: u32) -> Result<Self> {
-        let folder = Path::new(ROOT).join(format!("umbel-chaos-{}-{id}", std::process::id()));
+    pub(super) fn new(pid: u32, permille: u32) -> Result<Self> {
+        let folder = Path::new(ROOT).join(format!("umbel-chaos-{}-{pid}", std::process::id()));
         fs::create_dir(&folder)
             .context("a processor is taken away in control groups; `--faults` chooses others")?;
-        let this = Self { folder, id };
+        let this = Self { folder, id: pid };
         // The quota is in microseconds per 100 ms period.
         let quota = (permille * 100).to_string();
         fs::write(this.folder.join("cpu.cfs_quota_us"), quota).context("quota")?;
-        fs::write(this.folder.join("cgroup.procs"), id.to_string()).context("process")?;
+        fs::write(this.folder.join("cgroup.procs"), pid.to_string()).context("process")?;
         Ok(this)
     }
 }
@@ -33,8 +33,8 @@ impl CpuLimit {
 impl Drop for CpuLimit {
     fn drop(&mut self) {
         // Fails if the process has exited.
-        let back = fs::write(Path::new(ROOT).join("cgroup.procs"), self.id.to_string());
-        drop(back);
+        let result = fs::write(Path::new(ROOT).join("cgroup.procs"), self.id.to_string());
+        drop(result);
         if let Err(error) = fs::remove_dir(&self.folder) {
             eprintln!("{}: {error}", self.folder.display());
         }

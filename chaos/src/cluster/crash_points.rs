@@ -16,9 +16,9 @@ impl Nodes {
     /// Crashes the node that reaches `point` for the `pass`th time.
     pub(super) fn arm(&self, point: &str, pass: usize) -> Result<()> {
         let file = self.folder.join(CRASH_FILE);
-        let new = file.with_extension("new");
-        fs::write(&new, format!("{point} {pass}"))?;
-        fs::rename(&new, &file)?;
+        let temporary = file.with_extension("new");
+        fs::write(&temporary, format!("{point} {pass}"))?;
+        fs::rename(&temporary, &file)?;
         Ok(())
     }
 
@@ -39,19 +39,19 @@ impl Nodes {
 
     /// Restarts all crashed nodes and returns their number.
     pub(super) fn restart_crashed(&mut self) -> Result<usize> {
-        let mut raised = 0;
+        let mut restarted = 0;
         for n in self.indices() {
-            let ended = match self.running.get_mut(n).and_then(Option::as_mut) {
+            let has_exited = match self.running.get_mut(n).and_then(Option::as_mut) {
                 Some(node) => node.exit_status()?.is_some(),
                 None => true,
             };
-            if ended {
+            if has_exited {
                 drop(self.take(n));
                 self.start_node(n)?;
-                raised += 1;
+                restarted += 1;
             }
         }
-        Ok(raised)
+        Ok(restarted)
     }
 
     /// Deletes a node's data, except for its cluster state.
@@ -66,17 +66,17 @@ impl Nodes {
     }
 
     /// Requests `drain` or `undrain` of a node through any reachable node.
-    pub(super) async fn request_node_action(&self, n: usize, what: &str) {
+    pub(super) async fn request_node_action(&self, n: usize, action: &str) {
         let id = self.ids.get(n).copied().unwrap_or_default();
-        for up in self.sites.iter().filter_map(NodeHandle::live) {
-            let (server, path) = (
-                up.endpoints.http,
-                format!("/api/v1/cluster/nodes/{id}/{what}"),
-            );
-            let asked = async move { http::request_async(server, "POST", &path, &[], b"{}").await };
+        for node in self.sites.iter().filter_map(NodeHandle::live) {
+            let server = node.endpoints.http;
+            let path = format!("/api/v1/cluster/nodes/{id}/{action}");
+            let request =
+                async move { http::request_async(server, "POST", &path, &[], b"{}").await };
+
             // The contacted node may be the one that crashes.
-            if let Ok(Ok(answer)) = up.run(asked).await
-                && (200..300).contains(&answer.status)
+            if let Ok(Ok(response)) = node.run(request).await
+                && (200..300).contains(&response.status)
             {
                 return;
             }

@@ -47,7 +47,7 @@ pub(super) struct RecoveryTimes {
 /// The other shards get updates too rarely to show when they recovered.
 pub(super) fn recovery_times(
     events: &Events,
-    happened: &[FaultRecord],
+    faults: &[FaultRecord],
     loaded: &[String],
     shards: u16,
 ) -> BTreeMap<String, RecoveryTimes> {
@@ -57,34 +57,36 @@ pub(super) fn recovery_times(
             .iter()
             .any(|device| ShardId::for_key(device, shards).0 == *shard)
     });
+
     let mut gaps: BTreeMap<String, Vec<Duration>> = BTreeMap::new();
-    for fault in happened {
+    for fault in faults {
         for shard in &fault.shards {
             let first = updates
                 .get(shard)
-                .and_then(|all| all.iter().find(|(began, _)| *began > fault.at));
-            if let Some((_, ended)) = first {
+                .and_then(|spans| spans.iter().find(|(started_at, _)| *started_at > fault.at));
+            if let Some((_, ended_at)) = first {
                 let kind = format!("{:?}", fault.kind);
                 gaps.entry(kind)
                     .or_default()
-                    .push(ended.saturating_sub(fault.at));
+                    .push(ended_at.saturating_sub(fault.at));
             }
         }
     }
+
     gaps.into_iter()
         .map(|(kind, gaps)| (kind, summary(gaps)))
         .collect()
 }
 
 /// Counts the updates that succeeded during faults. A run without any is inconclusive.
-pub(super) fn count_updates_during_faults(events: &Events, happened: &[FaultRecord]) -> usize {
+pub(super) fn count_updates_during_faults(events: &Events, faults: &[FaultRecord]) -> usize {
     let operations = events.devices.values().flatten();
     operations
         .filter(|operation| {
-            let inside = |fault: &&FaultRecord| {
+            let is_during = |fault: &&FaultRecord| {
                 fault.at <= operation.began && operation.ended <= fault.until
             };
-            is_updated(operation) && happened.iter().any(|fault| inside(&fault))
+            is_updated(operation) && faults.iter().any(|fault| is_during(&fault))
         })
         .count()
 }
@@ -95,8 +97,8 @@ const fn is_updated(operation: &Operation) -> bool {
 }
 
 /// Reports shards that moved during faults that must not move any.
-pub(super) fn moved(happened: &[FaultRecord]) -> Vec<String> {
-    happened
+pub(super) fn moved(faults: &[FaultRecord]) -> Vec<String> {
+    faults
         .iter()
         .filter(|fault| fault.kind.must_keep_owners() && fault.changed > 0)
         .map(|fault| format!("{} shards moved through {}", fault.changed, fault.what))
@@ -105,31 +107,33 @@ pub(super) fn moved(happened: &[FaultRecord]) -> Vec<String> {
 
 /// Shard → beginnings and ends of the updates that succeeded, by end.
 fn updates(events: &Events, shards: u16) -> BTreeMap<u16, Vec<(Duration, Duration)>> {
-    let mut all: BTreeMap<u16, Vec<(Duration, Duration)>> = BTreeMap::new();
+    let mut by_shard: BTreeMap<u16, Vec<(Duration, Duration)>> = BTreeMap::new();
     for (device, operations) in &events.devices {
         let shard = ShardId::for_key(device, shards).0;
-        let ok = operations.iter().filter(|operation| is_updated(operation));
-        all.entry(shard)
+        let successful = operations.iter().filter(|operation| is_updated(operation));
+        by_shard
+            .entry(shard)
             .or_default()
-            .extend(ok.map(|operation| (operation.began, operation.ended)));
+            .extend(successful.map(|operation| (operation.began, operation.ended)));
     }
-    for updates in all.values_mut() {
-        updates.sort_by_key(|(_, ended)| *ended);
+
+    for updates in by_shard.values_mut() {
+        updates.sort_by_key(|(_, ended_at)| *ended_at);
     }
-    all
+    by_shard
 }
 
 fn summary(mut gaps: Vec<Duration>) -> RecoveryTimes {
     gaps.sort();
-    let at = |permille: usize| {
+    let percentile = |permille: usize| {
         let index = (gaps.len() * permille / 1000).min(gaps.len().saturating_sub(1));
         gaps.get(index).map_or(0, Duration::as_millis)
     };
     RecoveryTimes {
         shards: gaps.len(),
-        p50: at(500),
-        p99: at(990),
-        max: at(1000),
+        p50: percentile(500),
+        p99: percentile(990),
+        max: percentile(1000),
     }
 }
 

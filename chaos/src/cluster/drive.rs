@@ -78,6 +78,7 @@ impl FaultInjector {
         // A busy machine causes occasional elections.
         self.nodes.wait_healthy(self.heals_within).await?;
         self.wait_for_load().await;
+
         let before = self.wait_for_owners(step.kind.must_keep_owners()).await?;
         let owner = before
             .iter()
@@ -89,26 +90,29 @@ impl FaultInjector {
             .get(step.draw % others.len().max(1))
             .copied()
             .context("there is one node only")?;
-        let at = self.history.now();
+
+        let started_at = self.history.now();
         let victims = self.victims(step, owner, other);
         self.inject(step, owner, other, &victims).await?;
-        let until = self.history.now();
-        let healed = self.nodes.wait_healthy(self.heals_within).await?;
-        let hit: Vec<&Shard> = before
+        let ended_at = self.history.now();
+        let heal_time = self.nodes.wait_healthy(self.heals_within).await?;
+
+        let affected: Vec<&Shard> = before
             .iter()
             .filter(|shard| shard.owner.is_some_and(|owner| victims.contains(&owner)))
             .collect();
         let after = self.nodes.shards().await?;
-        let is_there = |shard: &&&Shard| after.iter().any(|now| now.is_owned_as(shard));
-        let changed = hit.len() - hit.iter().filter(is_there).count();
+        let is_unchanged = |shard: &&&Shard| after.iter().any(|current| current.is_owned_as(shard));
+        let changed = affected.len() - affected.iter().filter(is_unchanged).count();
+
         self.happened.push(FaultRecord {
             what: format!("{step}: owner {owner}, victims {victims:?}"),
             kind: step.kind,
             victims,
-            at,
-            until,
-            healed,
-            shards: hit.iter().map(|shard| shard.id).collect(),
+            at: started_at,
+            until: ended_at,
+            healed: heal_time,
+            shards: affected.iter().map(|shard| shard.id).collect(),
             changed,
         });
         Ok(())
@@ -116,34 +120,37 @@ impl FaultInjector {
 
     /// Prints the crash counts. Returns whether any crash point fired.
     pub(super) fn report_crash_points(&self) -> bool {
-        for (point, (tried, reached)) in &self.points {
-            println!("{point}: died there {reached} times of {tried}");
+        for (point, (attempts, crashes)) in &self.points {
+            println!("{point}: died there {crashes} times of {attempts}");
         }
-        self.points.values().any(|(_, reached)| *reached > 0)
+        self.points.values().any(|(_, crashes)| *crashes > 0)
     }
 
     /// Waits for load, because a fault on an idle cluster proves nothing and a busy machine is
     /// slow.
     async fn wait_for_load(&self) {
-        let (began, before) = (Instant::now(), self.history.operations());
+        let started_at = Instant::now();
+        let before = self.history.operations();
         while self.history.operations() < before + self.operations_between
-            && began.elapsed() < LOAD_TIMEOUT
+            && started_at.elapsed() < LOAD_TIMEOUT
         {
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until every shard has an owner, or with `to_stay` its preferred owner.
-    async fn wait_for_owners(&self, to_stay: bool) -> Result<Vec<Shard>> {
-        let began = Instant::now();
+    async fn wait_for_owners(&self, must_be_preferred: bool) -> Result<Vec<Shard>> {
+        let started_at = Instant::now();
         loop {
             let shards = self.nodes.shards().await?;
-            let ready =
-                |shard: &Shard| shard.has_preferred_owner() || !to_stay && shard.owner.is_some();
-            if shards.iter().all(ready) {
+            let is_ready = |shard: &Shard| {
+                shard.has_preferred_owner() || !must_be_preferred && shard.owner.is_some()
+            };
+            if shards.iter().all(is_ready) {
                 return Ok(shards);
             }
-            if began.elapsed() > self.heals_within {
+
+            if started_at.elapsed() > self.heals_within {
                 bail!("a shard has no owner");
             }
             sleep(POLL_INTERVAL).await;
@@ -210,8 +217,8 @@ impl FaultInjector {
             },
             Kind::SlowDisk => {
                 // Favor short delays.
-                let by = SYNC_MIN.saturating_mul(1 << (step.draw % 6));
-                let _slow = SlowDisk::attach(self.nodes.node(owner)?.id(), by)?;
+                let delay = SYNC_MIN.saturating_mul(1 << (step.draw % 6));
+                let _slow = SlowDisk::attach(self.nodes.node(owner)?.id(), delay)?;
                 sleep(SLOW_DISK_DETECTION_TIME + step.lasts).await;
             },
             Kind::Isolate => {
@@ -222,12 +229,12 @@ impl FaultInjector {
                 self.cut_for(step.lasts).await?;
             },
             Kind::OneWay => {
-                let (deaf, to) = if step.draw.is_multiple_of(2) {
+                let (receiver, sender) = if step.draw.is_multiple_of(2) {
                     (owner, other)
                 } else {
                     (other, owner)
                 };
-                self.block_one_way(deaf, to)?;
+                self.block_one_way(receiver, sender)?;
                 self.cut_for(step.lasts).await?;
             },
             _ => {
@@ -249,12 +256,12 @@ impl FaultInjector {
         match step.kind {
             Kind::PowerCut => resource_faults::cut_power(&mut self.nodes, step.lasts).await?,
             Kind::FullDisk | Kind::FullDisks => {
-                let waited = sleep(step.lasts).map(Ok);
-                resource_faults::fill_disks(&self.nodes, victims, waited).await?;
+                let wait = sleep(step.lasts).map(Ok);
+                resource_faults::fill_disks(&self.nodes, victims, wait).await?;
             },
             Kind::FullFollowers => {
-                let asked = self.due.run(&self.nodes.sites, &self.history, step.lasts);
-                resource_faults::fill_disks(&self.nodes, victims, asked).await?;
+                let probe = self.due.run(&self.nodes.sites, &self.history, step.lasts);
+                resource_faults::fill_disks(&self.nodes, victims, probe).await?;
             },
             Kind::MildNetwork => {
                 resource_faults::impair_network(&self.nodes, Impairment::mild(step.draw), step)
@@ -267,36 +274,40 @@ impl FaultInjector {
             Kind::Starve => resource_faults::starve(&self.nodes, owner, step.lasts).await?,
             Kind::Clock => resource_faults::move_clocks(&self.nodes, victims, step).await?,
             Kind::CrashPoint => {
-                let tried = self
+                let attempts = self
                     .points
                     .values()
-                    .map(|(tried, _)| *tried as usize)
+                    .map(|(attempts, _)| *attempts as usize)
                     .sum::<usize>();
                 let point = *self
                     .wanted
-                    .get(tried % self.wanted.len())
+                    .get(attempts % self.wanted.len())
                     .context("no points")?;
                 let was_reached =
                     resource_faults::crash_at(&mut self.nodes, point, (owner, other), step).await?;
-                let times = self.points.entry(point).or_default();
-                times.0 += 1;
-                times.1 += u32::from(was_reached);
+
+                let counts = self.points.entry(point).or_default();
+                counts.0 += 1;
+                counts.1 += u32::from(was_reached);
             },
             _ => bail!("nobody knows how to do {:?}", step.kind),
         }
         Ok(())
     }
 
-    async fn cut_for(&self, span: Duration) -> Result<()> {
-        sleep(span).await;
+    async fn cut_for(&self, duration: Duration) -> Result<()> {
+        sleep(duration).await;
         self.network()?.heal()
     }
 
     /// Drops packets from `to` to `deaf`. The reverse direction is unaffected.
-    fn block_one_way(&self, deaf: usize, to: usize) -> Result<()> {
+    fn block_one_way(&self, receiver: usize, sender: usize) -> Result<()> {
         let nodes = self.network()?.nodes();
-        let (deaf, to) = nodes.get(deaf).zip(nodes.get(to)).context("no such node")?;
-        deaf.drop_packets_from(to)
+        let (receiver, sender) = nodes
+            .get(receiver)
+            .zip(nodes.get(sender))
+            .context("no such node")?;
+        receiver.drop_packets_from(sender)
     }
 
     fn network(&self) -> Result<&Network> {

@@ -26,6 +26,7 @@ impl FollowerTask {
             cursor: None,
             mirror: Mirror::default(),
         };
+
         let task = tokio::spawn(async move {
             while !*stopped.borrow() {
                 // Faults cause errors, and so does a cluster that is not upgraded yet.
@@ -38,14 +39,15 @@ impl FollowerTask {
     }
 
     /// Returns the violations. The writers must have stopped.
-    pub(super) async fn verify(self, within: Duration) -> Result<Vec<String>> {
+    pub(super) async fn verify(self, timeout: Duration) -> Result<Vec<String>> {
         self.stop.send_replace(true);
         let mut follower = self.task.await?;
-        let began = Instant::now();
+
+        let started_at = Instant::now();
         let differences = loop {
             let differences = follower.compare().await;
             let differences = differences.unwrap_or_else(|error| vec![format!("G14: {error:#}")]);
-            if differences.is_empty() || began.elapsed() > within {
+            if differences.is_empty() || started_at.elapsed() > timeout {
                 break differences;
             }
             sleep(POLL_INTERVAL).await;
@@ -111,6 +113,7 @@ impl Follower {
             for (key, copy) in items.into_iter().flatten().filter_map(parse_shadow) {
                 self.mirror.apply(&key, copy);
             }
+
             if page.get("more") != Some(&Value::Bool(true)) {
                 return Ok(());
             }

@@ -33,22 +33,25 @@ impl Load {
         let mut clients = JoinSet::new();
         let mut readers = Readers::new();
         let pause = Duration::from_millis(options.pause_ms);
+
         for n in 0..options.queues {
             let queue = Queue::new(n, seed, Arc::clone(history)).paced(pause);
             queue.prepare(&nodes.sites).await?;
             clients.spawn(queue.clone().publish(nodes.sites.clone(), stopped.clone()));
             readers.spawn(queue, nodes.sites.clone());
         }
+
         for n in 0..options.workers {
             let worker = Worker::new(n, options.devices, seed, Arc::clone(history)).paced(pause);
             clients.spawn(worker.work(nodes.sites.clone(), stopped.clone()));
-            let caller =
+            let http_worker =
                 HttpWorker::new(n, options.devices, seed, Arc::clone(history)).paced(pause);
-            clients.spawn(caller.work(nodes.sites.clone(), stopped.clone()));
+            clients.spawn(http_worker.work(nodes.sites.clone(), stopped.clone()));
         }
         if let Some(devices) = options.rollouts {
             clients.spawn(rollouts::run(devices, seed, nodes.sites.clone(), stopped));
         }
+
         Ok(Self {
             stop,
             clients,
@@ -67,16 +70,17 @@ impl Load {
     pub(super) async fn end(&mut self) -> Result<()> {
         self.stop.send_replace(true);
         // One failed client must not stop the readers from draining.
-        let all = async {
-            let mut first = Ok(());
+        let finish = async {
+            let mut outcome = Ok(());
             while let Some(client) = self.clients.join_next().await {
-                let ended = client.map_err(anyhow::Error::from).flatten();
-                first = first.and(ended);
+                let result = client.map_err(anyhow::Error::from).flatten();
+                outcome = outcome.and(result);
             }
-            first = first.and(self.readers.end().await);
-            first.context("a client could not finish after the last fault")
+            outcome = outcome.and(self.readers.end().await);
+            outcome.context("a client could not finish after the last fault")
         };
-        timeout(FINISH_TIMEOUT, all)
+
+        timeout(FINISH_TIMEOUT, finish)
             .await
             .context("a client does not come to an end after the last fault")?
     }

@@ -17,10 +17,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REMOVED_EXIT_CODE: i32 = 3;
 
 impl Nodes {
-    pub(super) async fn restart_all(&mut self, within: Duration) -> Result<()> {
+    pub(super) async fn restart_all(&mut self, timeout: Duration) -> Result<()> {
         for n in self.indices() {
             self.restart(n)?;
-            self.wait_healthy(within).await?;
+            self.wait_healthy(timeout).await?;
         }
         Ok(())
     }
@@ -34,22 +34,26 @@ impl Nodes {
 
     /// Adds a node in the spare slot, and then drains and removes node `n`. Its slot becomes the
     /// spare one.
-    pub(super) async fn replace(&mut self, n: usize, within: Duration) -> Result<()> {
-        let new = self.spare.context("the cluster has no spare slot")?;
-        self.join(new).await?;
+    pub(super) async fn replace(&mut self, n: usize, timeout: Duration) -> Result<()> {
+        let spare = self.spare.context("the cluster has no spare slot")?;
+        self.join(spare).await?;
         self.spare = Some(n);
-        self.wait_healthy(within).await?;
-        let (id, body) = (self.id(n)?, json!({}));
+        self.wait_healthy(timeout).await?;
+
+        let id = self.id(n)?;
+        let body = json!({});
         let [drain, remove] = ["drain", "remove"].map(|verb| format!("cluster/nodes/{id}/{verb}"));
-        self.change("POST", &drain, &body, within).await?;
-        retry(within, async || {
+        self.change("POST", &drain, &body, timeout).await?;
+        retry(timeout, async || {
             self.ensure_state(id, Some("drained")).await
         })
         .await?;
+
         // Clients must not send requests to a node that is being removed.
         let mut process = self.take(n)?;
-        self.change("POST", &remove, &body, within).await?;
-        retry(within, async || self.ensure_state(id, None).await).await?;
+        self.change("POST", &remove, &body, timeout).await?;
+        retry(timeout, async || self.ensure_state(id, None).await).await?;
+
         let status = process.wait()?;
         ensure!(
             status.code() == Some(REMOVED_EXIT_CODE),
@@ -59,24 +63,24 @@ impl Nodes {
     }
 
     /// Destroys node `n` and its data, removes it by force, and adds a node with the same address.
-    pub(super) async fn lose(&mut self, n: usize, within: Duration) -> Result<()> {
+    pub(super) async fn lose(&mut self, n: usize, timeout: Duration) -> Result<()> {
         self.take(n)?.kill()?;
         fs::remove_dir_all(self.data_dir(n))?;
         let path = format!("cluster/nodes/{}/remove", self.id(n)?);
-        self.change("POST", &path, &json!({ "force": true }), within)
+        self.change("POST", &path, &json!({ "force": true }), timeout)
             .await?;
         self.join(n).await
     }
 
     /// Replaces each node's disk as soon as a disruption budget of one pod would allow it.
-    pub(super) async fn replace_volumes(&mut self, within: Duration) -> Result<()> {
+    pub(super) async fn replace_volumes(&mut self, timeout: Duration) -> Result<()> {
         for n in self.indices() {
-            retry(within, async || self.ensure_all_ready().await).await?;
+            retry(timeout, async || self.ensure_all_ready().await).await?;
             self.take(n)?.kill()?;
             fs::remove_dir_all(self.data_dir(n))?;
             self.start_new_node(n).await?;
         }
-        retry(within, async || self.ensure_all_ready().await).await
+        retry(timeout, async || self.ensure_all_ready().await).await
     }
 
     async fn ensure_all_ready(&self) -> Result<()> {
@@ -101,15 +105,15 @@ impl Nodes {
         method: &'static str,
         path: &str,
         body: &Value,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<()> {
-        let up = self.witness()?;
+        let node = self.witness()?;
         let attempt = async || {
-            up.request_ok(method, path, None, body.to_string())
+            node.request_ok(method, path, None, body.to_string())
                 .await
                 .map(drop)
         };
-        retry(within, attempt).await
+        retry(timeout, attempt).await
     }
 
     fn id(&self, n: usize) -> Result<u64> {
@@ -124,6 +128,7 @@ impl Nodes {
         let nodes = list.get("items").and_then(Value::as_array);
         let mut nodes = nodes.context("no list of nodes")?.iter();
         let node = nodes.find(|node| node.get("id").is_some_and(|listed| listed == id));
+
         ensure!(
             node.and_then(|node| node.get("state")?.as_str()) == expected,
             "the node with ID {id} is not {}: {list}",
@@ -133,12 +138,12 @@ impl Nodes {
     }
 }
 
-async fn retry(within: Duration, attempt: impl AsyncFn() -> Result<()>) -> Result<()> {
-    let began = Instant::now();
+async fn retry(timeout: Duration, attempt: impl AsyncFn() -> Result<()>) -> Result<()> {
+    let started_at = Instant::now();
     loop {
         let result = attempt().await;
-        if result.is_ok() || began.elapsed() > within {
-            return result.with_context(|| format!("timeout after {within:?}"));
+        if result.is_ok() || started_at.elapsed() > timeout {
+            return result.with_context(|| format!("timeout after {timeout:?}"));
         }
         sleep(POLL_INTERVAL).await;
     }

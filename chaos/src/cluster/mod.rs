@@ -124,6 +124,7 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     let seed = options.seed.unwrap_or_else(|| rand::rng().random());
     announce(&options, seed, &folder);
     let steps = plan_steps(&options, seed)?;
+
     let nodes = start_nodes(&options, &folder).await?;
     let history = Arc::new(History::new());
     let needs_steady = |kind: &Kind| kind.must_keep_devices_online();
@@ -139,43 +140,49 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
         None
     };
     let follower = FollowerTask::start(nodes.sites.clone());
-    let mut drive = FaultInjector::new(nodes, Arc::clone(&history), &options);
-    let injected = Box::pin(inject_all(&mut drive, &steps, data.as_ref())).await;
-    let mut stopped = injected.err().map(|error| format!("{error:#}"));
+
+    let mut injector = FaultInjector::new(nodes, Arc::clone(&history), &options);
+    let injected = Box::pin(inject_all(&mut injector, &steps, data.as_ref())).await;
+    let mut failure = injected.err().map(|error| format!("{error:#}"));
     sleep(RECOVERY_PERIOD).await;
+
     // Check the history even if the cluster did not recover from a fault.
     if let Err(error) = load.end().await {
-        stopped.get_or_insert_with(|| format!("{error:#}"));
+        failure.get_or_insert_with(|| format!("{error:#}"));
     }
-    if stopped.is_none() {
-        stopped = verify_all_devices(&options, &drive.nodes, &history)
+    if failure.is_none() {
+        failure = verify_all_devices(&options, &injector.nodes, &history)
             .await
             .err()
             .map(|error| format!("at the end: {error:#}"));
     }
+
     let findings = match &data {
-        Some(data) => data.verify(&drive.nodes, &drive.happened).await,
+        Some(data) => data.verify(&injector.nodes, &injector.happened).await,
         None => Vec::new(),
     };
-    let mut breaches = follower
+    let mut violations = follower
         .verify(Duration::from_secs(options.heals_within))
         .await?;
-    drive.nodes.kill_all()?;
-    let died = drive.report_crash_points();
-    let is_void = !died && options.faults.contains(&Kind::CrashPoint);
-    let void = is_void.then(|| "no node died at a point: does the program have them?".to_owned());
-    breaches.extend(downtime::moved(&drive.happened));
+    injector.nodes.kill_all()?;
+
+    let has_crashed = injector.report_crash_points();
+    let is_void = !has_crashed && options.faults.contains(&Kind::CrashPoint);
+    let void_reason =
+        is_void.then(|| "no node died at a point: does the program have them?".to_owned());
+    violations.extend(downtime::moved(&injector.happened));
     if let Some(steady) = &steady {
-        breaches.extend(steady.violations(&drive.happened)?);
+        violations.extend(steady.violations(&injector.happened)?);
     }
-    breaches.extend(stopped);
-    let mut found = CampaignResult {
-        happened: drive.happened,
-        void,
-        breaches,
+    violations.extend(failure);
+
+    let mut result = CampaignResult {
+        happened: injector.happened,
+        void: void_reason,
+        breaches: violations,
     };
-    found.add(findings);
-    conclude(&options, seed, found, &history.events(), &folder)
+    result.add(findings);
+    conclude(&options, seed, result, &history.events(), &folder)
 }
 
 async fn start_nodes(options: &Options, folder: &std::path::Path) -> Result<Nodes> {
@@ -208,22 +215,23 @@ fn plan_steps(options: &Options, seed: u64) -> Result<Vec<Step>> {
         !(options.data && options.faults.iter().any(deletes_data)),
         "--data does not work with the faults clock and crash-point, which expire or delete a node's files: run them separately"
     );
-    let longest = Duration::from_millis(options.longest_ms);
+
+    let duration_max = Duration::from_millis(options.longest_ms);
     let old_nodes = options.upgrade_from.as_ref().map_or(0, |_| options.nodes);
     let faults = schedule::draw(
         seed,
         options.cycles,
         &options.faults,
         options.shards,
-        longest,
+        duration_max,
     );
-    Ok(schedule::upgrade(old_nodes, longest)
+    Ok(schedule::upgrade(old_nodes, duration_max)
         .chain(faults)
         .collect())
 }
 
 async fn inject_all(
-    drive: &mut FaultInjector,
+    injector: &mut FaultInjector,
     steps: &[Step],
     data: Option<&DataLoad>,
 ) -> Result<()> {
@@ -232,8 +240,8 @@ async fn inject_all(
         if let Some(data) = data {
             data.prepare_for(n, step);
         }
-        let injected = drive.step(step).await;
-        injected.with_context(|| format!("after {n} faults"))?;
+        let result = injector.step(step).await;
+        result.with_context(|| format!("after {n} faults"))?;
     }
     Ok(())
 }
@@ -246,6 +254,7 @@ fn announce(options: &Options, seed: u64, folder: &std::path::Path) {
         .filter_map(clap::ValueEnum::to_possible_value)
         .map(|kind| kind.get_name().to_owned())
         .collect();
+
     let optional = [
         options
             .rollouts
@@ -260,6 +269,7 @@ fn announce(options: &Options, seed: u64, folder: &std::path::Path) {
             .as_ref()
             .map(|old| format!(" --upgrade-from {}", old.display())),
     ];
+
     println!(
         "cluster: --seed {seed} --cycles {} --faults {} --nodes {} --shards {} --workers {} --devices {} --queues {} --longest-ms {} --pause-ms {}{} in {}",
         options.cycles,
@@ -283,7 +293,7 @@ async fn verify_all_devices(
     nodes: &Nodes,
     history: &Arc<History>,
 ) -> Result<()> {
-    let within = Duration::from_secs(options.heals_within);
+    let timeout = Duration::from_secs(options.heals_within);
     let mut marker = api_worker::LAST_MARKERS;
     let mut update = || {
         marker += 1;
@@ -292,12 +302,13 @@ async fn verify_all_devices(
             expected: None,
         }
     };
+
     for n in 0..options.devices {
         let device = device(n, options.devices);
-        for up in nodes.sites.iter().filter_map(NodeHandle::live) {
-            api_worker::until_served(history, &device, &up, within, || Action::Read).await?;
-            api_worker::until_served(history, &device, &up, within, &mut update).await?;
-            api_worker::until_served(history, &device, &up, within, || Action::Read).await?;
+        for node in nodes.sites.iter().filter_map(NodeHandle::live) {
+            api_worker::until_served(history, &device, &node, timeout, || Action::Read).await?;
+            api_worker::until_served(history, &device, &node, timeout, &mut update).await?;
+            api_worker::until_served(history, &device, &node, timeout, || Action::Read).await?;
         }
     }
     Ok(())
@@ -335,48 +346,54 @@ struct FaultReport<'a> {
 fn conclude(
     options: &Options,
     seed: u64,
-    mut found: CampaignResult,
+    mut result: CampaignResult,
     events: &Events,
     folder: &std::path::Path,
 ) -> Result<ExitCode> {
     let loaded: Vec<String> = (0..options.workers)
         .map(|n| device(n, options.devices))
         .collect();
-    let figures = downtime::recovery_times(events, &found.happened, &loaded, options.shards);
+    let figures = downtime::recovery_times(events, &result.happened, &loaded, options.shards);
     for (kind, figures) in &figures {
         println!(
             "{kind}: {} shards served again after p50 {} ms, p99 {} ms, max {} ms",
             figures.shards, figures.p50, figures.p99, figures.max
         );
     }
-    let during = downtime::count_updates_during_faults(events, &found.happened);
-    let changed: usize = found.happened.iter().map(|fault| fault.changed).sum();
-    let healed = found.happened.iter().map(|fault| fault.healed).max();
+
+    let updates_in_faults = downtime::count_updates_during_faults(events, &result.happened);
+    let changed: usize = result.happened.iter().map(|fault| fault.changed).sum();
+    let heal_time = result.happened.iter().map(|fault| fault.healed).max();
     println!(
-        "{during} updates succeeded during faults, {changed} shards changed owner or term, whole again within {} ms",
-        healed.unwrap_or_default().as_millis()
+        "{updates_in_faults} updates succeeded during faults, {changed} shards changed owner or term, whole again within {} ms",
+        heal_time.unwrap_or_default().as_millis()
     );
-    let is_due = |kind: &Kind| matches!(kind, Kind::KillOwner | Kind::Isolate | Kind::KillMajority);
-    if options.faults.iter().any(is_due) && changed == 0 {
-        found.void = Some("no shard ever changed its owner".to_owned());
-    } else if during == 0 && !options.faults.iter().all(|kind| kind.blocks_all_writes()) {
-        found.void = Some("nothing was acknowledged during a fault".to_owned());
+
+    let moves_owner =
+        |kind: &Kind| matches!(kind, Kind::KillOwner | Kind::Isolate | Kind::KillMajority);
+    if options.faults.iter().any(moves_owner) && changed == 0 {
+        result.void = Some("no shard ever changed its owner".to_owned());
+    } else if updates_in_faults == 0 && !options.faults.iter().all(|kind| kind.blocks_all_writes())
+    {
+        result.void = Some("nothing was acknowledged during a fault".to_owned());
     }
-    let written = FaultReport {
-        faults: &found.happened,
+
+    let report = FaultReport {
+        faults: &result.happened,
         figures,
     };
     fs::write(
         folder.join("faults.json"),
-        serde_json::to_vec_pretty(&written)?,
+        serde_json::to_vec_pretty(&report)?,
     )?;
+
     let mut verdict = oracle::check_history(events);
-    verdict.violations.extend(found.breaches);
+    verdict.violations.extend(result.breaches);
     Report {
         fault: "cluster",
         seed,
         cycles: options.cycles,
-        void: found.void,
+        void: result.void,
         verdict,
     }
     .conclude(events, folder)

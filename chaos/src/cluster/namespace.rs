@@ -16,23 +16,28 @@ impl NamespaceRuntime {
     /// Starts a thread in that namespace.
     pub(super) fn start(namespace: &Namespace) -> Result<Self> {
         let namespace = namespace.clone();
-        let (end, ended) = oneshot::channel();
-        let (started, handle) = mpsc::channel();
+        let (shutdown, on_shutdown) = oneshot::channel();
+        let (handle_sender, handle_receiver) = mpsc::channel();
+
         thread::spawn(move || {
-            let entered = || {
+            let build_runtime = || {
                 namespace.enter()?;
                 let mut runtime = tokio::runtime::Builder::new_current_thread();
                 anyhow::Ok(runtime.enable_all().build()?)
             };
-            let runtime = entered();
-            let told = runtime.as_ref().map(|runtime| runtime.handle().clone());
-            let told = started.send(told.map_err(ToString::to_string));
-            if let (Ok(()), Ok(runtime)) = (told, runtime) {
+            let runtime = build_runtime();
+            let result = runtime.as_ref().map(|runtime| runtime.handle().clone());
+            let result = handle_sender.send(result.map_err(ToString::to_string));
+            if let (Ok(()), Ok(runtime)) = (result, runtime) {
                 // Ends when the other side is dropped.
-                drop(runtime.block_on(ended));
+                drop(runtime.block_on(on_shutdown));
             }
         });
-        let runtime = handle.recv()?.map_err(anyhow::Error::msg)?;
-        Ok(Self { runtime, _end: end })
+
+        let runtime = handle_receiver.recv()?.map_err(anyhow::Error::msg)?;
+        Ok(Self {
+            runtime,
+            _end: shutdown,
+        })
     }
 }

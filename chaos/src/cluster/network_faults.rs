@@ -60,16 +60,17 @@ impl Impairment {
 
     /// Selects heavy loss, high delay or low bandwidth.
     pub(super) fn bad(draw: usize) -> Self {
-        let more = draw / 3;
-        let (lost, late, jitter, rate) = match draw % 3 {
-            0 => (6 + more % 25, 50, 20, None),
-            1 => (5, 150 + more % 8 * 50, 200, None),
+        let variation = draw / 3;
+        let (loss, delay, jitter, rate) = match draw % 3 {
+            0 => (6 + variation % 25, 50, 20, None),
+            1 => (5, 150 + variation % 8 * 50, 200, None),
             _ => (1, 50, 20, Some(125_000)),
         };
+
         Self {
-            lost: part(lost),
+            lost: part(loss),
             twice: 0.05,
-            late: millis(late),
+            late: millis(delay),
             jitter: millis(jitter),
             rate,
         }
@@ -87,17 +88,18 @@ fn millis(ms: usize) -> Duration {
 impl fmt::Display for Impairment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
-            lost,
-            twice,
-            late,
+            lost: loss,
+            twice: duplication,
+            late: delay,
             jitter,
             rate,
         } = self;
+
         write!(
             f,
-            "{:.0} % lost, {:.0} % twice, {late:?} late, up to {jitter:?} more",
-            lost * 100.0,
-            twice * 100.0
+            "{:.0} % lost, {:.0} % twice, {delay:?} late, up to {jitter:?} more",
+            loss * 100.0,
+            duplication * 100.0
         )?;
         rate.map_or(Ok(()), |rate| write!(f, ", {rate} bytes/s"))
     }
@@ -112,31 +114,34 @@ pub(super) struct PacketCounts {
 /// Impairs the links of all nodes until [`clear_impairment`] is called and the relays stop.
 pub(super) fn apply_impairment(
     network: &Network,
-    weather: Impairment,
+    impairment: Impairment,
     seed: u64,
 ) -> Result<Vec<Relay>> {
     let mut relays = Vec::new();
     for (n, node) in network.nodes().iter().enumerate() {
-        relays.push(Relay::start(node, weather, seed ^ n as u64)?);
+        relays.push(Relay::start(node, impairment, seed ^ n as u64)?);
+
         let others = network.nodes().iter().map(|other| other.address.as_str());
-        let (queue, twice) = (QUEUE.to_string(), weather.twice.to_string());
+        let queue = QUEUE.to_string();
+        let duplication = impairment.twice.to_string();
         for other in others.filter(|other| *other != node.address) {
-            let to = ["iptables", "-w", "-A", "OUTPUT", "-d", other];
-            let held = ["-j", "NFQUEUE", "--queue-num", &queue];
-            node.run(&[&to[..], &held].concat())?;
-            let to = [
+            let rule = ["iptables", "-w", "-A", "OUTPUT", "-d", other];
+            let to_queue = ["-j", "NFQUEUE", "--queue-num", &queue];
+            node.run(&[&rule[..], &to_queue].concat())?;
+
+            let rule = [
                 "iptables", "-w", "-t", "mangle", "-A", "OUTPUT", "-d", other,
             ];
-            let some = [
+            let sampling = [
                 "-m",
                 "statistic",
                 "--mode",
                 "random",
                 "--probability",
-                &twice,
+                &duplication,
             ];
-            let copied = ["-j", "TEE", "--gateway", other];
-            node.run(&[&to[..], &some, &copied].concat())?;
+            let duplicate = ["-j", "TEE", "--gateway", other];
+            node.run(&[&rule[..], &sampling, &duplicate].concat())?;
         }
     }
     Ok(relays)
@@ -145,11 +150,11 @@ pub(super) fn apply_impairment(
 /// Stops queuing and duplicating packets.
 pub(super) fn clear_impairment(network: &Network) -> Result<()> {
     network.heal()?;
-    let copies = ["iptables", "-w", "-t", "mangle", "-F"];
+    let flush_mangle = ["iptables", "-w", "-t", "mangle", "-F"];
     network
         .nodes()
         .iter()
-        .try_for_each(|node| node.run(&copies))
+        .try_for_each(|node| node.run(&flush_mangle))
 }
 
 /// The thread that delays one node's packets. Stops on drop.
@@ -160,27 +165,29 @@ pub(super) struct Relay {
 
 impl Relay {
     /// Starts, and waits until it listens.
-    fn start(namespace: &Namespace, weather: Impairment, seed: u64) -> Result<Self> {
+    fn start(namespace: &Namespace, impairment: Impairment, seed: u64) -> Result<Self> {
         let namespace = namespace.clone();
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
-        let (listens, listening) = mpsc::channel();
+        let (ready_sender, ready_receiver) = mpsc::channel();
+
         let thread = thread::spawn(move || {
             namespace.enter()?;
             let mut queue = Queue::open()?;
             queue.bind(QUEUE)?;
             queue.set_queue_max_len(QUEUE, u32::try_from(WAITING_MAX)?)?;
             queue.set_nonblocking(true);
-            if listens.send(()).is_err() {
+            if ready_sender.send(()).is_err() {
                 bail!("nobody waits for the packet queue any more");
             }
-            EmulatedLink::new(queue, weather, seed).work(&stopped)
+            EmulatedLink::new(queue, impairment, seed).work(&stopped)
         });
+
         let this = Self {
             stop,
             thread: Some(thread),
         };
-        if listening.recv().is_err() {
+        if ready_receiver.recv().is_err() {
             this.end()?;
             bail!("the packet queue did not open");
         }
@@ -220,10 +227,10 @@ struct EmulatedLink {
 }
 
 impl EmulatedLink {
-    fn new(queue: Queue, weather: Impairment, seed: u64) -> Self {
+    fn new(queue: Queue, impairment: Impairment, seed: u64) -> Self {
         Self {
             queue,
-            weather,
+            weather: impairment,
             rng: StdRng::seed_from_u64(seed),
             held: VecDeque::new(),
             free: Instant::now(),
@@ -237,8 +244,8 @@ impl EmulatedLink {
             self.release(Instant::now())?;
             thread::park_timeout(GRAIN);
         }
-        while let Some(held) = self.held.pop_front() {
-            self.set_verdict(held.message, Verdict::Accept)?;
+        while let Some(packet) = self.held.pop_front() {
+            self.set_verdict(packet.message, Verdict::Accept)?;
         }
         Ok(self.counts)
     }
@@ -251,11 +258,18 @@ impl EmulatedLink {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
                 Err(error) => return Err(error.into()),
             };
+
             let now = Instant::now();
             match self.due(now, message.get_payload().len()) {
-                Some(due) => {
-                    let at = self.held.partition_point(|held| held.due <= due);
-                    self.held.insert(at, Held { due, message });
+                Some(due_at) => {
+                    let index = self.held.partition_point(|packet| packet.due <= due_at);
+                    self.held.insert(
+                        index,
+                        Held {
+                            due: due_at,
+                            message,
+                        },
+                    );
                 },
                 None => self.set_verdict(message, Verdict::Drop)?,
             }
@@ -267,24 +281,26 @@ impl EmulatedLink {
         if self.rng.random_bool(self.weather.lost) || self.held.len() >= WAITING_MAX {
             return None;
         }
-        let mut sent = now;
+
+        let mut sent_at = now;
         if let Some(rate) = self.weather.rate {
-            let begins = self.free.max(now);
-            if begins.duration_since(now) > BUFFERED_MAX {
+            let starts_at = self.free.max(now);
+            if starts_at.duration_since(now) > BUFFERED_MAX {
                 return None;
             }
             let length = u32::try_from(length).ok()?;
-            self.free = begins + Duration::from_secs(1) * length / rate;
-            sent = self.free;
+            self.free = starts_at + Duration::from_secs(1) * length / rate;
+            sent_at = self.free;
         }
-        let more = self.rng.random_range(Duration::ZERO..=self.weather.jitter);
-        Some(sent + self.weather.late + more)
+
+        let jitter = self.rng.random_range(Duration::ZERO..=self.weather.jitter);
+        Some(sent_at + self.weather.late + jitter)
     }
 
     fn release(&mut self, now: Instant) -> Result<()> {
-        while self.held.front().is_some_and(|held| held.due <= now) {
-            if let Some(held) = self.held.pop_front() {
-                self.set_verdict(held.message, Verdict::Accept)?;
+        while self.held.front().is_some_and(|packet| packet.due <= now) {
+            if let Some(packet) = self.held.pop_front() {
+                self.set_verdict(packet.message, Verdict::Accept)?;
             }
         }
         Ok(())

@@ -77,43 +77,52 @@ impl Nodes {
                 network.add_node()?;
             }
         }
+
         let namespace = |n: usize| network.as_ref().and_then(|network| network.nodes().get(n));
-        let links = (0..slots).map(|n| link_address(namespace(n)));
-        let links: Vec<String> = links.collect();
-        let (mut launchers, mut inside, mut places, mut sites) = (vec![], vec![], vec![], vec![]);
-        let (mut disks, mut clocks) = (vec![], vec![]);
+        let addresses = (0..slots).map(|n| link_address(namespace(n)));
+        let addresses: Vec<String> = addresses.collect();
+
+        let mut launchers = vec![];
+        let mut runtimes = vec![];
+        let mut endpoints = vec![];
+        let mut handles = vec![];
+        let mut disks = vec![];
+        let mut clocks = vec![];
         for n in 0..slots {
-            let equipped = plan.prepare_node(n, &links, namespace(n).cloned())?;
-            launchers.push(equipped.launcher);
-            disks.extend(equipped.disk);
-            clocks.extend(equipped.clock);
+            let resources = plan.prepare_node(n, &addresses, namespace(n).cloned())?;
+            launchers.push(resources.launcher);
+            disks.extend(resources.disk);
+            clocks.extend(resources.clock);
             if let Some(namespace) = namespace(n) {
-                inside.push(NamespaceRuntime::start(namespace)?);
+                runtimes.push(NamespaceRuntime::start(namespace)?);
             }
-            let (place, at) = watch::channel(None);
-            places.push(place);
-            let runtime = inside
+
+            let (sender, receiver) = watch::channel(None);
+            endpoints.push(sender);
+            let runtime = runtimes
                 .get(n)
-                .map_or_else(Handle::current, |inside: &NamespaceRuntime| {
-                    inside.runtime.clone()
+                .map_or_else(Handle::current, |runtimes: &NamespaceRuntime| {
+                    runtimes.runtime.clone()
                 });
-            sites.push(NodeHandle::new(n, at, runtime));
+            handles.push(NodeHandle::new(n, receiver, runtime));
         }
+
         let mut this = Self {
             running: launchers.iter().map(|_| None).collect(),
             launchers,
-            places,
+            places: endpoints,
             ids: vec![0; slots],
-            links,
+            links: addresses,
             spare,
             umbel: plan.umbel.to_owned(),
-            inside,
+            inside: runtimes,
             folder: plan.folder.to_owned(),
             clocks,
             network,
             disks,
-            sites: NodeHandles::new(sites),
+            sites: NodeHandles::new(handles),
         };
+
         this.launcher(0)?.init()?;
         this.start_new_node(0).await?;
         for n in 1..plan.nodes {
@@ -127,8 +136,8 @@ impl Nodes {
     pub(super) async fn join(&mut self, n: usize) -> Result<()> {
         let seed = self.witness()?;
         let token = self.launcher(seed.node)?.token(seed.endpoints.http)?;
-        let link = self.links.get(seed.node).context("no such node")?;
-        self.launcher(n)?.join(link, &token)?;
+        let address = self.links.get(seed.node).context("no such node")?;
+        self.launcher(n)?.join(address, &token)?;
         self.start_new_node(n).await
     }
 
@@ -147,7 +156,7 @@ impl Nodes {
     /// Returns the first running member.
     pub(super) fn witness(&self) -> Result<LiveNode> {
         let mut live = self.sites.iter().filter_map(NodeHandle::live);
-        live.find(|up| Some(up.node) != self.spare)
+        live.find(|live_node| Some(live_node.node) != self.spare)
             .context("no node is running")
     }
 
@@ -159,8 +168,8 @@ impl Nodes {
     /// Starts a node that does not run.
     pub(super) fn start_node(&mut self, n: usize) -> Result<()> {
         let node = self.launcher(n)?.start()?;
-        if let Some(place) = self.places.get(n) {
-            place.send_replace(Some(node.ports()?));
+        if let Some(endpoints) = self.places.get(n) {
+            endpoints.send_replace(Some(node.ports()?));
         }
         if let Some(running) = self.running.get_mut(n) {
             *running = Some(node);
@@ -180,8 +189,8 @@ impl Nodes {
 
     /// Takes a running node's process and hides the node from clients.
     pub(super) fn take(&mut self, n: usize) -> Result<Process> {
-        if let Some(place) = self.places.get(n) {
-            place.send_replace(None);
+        if let Some(endpoints) = self.places.get(n) {
+            endpoints.send_replace(None);
         }
         let node = self.running.get_mut(n).and_then(Option::take);
         node.with_context(|| format!("node {n} does not run"))
@@ -218,29 +227,31 @@ impl Nodes {
 
     /// The JSON of a GET to one node.
     pub(super) async fn get_json(&self, n: usize, path: &'static str) -> Result<Value> {
-        let site = self.sites.iter().nth(n).context("no such node")?;
-        let up = site.live().context("the node is down")?;
-        let server = up.endpoints.http;
-        let answer = up.run(async move { http::get(server, path).await });
-        Ok(answer.await??.json())
+        let handle = self.sites.iter().nth(n).context("no such node")?;
+        let node = handle.live().context("the node is down")?;
+        let server = node.endpoints.http;
+        let response = node.run(async move { http::get(server, path).await });
+        Ok(response.await??.json())
     }
 
     /// Waits until every node reports all shards as served and fully replicated.
-    pub(super) async fn wait_healthy(&mut self, within: Duration) -> Result<Duration> {
-        let began = Instant::now();
+    pub(super) async fn wait_healthy(&mut self, timeout: Duration) -> Result<Duration> {
+        let started_at = Instant::now();
         loop {
-            let (mut all, mut seen) = (true, String::new());
+            let mut is_healthy = true;
+            let mut details = String::new();
             for n in self.indices() {
                 let cluster = self.get_json(n, "/api/v1/cluster").await;
-                all &= cluster.as_ref().is_ok_and(is_cluster_healthy);
-                seen = format!("{seen} node {n}: {cluster:?}");
+                is_healthy &= cluster.as_ref().is_ok_and(is_cluster_healthy);
+                details = format!("{details} node {n}: {cluster:?}");
             }
-            if all {
-                return Ok(began.elapsed());
+            if is_healthy {
+                return Ok(started_at.elapsed());
             }
+
             self.check()?;
-            if began.elapsed() > within {
-                bail!("the cluster is not whole within {within:?}:{seen}");
+            if started_at.elapsed() > timeout {
+                bail!("the cluster is not whole within {timeout:?}:{details}");
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -249,9 +260,10 @@ impl Nodes {
     /// All shards, as a node sees them.
     pub(super) async fn shards(&self) -> Result<Vec<Shard>> {
         let witness = self.witness()?.node;
-        let answer = self.get_json(witness, "/api/v1/cluster/shards").await?;
-        let items = answer.get("items").and_then(Value::as_array);
-        let shard = |item: &Value| {
+        let response = self.get_json(witness, "/api/v1/cluster/shards").await?;
+        let items = response.get("items").and_then(Value::as_array);
+
+        let parse_shard = |item: &Value| {
             let number = |key: &str| item.get(key).and_then(Value::as_u64);
             let node = |key: &str| self.ids.iter().position(|id| Some(*id) == number(key));
             Some(Shard {
@@ -261,7 +273,7 @@ impl Nodes {
                 term: number("term").unwrap_or_default(),
             })
         };
-        let shards = items.context("no list of shards")?.iter().map(shard);
+        let shards = items.context("no list of shards")?.iter().map(parse_shard);
         shards.collect::<Option<_>>().context("an odd shard")
     }
 

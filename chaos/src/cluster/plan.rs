@@ -39,35 +39,38 @@ pub(super) struct NodeResources {
 
 impl Plan<'_> {
     /// Returns whether any enabled fault matches.
-    pub(super) fn has(&self, is: impl Fn(&Kind) -> bool) -> bool {
-        self.faults.iter().any(is)
+    pub(super) fn has(&self, predicate: impl Fn(&Kind) -> bool) -> bool {
+        self.faults.iter().any(predicate)
     }
 
     /// Prepares node `n`. `links` holds the cluster addresses of all nodes.
     pub(super) fn prepare_node(
         &self,
         n: usize,
-        links: &[String],
+        addresses: &[String],
         namespace: Option<Namespace>,
     ) -> Result<NodeResources> {
         let folder = self.folder.join(format!("node-{n}"));
         fs::create_dir_all(&folder)?;
+
         let mut environment = Vec::new();
-        let (mut disk, mut clock) = (None, None);
+        let mut disk = None;
+        let mut clock = None;
         if self.has(|kind| kind.needs_disks()) {
             disk = Some(Disk::create(&folder, FileSystem::Ext4, DISK_BYTES)?);
         }
         if self.has(|kind| *kind == Kind::Clock) {
-            let made = Clock::create(&folder)?;
-            environment.extend(made.environment());
-            clock = Some(made);
+            let new_clock = Clock::create(&folder)?;
+            environment.extend(new_clock.environment());
+            clock = Some(new_clock);
         }
         if self.has(|kind| *kind == Kind::CrashPoint) {
             let file = self.folder.join(CRASH_FILE).display().to_string();
             environment.push((CRASH_VARIABLE.to_owned(), file));
         }
-        let link = links.get(n).context("no such node")?;
-        let others = links.iter().filter(|other| *other != link);
+
+        let link = addresses.get(n).context("no such node")?;
+        let others = addresses.iter().filter(|other| *other != link);
         let config = ClusterNode {
             data: &disk.as_ref().map_or(&*folder, Disk::path).join("data"),
             link,
@@ -75,8 +78,9 @@ impl Plan<'_> {
             n,
             shards: self.shards,
         };
-        let old = self.upgrade_from.filter(|_| n < self.nodes);
-        let program = old.unwrap_or(self.umbel);
+        let old_program = self.upgrade_from.filter(|_| n < self.nodes);
+        let program = old_program.unwrap_or(self.umbel);
+
         let bootstrap = if self.has(|kind| *kind == Kind::ReplaceVolumes) {
             let file = folder.join("bootstrap-secret");
             fs::write(&file, "0123456789abcdef".repeat(2))?;
@@ -87,6 +91,7 @@ impl Plan<'_> {
         } else {
             String::new()
         };
+
         let launcher = Launcher::new(
             program,
             &folder,

@@ -36,7 +36,7 @@ const REBUILDING: &[&str] = &[
 
 /// Cuts the power of all nodes: freezes them so that no system call is in flight, drops unsynced
 /// data, kills them and restarts them.
-pub(super) async fn cut_power(nodes: &mut Nodes, lasts: Duration) -> Result<()> {
+pub(super) async fn cut_power(nodes: &mut Nodes, duration: Duration) -> Result<()> {
     for n in nodes.indices() {
         nodes.node(n)?.pause()?;
     }
@@ -44,10 +44,12 @@ pub(super) async fn cut_power(nodes: &mut Nodes, lasts: Duration) -> Result<()> 
     for disk in &nodes.disks {
         disk.cut()?;
     }
+
     for n in nodes.indices() {
         nodes.take(n)?.kill()?;
     }
-    sleep(lasts).await;
+    sleep(duration).await;
+
     for disk in &nodes.disks {
         disk.restore()?;
     }
@@ -61,7 +63,7 @@ pub(super) async fn cut_power(nodes: &mut Nodes, lasts: Duration) -> Result<()> 
 pub(super) async fn fill_disks(
     nodes: &Nodes,
     victims: &[usize],
-    meanwhile: impl Future<Output = Result<()>>,
+    while_full: impl Future<Output = Result<()>>,
 ) -> Result<()> {
     let disk = |victim: &usize| {
         nodes
@@ -69,28 +71,34 @@ pub(super) async fn fill_disks(
             .get(*victim)
             .context("the disk cannot be filled")
     };
+
     for victim in victims {
         disk(victim)?.fill()?;
     }
-    let ended = meanwhile.await;
+    let result = while_full.await;
     for victim in victims {
         disk(victim)?.make_room()?;
     }
-    ended
+    result
 }
 
 /// Applies the same impairment to all links between nodes.
-pub(super) async fn impair_network(nodes: &Nodes, weather: Impairment, step: &Step) -> Result<()> {
+pub(super) async fn impair_network(
+    nodes: &Nodes,
+    impairment: Impairment,
+    step: &Step,
+) -> Result<()> {
     let network = nodes.network.as_ref().context("there are no wires")?;
-    println!("   {weather}");
-    let relays = network_faults::apply_impairment(network, weather, step.draw as u64)?;
+    println!("   {impairment}");
+    let relays = network_faults::apply_impairment(network, impairment, step.draw as u64)?;
     sleep(step.lasts).await;
+
     // Stop queuing new packets before releasing the delayed ones.
     clear_impairment(network)?;
     for (n, relay) in relays.into_iter().enumerate() {
-        let passed = relay.end()?;
-        println!("   node {n}: {passed:?}");
-        if passed.passed == 0 && nodes.spare != Some(n) {
+        let counts = relay.end()?;
+        println!("   node {n}: {counts:?}");
+        if counts.passed == 0 && nodes.spare != Some(n) {
             bail!("no packet of node {n} went through the weather");
         }
     }
@@ -98,10 +106,10 @@ pub(super) async fn impair_network(nodes: &Nodes, weather: Impairment, step: &St
 }
 
 /// Limits a node to a tenth of a core.
-pub(super) async fn starve(nodes: &Nodes, victim: usize, lasts: Duration) -> Result<()> {
-    let starved = CpuLimit::new(nodes.node(victim)?.id(), STARVED_PERMILLE)?;
-    sleep(lasts).await;
-    drop(starved);
+pub(super) async fn starve(nodes: &Nodes, victim: usize, duration: Duration) -> Result<()> {
+    let cpu_limit = CpuLimit::new(nodes.node(victim)?.id(), STARVED_PERMILLE)?;
+    sleep(duration).await;
+    drop(cpu_limit);
     Ok(())
 }
 
@@ -115,15 +123,17 @@ pub(super) async fn move_clocks(nodes: &Nodes, victims: &[usize], step: &Step) -
         _ => &[HOUR, 0, -HOUR, 0],
     };
     println!("   clocks of {victims:?} jump by {jumps:?} s");
-    let until = Instant::now() + step.lasts;
-    let mut next = jumps.iter().cycle();
-    while Instant::now() < until {
-        let jump = next.next().copied().unwrap_or_default();
+
+    let deadline = Instant::now() + step.lasts;
+    let mut cycle = jumps.iter().cycle();
+    while Instant::now() < deadline {
+        let jump = cycle.next().copied().unwrap_or_default();
         for victim in victims {
             nodes.clock(*victim)?.set(jump)?;
         }
         sleep(STROBE_INTERVAL).await;
     }
+
     for victim in victims {
         nodes.clock(*victim)?.set(0)?;
     }
@@ -142,15 +152,17 @@ pub(super) async fn crash_at(
     // Vary which hit of the point crashes the node.
     let pass = 1 + step.draw / 400;
     nodes.arm(point, pass)?;
-    let from_nothing = REBUILDING.iter().any(|prefix| point.starts_with(prefix));
-    if !from_nothing && !wait_for_crash(nodes, step.lasts).await {
+
+    let needs_wipe = REBUILDING.iter().any(|prefix| point.starts_with(prefix));
+    if !needs_wipe && !wait_for_crash(nodes, step.lasts).await {
         nodes.request_node_action(owner, "drain").await;
         wait_for_crash(nodes, TRIGGER_TIMEOUT).await;
         nodes.request_node_action(owner, "undrain").await;
     }
+
     if !wait_for_crash(nodes, TRIGGER_TIMEOUT).await {
         nodes.take(other)?.kill()?;
-        if from_nothing {
+        if needs_wipe {
             nodes.wipe(other)?;
         }
         wait_for_crash(nodes, step.lasts).await;
@@ -161,6 +173,7 @@ pub(super) async fn crash_at(
         }
         wait_for_crash(nodes, TRIGGER_TIMEOUT).await;
     }
+
     let was_reached = nodes.disarm()?;
     println!(
         "   {point}, pass {pass}: {}",
@@ -170,10 +183,11 @@ pub(super) async fn crash_at(
             "not reached"
         }
     );
-    let began = Instant::now();
+
+    let started_at = Instant::now();
     // The node deletes the file shortly before it exits.
     while nodes.restart_crashed()? == 0 && was_reached {
-        if began.elapsed() > EXIT_TIMEOUT {
+        if started_at.elapsed() > EXIT_TIMEOUT {
             bail!("a node came to {point} and lives");
         }
         sleep(POLL_INTERVAL).await;
@@ -182,10 +196,10 @@ pub(super) async fn crash_at(
 }
 
 /// Waits until a node reaches the crash point.
-async fn wait_for_crash(nodes: &Nodes, within: Duration) -> bool {
-    let until = Instant::now() + within;
+async fn wait_for_crash(nodes: &Nodes, timeout: Duration) -> bool {
+    let deadline = Instant::now() + timeout;
     while !nodes.is_disarmed() {
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return false;
         }
         sleep(POLL_INTERVAL).await;

@@ -52,37 +52,39 @@ impl Observations {
     fn check(
         &self,
         name: &str,
-        (released, all): (usize, usize),
+        (released, total): (usize, usize),
         status: &Value,
         listed: &BTreeSet<String>,
     ) -> Result<()> {
-        let twice = self.accepted.iter().find(|(_, times)| **times > 1);
+        let duplicate = self.accepted.iter().find(|(_, count)| **count > 1);
         ensure!(
-            twice.is_none(),
-            "what a device had confirmed was open again: {twice:?}"
+            duplicate.is_none(),
+            "what a device had confirmed was open again: {duplicate:?}"
         );
-        let heard = self.heard.get(name).cloned().unwrap_or_default();
+
+        let recipients = self.heard.get(name).cloned().unwrap_or_default();
         ensure!(
-            heard.len() == released,
-            "{name} is for {released} devices so far, and these heard of it: {heard:?}"
+            recipients.len() == released,
+            "{name} is for {released} devices so far, and these heard of it: {recipients:?}"
         );
         ensure!(
-            heard == *listed,
-            "{name} succeeded on {listed:?}, and these heard of it: {heard:?}"
+            recipients == *listed,
+            "{name} succeeded on {listed:?}, and these heard of it: {recipients:?}"
         );
+
         let counts = status
             .get("counts")
             .and_then(Value::as_object)
             .context("no counts")?;
-        for (word, count) in counts {
-            let due = match word.as_str() {
+        for (state, count) in counts {
+            let expected = match state.as_str() {
                 "succeeded" => released,
-                "waiting" => all - released,
+                "waiting" => total - released,
                 _ => 0,
             };
             ensure!(
-                *count == due,
-                "{name} counts {count} {word}, and there are {due}"
+                *count == expected,
+                "{name} counts {count} {state}, and there are {expected}"
             );
         }
         Ok(())
@@ -93,14 +95,16 @@ impl Observations {
 pub(super) async fn run(
     devices: u16,
     seed: u64,
-    sites: NodeHandles,
+    nodes: NodeHandles,
     stop: watch::Receiver<bool>,
 ) -> Result<()> {
-    let (witness, all) = (Shared::default(), usize::from(devices));
+    let observations = Shared::default();
+    let total = usize::from(devices);
     let mut operator = Operator {
-        sites: sites.clone(),
+        sites: nodes.clone(),
         rng: seeded_rng(seed, RngPurpose::Rollouts(0)),
     };
+
     let mut fleet = JoinSet::new();
     for n in 1..=devices {
         let id = format!("chaos-target-{n}");
@@ -114,41 +118,46 @@ pub(super) async fn run(
         fleet.spawn(run_device(
             id,
             seeded_rng(seed, RngPurpose::Rollouts(n)),
-            sites.clone(),
-            witness.clone(),
+            nodes.clone(),
+            observations.clone(),
         ));
     }
-    let (mut number, first) = (0_u32, all / 2);
+
+    let mut number = 0_u32;
+    let first_stage = total / 2;
     while !*stop.borrow() {
         number += 1;
         let name = format!("chaos-{number}");
-        let (path, said) = (format!("rollouts/{name}"), json!({ "rollout": name }));
+        let path = format!("rollouts/{name}");
+        let document = json!({ "rollout": name });
         let spec = json!({
             "targets": { "query": "type:target" },
             "action": match number % 3 {
-                1 => json!({ "job": { "document": said } }),
-                2 => json!({ "command": { "name": "work", "payload": said } }),
-                _ => json!({ "shadow": { "desired": said } }),
+                1 => json!({ "job": { "document": document } }),
+                2 => json!({ "command": { "name": "work", "payload": document } }),
+                _ => json!({ "shadow": { "desired": document } }),
             },
-            "stages": [{ "size": first }, { "size": "100%", "gate": { "approval": true } }],
-            "rate": { "per_minute": all * 20 },
+            "stages": [{ "size": first_stage }, { "size": "100%", "gate": { "approval": true } }],
+            "rate": { "per_minute": total * 20 },
             // Longer than the largest clock jump.
             "expires": "10000d",
         });
         operator
             .request("PUT", &path, &json!({ "spec": spec }))
             .await?;
-        for (state, released) in [("paused", first), ("done", all)] {
+
+        for (state, released) in [("paused", first_stage), ("done", total)] {
             let status = operator.wait_for(&path, state).await?;
             let listed = operator.succeeded(&path).await?;
-            witness
+            observations
                 .lock()
-                .check(&name, (released, all), &status, &listed)?;
+                .check(&name, (released, total), &status, &listed)?;
             operator
                 .request("POST", &format!("{path}/advance"), &json!({}))
                 .await?;
         }
     }
+
     println!("rollouts: {number} over {devices} devices, each with exact counts");
     Ok(())
 }
@@ -163,16 +172,20 @@ impl Operator {
     /// and 404 that the node is lagging.
     async fn request(&mut self, method: &'static str, path: &str, body: &Value) -> Result<Value> {
         loop {
-            let up = self.sites.any(&mut self.rng).await?;
+            let node = self.sites.any(&mut self.rng).await?;
             let body = if body.is_null() {
                 String::new()
             } else {
                 body.to_string()
             };
-            if let Ok(answer) = up.request(method, path, None, body).await {
-                ensure!(answer.status != 400, "{method} {path}: {}", answer.text());
-                if answer.status < 300 || answer.status == 409 {
-                    return Ok(answer.json());
+            if let Ok(response) = node.request(method, path, None, body).await {
+                ensure!(
+                    response.status != 400,
+                    "{method} {path}: {}",
+                    response.text()
+                );
+                if response.status < 300 || response.status == 409 {
+                    return Ok(response.json());
                 }
             }
             sleep(PAUSE).await;
@@ -184,8 +197,8 @@ impl Operator {
             let status = self
                 .request("GET", &format!("{path}/status"), &Value::Null)
                 .await?;
-            let is_in = |state| status.get("state").is_some_and(|is| is == state);
-            if (is_in(state) || is_in("done")) && status.get("counts").is_some() {
+            let has_state = |state| status.get("state").is_some_and(|actual| actual == state);
+            if (has_state(state) || has_state("done")) && status.get("counts").is_some() {
                 return Ok(status);
             }
             sleep(PAUSE).await;
@@ -193,7 +206,8 @@ impl Operator {
     }
 
     async fn succeeded(&mut self, path: &str) -> Result<BTreeSet<String>> {
-        let (mut devices, mut cursor) = (BTreeSet::new(), String::new());
+        let mut devices = BTreeSet::new();
+        let mut cursor = String::new();
         loop {
             let page = self
                 .request(
@@ -209,8 +223,9 @@ impl Operator {
             devices.extend(
                 items
                     .iter()
-                    .filter_map(|one| Some(one.get("device")?.as_str()?.to_owned())),
+                    .filter_map(|item| Some(item.get("device")?.as_str()?.to_owned())),
             );
+
             match page.get("next").and_then(Value::as_str) {
                 Some(next) => cursor = format!("&cursor={next}"),
                 None => return Ok(devices),
@@ -220,24 +235,27 @@ impl Operator {
 }
 
 /// Runs a stateless device, which executes every request without deduplication.
-async fn run_device(id: String, mut rng: StdRng, sites: NodeHandles, seen: Shared) -> Result<()> {
+async fn run_device(
+    id: String,
+    mut rng: StdRng,
+    nodes: NodeHandles,
+    observations: Shared,
+) -> Result<()> {
     loop {
-        let up = sites.any(&mut rng).await?;
+        let node = nodes.any(&mut rng).await?;
         // Connection errors are expected.
         drop(
-            up.run(connection(id.clone(), up.endpoints, seen.clone()))
+            node.run(connection(id.clone(), node.endpoints, observations.clone()))
                 .await?,
         );
         sleep(PAUSE).await;
     }
 }
 
-async fn connection(id: String, endpoints: Endpoints, seen: Shared) -> Result<()> {
+async fn connection(id: String, endpoints: Endpoints, observations: Shared) -> Result<()> {
     let (client, mut events) = connect(&id, endpoints, true).await?;
-    let (thing, commands) = (
-        format!("$aws/things/{id}"),
-        format!("$aws/commands/things/{id}/executions/+"),
-    );
+    let thing = format!("$aws/things/{id}");
+    let commands = format!("$aws/commands/things/{id}/executions/+");
     let filters = [
         format!("{thing}/jobs/notify-next"),
         format!("{thing}/shadow/update/delta"),
@@ -247,6 +265,7 @@ async fn connection(id: String, endpoints: Endpoints, seen: Shared) -> Result<()
     ];
     client
         .try_subscribe_many(filters.map(|filter| SubscribeFilter::new(filter, QoS::AtLeastOnce)))?;
+
     let publish = |topic: String, body: Value| {
         client.try_publish(topic, QoS::AtLeastOnce, false, body.to_string())
     };
@@ -256,44 +275,46 @@ async fn connection(id: String, endpoints: Endpoints, seen: Shared) -> Result<()
             publish(format!("{thing}/jobs/start-next"), json!({}))?;
             publish(format!("{thing}/shadow/get"), json!({}))?;
         }
+
         let Event::Incoming(Packet::Publish(message)) = event else {
             continue;
         };
-        let (topic, body) = (
-            message.topic,
-            serde_json::from_slice::<Value>(&message.payload)?,
-        );
+        let topic = message.topic;
+        let body = serde_json::from_slice::<Value>(&message.payload)?;
         if topic.ends_with("/update/accepted") || topic.ends_with("/response/accepted/json") {
-            *seen.lock().accepted.entry(topic).or_default() += 1;
+            *observations.lock().accepted.entry(topic).or_default() += 1;
             continue;
         }
-        let places = [
+
+        let pointers = [
             "/rollout",
             "/execution/jobId",
             "/state/rollout",
             "/state/delta/rollout",
         ];
-        let Some(name) = places
+        let Some(name) = pointers
             .iter()
-            .find_map(|place| body.pointer(place)?.as_str())
+            .find_map(|pointer| body.pointer(pointer)?.as_str())
         else {
             continue;
         };
-        seen.lock()
+        observations
+            .lock()
             .heard
             .entry(name.to_owned())
             .or_default()
             .insert(id.clone());
-        let done = json!({ "status": "SUCCEEDED" });
+
+        let success = json!({ "status": "SUCCEEDED" });
         if topic.contains("/shadow/") {
             publish(
                 format!("{thing}/shadow/update"),
                 json!({ "state": { "reported": { "rollout": name } } }),
             )?;
         } else if topic.contains("/jobs/") {
-            publish(format!("{thing}/jobs/{name}/update"), done)?;
+            publish(format!("{thing}/jobs/{name}/update"), success)?;
         } else {
-            publish(topic.replace("/request/", "/response/"), done)?;
+            publish(topic.replace("/request/", "/response/"), success)?;
         }
     }
 }

@@ -108,17 +108,18 @@ pub(super) struct Step {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
-            after,
+            after: delay,
             kind,
             shard,
             draw,
-            lasts,
+            lasts: duration,
         } = self;
+
         write!(
             f,
             "after {} ms: {kind:?} of shard {shard}, draw {draw}, for {} ms",
-            after.as_millis(),
-            lasts.as_millis()
+            delay.as_millis(),
+            duration.as_millis()
         )
     }
 }
@@ -129,11 +130,11 @@ pub(super) fn draw(
     cycles: u32,
     kinds: &[Kind],
     shards: u16,
-    longest: Duration,
+    duration_max: Duration,
 ) -> Vec<Step> {
     let mut rng = seeded_rng(seed, RngPurpose::Faults);
     (0..cycles)
-        .map(|_| step(&mut rng, kinds, shards, longest))
+        .map(|_| step(&mut rng, kinds, shards, duration_max))
         .collect()
 }
 
@@ -148,17 +149,17 @@ pub(super) fn upgrade(nodes: usize, interval: Duration) -> impl Iterator<Item = 
     })
 }
 
-fn step(rng: &mut StdRng, kinds: &[Kind], shards: u16, longest: Duration) -> Step {
+fn step(rng: &mut StdRng, kinds: &[Kind], shards: u16, duration_max: Duration) -> Step {
     let kind = kinds.choose(rng).copied().unwrap_or(Kind::KillOwner);
     // From less than an election timeout to several.
-    let longest = u64::try_from(longest.as_millis()).unwrap_or(u64::MAX);
-    let lasts = rng.random_range(300..longest.max(301));
+    let duration_max = u64::try_from(duration_max.as_millis()).unwrap_or(u64::MAX);
+    let duration_millis = rng.random_range(300..duration_max.max(301));
     Step {
         after: Duration::from_millis(rng.random_range(200..1200)),
         kind,
         shard: rng.random_range(0..shards),
         draw: rng.random_range(0..1000),
-        lasts: Duration::from_millis(lasts),
+        lasts: Duration::from_millis(duration_millis),
     }
 }
 

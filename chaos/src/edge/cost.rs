@@ -30,28 +30,30 @@ pub(crate) struct Options {
 
 pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     let folder = folder(options.programs.folder.as_ref())?;
-    let bench = EdgeFixture::start(&options.programs, &folder, folder.join("device"))?;
-    let (agent, mut sender) = (
-        bench.spawn(&["run"])?,
-        bench.spawn(&["send", &options.kind])?,
-    );
+    let fixture = EdgeFixture::start(&options.programs, &folder, folder.join("device"))?;
+    let agent = fixture.spawn(&["run"])?;
+    let mut sender = fixture.spawn(&["send", &options.kind])?;
     let mut input = sender.0.stdin.take().context("a pipe")?;
     let ids = sender.0.stdout.take().context("a pipe")?;
     std::thread::spawn(move || std::io::copy(&mut { ids }, &mut std::io::sink()));
+
     let mut report = |n: u64| {
         input.write_all(format!("{{\"n\":{n},\"celsius\":21.5,\"volts\":4.9}}\n").as_bytes())
     };
-    let delivered = |count| {
+    let wait_delivered = |count| {
         until(WAIT_TIMEOUT, "the reports are delivered", || {
-            Ok((bench.count("delivered")? >= count).then_some(()))
+            Ok((fixture.count("delivered")? >= count).then_some(()))
         })
     };
     let cpu = || -> Result<Duration> { Ok(usage(agent.0.id())?.cpu + usage(sender.0.id())?.cpu) };
 
     // Exclude the one-time cost of startup and handshakes.
     report(0)?;
-    delivered(1)?;
-    let (began, before, mut resident) = (Instant::now(), cpu()?, 0);
+    wait_delivered(1)?;
+
+    let started_at = Instant::now();
+    let cpu_before = cpu()?;
+    let mut resident = 0;
     let mut ticks = interval(Duration::from_secs(1));
     ticks.tick().await;
     for n in 1..=options.seconds {
@@ -59,10 +61,11 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
         ticks.tick().await;
         resident = resident.max(usage(agent.0.id())?.resident);
     }
+
     let share = cpu()?
-        .saturating_sub(before)
-        .div_duration_f64(began.elapsed());
-    delivered(options.seconds + 1)?;
+        .saturating_sub(cpu_before)
+        .div_duration_f64(started_at.elapsed());
+    wait_delivered(options.seconds + 1)?;
 
     let goal = |is_met| if is_met { "met" } else { "missed" };
     println!(
@@ -74,7 +77,8 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
         share * 100.0,
         goal(share <= CORE_SHARE_GOAL),
     );
-    drop((agent, sender, bench));
+
+    drop((agent, sender, fixture));
     if options.programs.folder.is_none() {
         std::fs::remove_dir_all(&folder)?;
     }

@@ -53,19 +53,23 @@ impl EdgeFixture {
         let mut dev = Command::new(&programs.umbel);
         dev.args(["dev", "--any-port", "--data"]).arg(&data);
         let node = Process::start(folder, dev)?;
+
         let mut issue = Command::new(&programs.umbel);
         issue.args(["ca", "--dir"]).arg(data.join("ca"));
         run_checked(issue.args(["issue", DEVICE, "--out"]).arg(folder))?;
-        let (api, mqtts) = (node.at("api")?.port(), node.at("mqtts")?.port());
-        let beside = || programs.umbel.with_file_name("umbel-edge");
-        let bench = Self {
+
+        let api = node.at("api")?.port();
+        let mqtts = node.at("mqtts")?.port();
+        let default_edge = || programs.umbel.with_file_name("umbel-edge");
+        let fixture = Self {
             http: node.at("http")?,
             _node: node,
-            edge: programs.edge.clone().unwrap_or_else(beside),
+            edge: programs.edge.clone().unwrap_or_else(default_edge),
             dir,
             log: folder.join("edge.log"),
         };
-        let mut provision = bench.command(&["provision", "--own"]);
+
+        let mut provision = fixture.command(&["provision", "--own"]);
         provision.arg(format!("--server=https://localhost:{api}"));
         provision.arg(format!("--mqtt=localhost:{mqtts}"));
         provision.arg("--ca").arg(data.join("ca/ca.pem"));
@@ -77,7 +81,7 @@ impl EdgeFixture {
                 .arg("--key")
                 .arg(folder.join(format!("{DEVICE}.key"))),
         )?;
-        Ok(bench)
+        Ok(fixture)
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
@@ -92,6 +96,7 @@ impl EdgeFixture {
             .create(true)
             .append(true)
             .open(&self.log)?;
+
         let mut command = self.command(arguments);
         command
             .stdin(Stdio::piped())
@@ -104,8 +109,8 @@ impl EdgeFixture {
 
     /// Reads a queue counter from `umbel-edge status`.
     fn count(&self, name: &str) -> Result<u64> {
-        let told = outcome(&mut self.command(&["status", "--json"]), "")?;
-        let status: Value = serde_json::from_str(&told.out).context(told.error)?;
+        let output = outcome(&mut self.command(&["status", "--json"]), "")?;
+        let status: Value = serde_json::from_str(&output.out).context(output.error)?;
         let count = status.pointer(&format!("/queue/{name}"));
         count
             .and_then(Value::as_u64)
@@ -113,14 +118,14 @@ impl EdgeFixture {
     }
 
     /// Gets a resource under the device's API path. Returns `Null` on 404.
-    fn get(&self, rest: &str) -> Result<Value> {
-        let path = format!("/api/v1/devices/{DEVICE}/{rest}");
-        let answer = http::request(self.http, "GET", &path, &[], b"")?;
-        if answer.status == 404 {
+    fn get(&self, suffix: &str) -> Result<Value> {
+        let path = format!("/api/v1/devices/{DEVICE}/{suffix}");
+        let response = http::request(self.http, "GET", &path, &[], b"")?;
+        if response.status == 404 {
             return Ok(Value::Null);
         }
-        ensure!(answer.status == 200, "{path}: {}", answer.text());
-        Ok(answer.json())
+        ensure!(response.status == 200, "{path}: {}", response.text());
+        Ok(response.json())
     }
 }
 
@@ -130,10 +135,10 @@ impl EdgeProcess {
     }
 
     fn ensure_alive(&mut self) -> Result<()> {
-        let ended = self.0.try_wait()?;
+        let status = self.0.try_wait()?;
         ensure!(
-            ended.is_none(),
-            "umbel-edge has ended by itself: {ended:?}; see edge.log"
+            status.is_none(),
+            "umbel-edge has ended by itself: {status:?}; see edge.log"
         );
         Ok(())
     }

@@ -91,49 +91,56 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
         "edge: --seed {seed} --events {events} --kills {kills} --power-cuts {power_cuts} in {}",
         folder.display()
     );
-    let (mut void, mut disk) = (None, None);
+
+    let mut void_reason = None;
+    let mut disk = None;
     if power_cuts > 0 {
-        void = check_controls(options.control_cycles, options.file_system, &folder).await?;
+        void_reason = check_controls(options.control_cycles, options.file_system, &folder).await?;
         disk = Some(Disk::create(&folder, options.file_system, DISK_BYTES)?);
     }
     let dir = disk
         .as_ref()
         .map_or(folder.as_path(), Disk::path)
         .join("device");
-    let bench = EdgeFixture::start(&options.programs, &folder, dir)?;
+    let fixture = EdgeFixture::start(&options.programs, &folder, dir)?;
+
     let mut rng = seeded_rng(seed, RngPurpose::Faults);
     let mut faults = [vec![None; kills], vec![disk.as_ref(); power_cuts]].concat();
     faults.shuffle(&mut rng);
 
-    let (mut acknowledged, mut with_backlog) = (0, 0);
-    for (lives_left, cut) in (2..=faults.len() as u64 + 1).rev().zip(faults) {
-        let share = (events - acknowledged) / lives_left;
-        acknowledged = run_cycle(&bench, (acknowledged, share), cut, &mut rng).await?;
-        with_backlog += usize::from(stored(&bench)? < acknowledged);
+    let mut acknowledged = 0;
+    let mut with_backlog = 0;
+    for (cycles_left, disk_to_cut) in (2..=faults.len() as u64 + 1).rev().zip(faults) {
+        let share = (events - acknowledged) / cycles_left;
+        acknowledged = run_cycle(&fixture, (acknowledged, share), disk_to_cut, &mut rng).await?;
+        with_backlog += usize::from(stored(&fixture)? < acknowledged);
     }
-    finish(&bench, acknowledged, events)?;
+    finish(&fixture, acknowledged, events)?;
 
-    let verdict = check_arrivals(&arrivals(&bench)?, events);
-    let (delivered, repairs) = (bench.count("delivered")?, bench.count("repairs")?);
+    let verdict = check_arrivals(&arrivals(&fixture)?, events);
+    let delivered = fixture.count("delivered")?;
+    let repairs = fixture.count("repairs")?;
     let Verdict {
         lost,
         reordered,
-        doubled,
+        doubled: duplicated,
         foreign,
     } = verdict;
     println!(
         "edge: {events} events over {kills} kills and {power_cuts} power cuts, {with_backlog} of them while events waited: \
-         {lost} lost, {reordered} reordered, {doubled} stored twice, {foreign} foreign; {delivered} delivered, {repairs} repairs of the file"
+         {lost} lost, {reordered} reordered, {duplicated} stored twice, {foreign} foreign; {delivered} delivered, {repairs} repairs of the file"
     );
-    let void =
-        void.or_else(|| (with_backlog == 0).then(|| "no fault met a waiting event".to_owned()));
-    if let Some(why) = &void {
-        println!("void: {why}");
+
+    let void_reason = void_reason
+        .or_else(|| (with_backlog == 0).then(|| "no fault met a waiting event".to_owned()));
+    if let Some(reason) = &void_reason {
+        println!("void: {reason}");
     }
-    if void.is_some() || verdict != Verdict::default() || repairs > 0 {
+    if void_reason.is_some() || verdict != Verdict::default() || repairs > 0 {
         return Ok(ExitCode::FAILURE);
     }
-    drop((bench, disk));
+
+    drop((fixture, disk));
     if options.programs.folder.is_none() {
         std::fs::remove_dir_all(&folder)?;
     }
@@ -143,32 +150,39 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
 /// Runs the device until the next fault, with about `share` events. Returns the total acknowledged
 /// events.
 async fn run_cycle(
-    bench: &EdgeFixture,
+    fixture: &EdgeFixture,
     (from, share): (u64, u64),
-    cut: Option<&Disk>,
+    disk_to_cut: Option<&Disk>,
     rng: &mut impl Rng,
 ) -> Result<u64> {
     // Stay offline in a third of the cycles, so that the next one starts with a backlog.
-    let (is_online, steps) = (rng.random_ratio(2, 3), rng.random_range(1..=STEPS));
-    let before = stored(bench)?;
+    let is_online = rng.random_ratio(2, 3);
+    let steps = rng.random_range(1..=STEPS);
+    let stored_before = stored(fixture)?;
     let mut agent = is_online
-        .then(|| bench.spawn(&["run", "--backoff-max=1s"]))
+        .then(|| fixture.spawn(&["run", "--backoff-max=1s"]))
         .transpose()?;
-    let mut producer = Producer::start(bench, from)?;
+    let mut producer = Producer::start(fixture, from)?;
+
     // Wait for activity, so that the fault hits busy processes even on a slow machine.
     producer.write(share.min(1))?;
     until(WAIT_TIMEOUT, "the device is at work", || {
         producer.process.ensure_alive()?;
         agent.as_mut().map(EdgeProcess::ensure_alive).transpose()?;
         let is_queued = producer.acknowledged() > from;
-        Ok((share == 0 || is_queued && (!is_online || stored(bench)? > before)).then_some(()))
+        Ok(
+            (share == 0 || is_queued && (!is_online || stored(fixture)? > stored_before))
+                .then_some(()),
+        )
     })?;
+
     for step in 0..steps {
         sleep(STEP).await;
         producer.write(share * (step + 1) / steps - share * step / steps)?;
     }
     sleep(Duration::from_micros(rng.random_range(0..3000))).await;
-    if let Some(disk) = cut {
+
+    if let Some(disk) = disk_to_cut {
         producer.process.freeze()?;
         agent.as_ref().map(EdgeProcess::freeze).transpose()?;
         sleep(FREEZE_DELAY).await;
@@ -176,34 +190,36 @@ async fn run_cycle(
     }
     drop(agent);
     let acknowledged = producer.kill()?;
-    cut.map(Disk::restore).transpose()?;
+    disk_to_cut.map(Disk::restore).transpose()?;
     Ok(acknowledged)
 }
 
 /// Queues the remaining events without faults, and waits for their delivery.
-fn finish(bench: &EdgeFixture, from: u64, events: u64) -> Result<()> {
-    let mut agent = bench.spawn(&["run", "--backoff-max=1s"])?;
-    let mut producer = Producer::start(bench, from)?;
+fn finish(fixture: &EdgeFixture, from: u64, events: u64) -> Result<()> {
+    let mut agent = fixture.spawn(&["run", "--backoff-max=1s"])?;
+    let mut producer = Producer::start(fixture, from)?;
     producer.write(events - from)?;
     until(WAIT_TIMEOUT, "all events are queued", || {
         producer.process.ensure_alive()?;
         Ok((producer.acknowledged() >= events).then_some(()))
     })?;
-    let mut left = bench.count("items")?;
-    while left > 0 {
-        left = until(WAIT_TIMEOUT, "the queue gets shorter", || {
+
+    let mut remaining = fixture.count("items")?;
+    while remaining > 0 {
+        remaining = until(WAIT_TIMEOUT, "the queue gets shorter", || {
             agent.ensure_alive()?;
-            Ok(Some(bench.count("items")?).filter(|now| *now < left))
+            Ok(Some(fixture.count("items")?).filter(|count| *count < remaining))
         })?;
     }
     Ok(())
 }
 
 impl Producer {
-    fn start(bench: &EdgeFixture, from: u64) -> Result<Self> {
-        let mut process = bench.spawn(&["send", "event"])?;
+    fn start(fixture: &EdgeFixture, from: u64) -> Result<Self> {
+        let mut process = fixture.spawn(&["send", "event"])?;
         let input = process.0.stdin.take().context("a pipe")?;
         let mut output = BufReader::new(process.0.stdout.take().context("a pipe")?);
+
         let acknowledged = Arc::new(AtomicU64::new(from));
         let count = Arc::clone(&acknowledged);
         let reader = thread::spawn(move || {
@@ -213,6 +229,7 @@ impl Producer {
                 id.clear();
             }
         });
+
         Ok(Self {
             process,
             input,
@@ -242,22 +259,24 @@ impl Producer {
     }
 }
 
-fn stored(bench: &EdgeFixture) -> Result<u64> {
-    let count = bench.get("event-count")?;
+fn stored(fixture: &EdgeFixture) -> Result<u64> {
+    let count = fixture.get("event-count")?;
     Ok(count.get("count").and_then(Value::as_u64).unwrap_or(0))
 }
 
 /// The numbers of the events that the node has, in the order in which they came.
-fn arrivals(bench: &EdgeFixture) -> Result<Vec<u64>> {
-    let (mut numbers, mut cursor) = (Vec::new(), String::new());
+fn arrivals(fixture: &EdgeFixture) -> Result<Vec<u64>> {
+    let mut numbers = Vec::new();
+    let mut cursor = String::new();
     loop {
-        let page = bench.get(&format!("events?order=arrival&limit=1000{cursor}"))?;
+        let page = fixture.get(&format!("events?order=arrival&limit=1000{cursor}"))?;
         let events = page
             .get("items")
             .and_then(Value::as_array)
             .context("a page of events")?;
         let number = |event: &Value| event.pointer("/data/n").and_then(Value::as_u64);
         numbers.extend(events.iter().map(|event| number(event).unwrap_or(u64::MAX)));
+
         match page.get("next").and_then(Value::as_str) {
             Some(next) => cursor = format!("&cursor={next}"),
             None => return Ok(numbers),
@@ -266,13 +285,13 @@ fn arrivals(bench: &EdgeFixture) -> Result<Vec<u64>> {
 }
 
 fn check_arrivals(arrivals: &[u64], events: u64) -> Verdict {
-    let ours: Vec<u64> = arrivals.iter().copied().filter(|n| *n < events).collect();
-    let distinct: BTreeSet<u64> = ours.iter().copied().collect();
+    let expected: Vec<u64> = arrivals.iter().copied().filter(|n| *n < events).collect();
+    let distinct: BTreeSet<u64> = expected.iter().copied().collect();
     Verdict {
         lost: events - distinct.len() as u64,
-        reordered: ours.windows(2).filter(|pair| !pair.is_sorted()).count(),
-        doubled: ours.len() - distinct.len(),
-        foreign: arrivals.len() - ours.len(),
+        reordered: expected.windows(2).filter(|pair| !pair.is_sorted()).count(),
+        doubled: expected.len() - distinct.len(),
+        foreign: arrivals.len() - expected.len(),
     }
 }
 

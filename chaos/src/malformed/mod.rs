@@ -85,9 +85,11 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
         "rubbish: --seed {seed} --packets {} --connections {}",
         options.packets, options.connections
     );
+
     let folder = tempfile::Builder::new().prefix("umbel-chaos-").tempdir()?;
     let config = single_node_config(&folder.path().join("data"));
     let node = Launcher::new(&options.umbel, folder.path(), &config)?.start()?;
+
     let verdict = campaign(&options, seed, node, folder.path().join("node.log")).await;
     match verdict {
         Ok(()) => {
@@ -105,43 +107,54 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
 }
 
 async fn campaign(options: &Options, seed: u64, mut node: Process, log: PathBuf) -> Result<()> {
-    let began = Instant::now();
-    let at: Endpoints = node.ports()?;
+    let started_at = Instant::now();
+    let endpoints: Endpoints = node.ports()?;
     let counts = Arc::new(Counts::default());
     let (stop, stopping) = watch::channel(false);
-    let neighbour = tokio::spawn(EchoClient::connect(at.mqtt).await?.run(stopping));
+    let neighbour = tokio::spawn(EchoClient::connect(endpoints.mqtt).await?.run(stopping));
+
     // The first tenth warms up caches and pools. Memory growth is measured after it.
-    send_mutated_packets(options, seed, options.packets / 10, at.mqtt, &counts).await?;
-    let before = usage(node.id())?.resident / 1024;
-    let rest = options.packets - options.packets / 10;
-    send_mutated_packets(options, seed.wrapping_add(1), rest, at.mqtt, &counts).await?;
-    let after = usage(node.id())?.resident / 1024;
+    send_mutated_packets(options, seed, options.packets / 10, endpoints.mqtt, &counts).await?;
+    let kib_before = usage(node.id())?.resident / 1024;
+    let remaining = options.packets - options.packets / 10;
+    send_mutated_packets(
+        options,
+        seed.wrapping_add(1),
+        remaining,
+        endpoints.mqtt,
+        &counts,
+    )
+    .await?;
+    let kib_after = usage(node.id())?.resident / 1024;
+
     ensure!(
         !neighbour.is_finished(),
         "the neighbour was cut off: {:?}",
         neighbour.await
     );
-    let open = settled(at.http).await?;
+    let open = settled(endpoints.http).await?;
     stop.send_replace(true);
     let echoes = neighbour.await??;
-    let page = http::get(at.http, "/metrics").await?.text();
+
+    let page = http::get(endpoints.http, "/metrics").await?.text();
     let malformed = metric(&page, "umbel_mqtt_malformed_total", "");
     println!(
         "sent {} packets in {} connections within {} s; the node counted {malformed} as malformed",
         counts.sent.load(Ordering::Relaxed),
         counts.connections.load(Ordering::Relaxed),
-        began.elapsed().as_secs(),
+        started_at.elapsed().as_secs(),
     );
     println!("neighbour: {echoes} messages there and back; connections left: {open}");
     println!(
-        "resident: {before} KiB after a tenth, {after} KiB at the end, with {} clients, {} sessions and {} retained \
+        "resident: {kib_before} KiB after a tenth, {kib_after} KiB at the end, with {} clients, {} sessions and {} retained \
          messages that the rubbish left behind",
         metric(&page, "umbel_fleet_clients", ""),
         metric(&page, "umbel_mqtt_sessions", ""),
         metric(&page, "umbel_mqtt_retained_messages", ""),
     );
-    if let Some(ended) = node.exit_status()? {
-        anyhow::bail!("the node ended with {ended}");
+
+    if let Some(status) = node.exit_status()? {
+        anyhow::bail!("the node ended with {status}");
     }
     let log = fs::read_to_string(log)?;
     ensure!(
@@ -151,6 +164,7 @@ async fn campaign(options: &Options, seed: u64, mut node: Process, log: PathBuf)
     let stuck = counts.stuck.load(Ordering::Relaxed);
     ensure!(stuck == 0, "{stuck} connections stayed open");
     ensure!(open <= 1.0, "{open} connections are left, one was expected");
+
     ensure!(
         malformed > 0.0,
         "nothing was malformed: the campaign is void"
@@ -160,8 +174,8 @@ async fn campaign(options: &Options, seed: u64, mut node: Process, log: PathBuf)
         "the neighbour heard nothing: the campaign is void"
     );
     ensure!(
-        after.saturating_sub(before) < options.growth_max << 10,
-        "memory grew from {before} to {after} KiB"
+        kib_after.saturating_sub(kib_before) < options.growth_max << 10,
+        "memory grew from {kib_before} to {kib_after} KiB"
     );
     node.kill()
 }
@@ -174,12 +188,12 @@ async fn send_mutated_packets(
     broker: SocketAddr,
     counts: &Arc<Counts>,
 ) -> Result<()> {
-    let until = counts.sent.load(Ordering::Relaxed) + packets;
+    let sent_target = counts.sent.load(Ordering::Relaxed) + packets;
     let mut senders = JoinSet::new();
     for n in 0..options.connections {
         let counts = Arc::clone(counts);
-        let chance = seeded_rng(seed, RngPurpose::Worker(n));
-        senders.spawn(async move { send(n, chance, broker, until, &counts).await });
+        let rng = seeded_rng(seed, RngPurpose::Worker(n));
+        senders.spawn(async move { send(n, rng, broker, sent_target, &counts).await });
     }
     while let Some(sender) = senders.join_next().await {
         sender??;
@@ -189,50 +203,52 @@ async fn send_mutated_packets(
 
 async fn send(
     n: u16,
-    mut chance: StdRng,
+    mut rng: StdRng,
     broker: SocketAddr,
-    until: u64,
+    sent_target: u64,
     counts: &Counts,
 ) -> Result<()> {
-    while counts.sent.load(Ordering::Relaxed) < until {
-        let (bytes, rubbish) = generate_input(n, &mut chance);
-        let stream = connected(broker, &mut chance)
+    while counts.sent.load(Ordering::Relaxed) < sent_target {
+        let (bytes, packet_count) = generate_input(n, &mut rng);
+        let stream = connected(broker, &mut rng)
             .await
             .context("the node takes no connections")?;
-        let ended = timeout(CLOSE_TIMEOUT, send_and_drain(stream, &bytes)).await;
-        if ended.is_err() {
+        let result = timeout(CLOSE_TIMEOUT, send_and_drain(stream, &bytes)).await;
+
+        if result.is_err() {
             counts.stuck.fetch_add(1, Ordering::Relaxed);
         }
-        counts.sent.fetch_add(rubbish, Ordering::Relaxed);
+        counts.sent.fetch_add(packet_count, Ordering::Relaxed);
         counts.connections.fetch_add(1, Ordering::Relaxed);
     }
     Ok(())
 }
 
 /// Connects from a random loopback address, to avoid exhausting the ports of one.
-async fn connected(broker: SocketAddr, chance: &mut StdRng) -> io::Result<TcpStream> {
+async fn connected(broker: SocketAddr, rng: &mut StdRng) -> io::Result<TcpStream> {
     let socket = TcpSocket::new_v4()?;
-    let source = Ipv4Addr::new(127, 1, chance.random(), chance.random_range(1..255));
+    let source = Ipv4Addr::new(127, 1, rng.random(), rng.random_range(1..255));
     socket.bind(SocketAddr::from((source, 0)))?;
     socket.connect(broker).await
 }
 
 /// Returns the bytes for one connection and the number of mutated packets in them.
-fn generate_input(n: u16, chance: &mut StdRng) -> (Vec<u8>, u64) {
-    let version = if chance.random() {
+fn generate_input(n: u16, rng: &mut StdRng) -> (Vec<u8>, u64) {
+    let version = if rng.random() {
         Version::V4
     } else {
         Version::V5
     };
     // Half of the connections send no valid CONNECT. That creates no session, and models
     // unauthenticated clients.
-    if chance.random() {
-        return (mutated_connect(version, chance), 1);
+    if rng.random() {
+        return (mutated_connect(version, rng), 1);
     }
+
     let mut bytes = connect(version, &format!("rubbish-{n}"));
-    let burst = chance.random_range(1..=BURST_MAX);
+    let burst = rng.random_range(1..=BURST_MAX);
     for _ in 0..burst {
-        bytes.extend(mutated_packet(version, chance));
+        bytes.extend(mutated_packet(version, rng));
     }
     (bytes, burst as u64)
 }
@@ -243,17 +259,17 @@ async fn send_and_drain(mut stream: TcpStream, bytes: &[u8]) {
         // Fails if the node has already closed the connection.
         drop(stream.shutdown().await);
     }
-    let mut answer = [0; 512];
-    while matches!(stream.read(&mut answer).await, Ok(1..)) {}
+    let mut buffer = [0; 512];
+    while matches!(stream.read(&mut buffer).await, Ok(1..)) {}
 }
 
 /// Returns the connection gauge once only the well-behaved client is left, or on timeout.
 async fn settled(api: SocketAddr) -> Result<f64> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
         let page = http::get(api, "/metrics").await?.text();
         let open = metric(&page, "umbel_mqtt_connections", "");
-        if open <= 1.0 || began.elapsed() > SETTLE_TIMEOUT {
+        if open <= 1.0 || started_at.elapsed() > SETTLE_TIMEOUT {
             return Ok(open);
         }
         sleep(Duration::from_millis(100)).await;

@@ -42,6 +42,7 @@ impl EchoClient {
             let body = [text(TOPIC), number.to_be_bytes().to_vec()].concat();
             let publish = framed(0x30, &body);
             self.0.write_all(&publish).await?;
+
             let echo = timeout(ECHO_TIMEOUT, self.packet())
                 .await
                 .with_context(|| format!("message {number} did not come back"))??;
@@ -49,6 +50,7 @@ impl EchoClient {
                 echo == publish,
                 "instead of message {number} came {echo:x?}"
             );
+
             number += 1;
             sleep(PAUSE).await;
         }
@@ -57,12 +59,12 @@ impl EchoClient {
 
     /// The next packet; ours are shorter than 128 bytes.
     async fn packet(&mut self) -> Result<Vec<u8>> {
-        let mut head = [0; 2];
-        self.0.read_exact(&mut head).await?;
-        let [_, length] = head;
+        let mut header = [0; 2];
+        self.0.read_exact(&mut header).await?;
+        let [_, length] = header;
         let mut body = vec![0; usize::from(length)];
         self.0.read_exact(&mut body).await?;
-        Ok([head.to_vec(), body].concat())
+        Ok([header.to_vec(), body].concat())
     }
 }
 

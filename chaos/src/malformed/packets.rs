@@ -100,82 +100,83 @@ pub(super) fn connect(version: Version, client: &str) -> Vec<u8> {
 }
 
 /// Returns a mutated CONNECT, or occasionally another mutated packet.
-pub(super) fn mutated_connect(version: Version, chance: &mut StdRng) -> Vec<u8> {
-    if chance.random_ratio(1, 8) {
-        return mutated_packet(version, chance);
+pub(super) fn mutated_connect(version: Version, rng: &mut StdRng) -> Vec<u8> {
+    if rng.random_ratio(1, 8) {
+        return mutated_packet(version, rng);
     }
     match version {
-        Version::V4 => mutate_one_of(&CONNECTS_4, chance),
-        Version::V5 => mutate_one_of(&CONNECTS_5, chance),
+        Version::V4 => mutate_one_of(&CONNECTS_4, rng),
+        Version::V5 => mutate_one_of(&CONNECTS_5, rng),
     }
 }
 
 /// Returns a mutated packet other than CONNECT.
-pub(super) fn mutated_packet(version: Version, chance: &mut StdRng) -> Vec<u8> {
+pub(super) fn mutated_packet(version: Version, rng: &mut StdRng) -> Vec<u8> {
     match version {
-        Version::V4 => mutate_one_of(&REST_4, chance),
-        Version::V5 => mutate_one_of(&REST_5, chance),
+        Version::V4 => mutate_one_of(&REST_4, rng),
+        Version::V5 => mutate_one_of(&REST_5, rng),
     }
 }
 
-fn mutate_one_of(packets: &[Packet], chance: &mut StdRng) -> Vec<u8> {
-    let Some((first, body)) = packets.get(chance.random_range(0..packets.len())) else {
+fn mutate_one_of(packets: &[Packet], rng: &mut StdRng) -> Vec<u8> {
+    let Some((first_byte, body)) = packets.get(rng.random_range(0..packets.len())) else {
         return Vec::new();
     };
     let mut body = body.to_vec();
-    for _ in 0..chance.random_range(1..=3) {
-        mutate(&mut body, chance);
+    for _ in 0..rng.random_range(1..=3) {
+        mutate(&mut body, rng);
     }
+
     // Usually keep the length correct, to exercise the body parser and not only the framing.
-    let mut packet = framed(*first, &body);
-    match chance.random_range(0..8) {
-        0 => mutate(&mut packet, chance),
-        1 => flip(&mut packet, 0, chance),
+    let mut packet = framed(*first_byte, &body);
+    match rng.random_range(0..8) {
+        0 => mutate(&mut packet, rng),
+        1 => flip(&mut packet, 0, rng),
         _ => {},
     }
     packet
 }
 
-fn mutate(bytes: &mut Vec<u8>, chance: &mut StdRng) {
-    let at = chance.random_range(0..=bytes.len());
-    match chance.random_range(0..6) {
-        0 => flip(bytes, at, chance),
-        1 => bytes.truncate(at),
-        2 => bytes.insert(at, chance.random()),
+fn mutate(bytes: &mut Vec<u8>, rng: &mut StdRng) {
+    let index = rng.random_range(0..=bytes.len());
+    match rng.random_range(0..6) {
+        0 => flip(bytes, index, rng),
+        1 => bytes.truncate(index),
+        2 => bytes.insert(index, rng.random()),
         3 => {
-            let to = (at + chance.random_range(0..4)).min(bytes.len());
-            bytes.drain(at..to);
+            let end = (index + rng.random_range(0..4)).min(bytes.len());
+            bytes.drain(index..end);
         },
         4 => {
-            let word = DICTIONARY.get(chance.random_range(0..DICTIONARY.len()));
+            let word = DICTIONARY.get(rng.random_range(0..DICTIONARY.len()));
             bytes.splice(
-                at..at,
+                index..index,
                 word.into_iter().flat_map(|word| word.iter().copied()),
             );
         },
         _ => {
-            if let Some(byte) = bytes.get_mut(at) {
-                *byte = chance.random();
+            if let Some(byte) = bytes.get_mut(index) {
+                *byte = rng.random();
             }
         },
     }
 }
 
-fn flip(bytes: &mut [u8], at: usize, chance: &mut StdRng) {
-    if let Some(byte) = bytes.get_mut(at) {
-        *byte ^= 1 << chance.random_range(0..8);
+fn flip(bytes: &mut [u8], index: usize, rng: &mut StdRng) {
+    if let Some(byte) = bytes.get_mut(index) {
+        *byte ^= 1 << rng.random_range(0..8);
     }
 }
 
 /// A packet with this first byte and body.
-pub(super) fn framed(first: u8, body: &[u8]) -> Vec<u8> {
-    let mut packet = vec![first];
-    let mut rest = body.len();
+pub(super) fn framed(first_byte: u8, body: &[u8]) -> Vec<u8> {
+    let mut packet = vec![first_byte];
+    let mut remaining = body.len();
     loop {
-        let low = u8::try_from(rest & 0x7f).unwrap_or_default();
-        rest >>= 7;
-        packet.push(if rest > 0 { low | 0x80 } else { low });
-        if rest == 0 {
+        let low = u8::try_from(remaining & 0x7f).unwrap_or_default();
+        remaining >>= 7;
+        packet.push(if remaining > 0 { low | 0x80 } else { low });
+        if remaining == 0 {
             break;
         }
     }

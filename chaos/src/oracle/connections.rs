@@ -16,24 +16,26 @@ const DETECTION: Duration = Duration::from_secs(1);
 pub(super) fn check(events: &Events, verdict: &mut Verdict) {
     for (index, connection) in events.connections.iter().enumerate() {
         let mut later = events.connections.iter().skip(index + 1);
-        let next = later
-            .find(|next| next.device == connection.device)
-            .map(|next| next.opened);
+        let next_connect = later
+            .find(|next_connect| next_connect.device == connection.device)
+            .map(|next_connect| next_connect.opened);
         let wills = events
             .wills
             .get(&connection.number)
             .map_or(&[][..], Vec::as_slice);
         let presence = events.presence.get(&connection.device).copied();
+
         let mut check = |rule, applies, holds| {
             verdict.check_if(
                 rule,
                 applies,
                 holds,
                 &format_args!(
-                    "{connection:?}, wills {wills:?}, next connect {next:?}, {presence:?}"
+                    "{connection:?}, wills {wills:?}, next connect {next_connect:?}, {presence:?}"
                 ),
             );
         };
+
         let is_open = connection.ended.is_none();
         let expected = if is_open {
             Presence::Online
@@ -42,7 +44,7 @@ pub(super) fn check(events: &Events, verdict: &mut Verdict) {
         };
         check(
             "G7 presence is accurate",
-            next.is_none(),
+            next_connect.is_none(),
             presence == Some(expected),
         );
         check(
@@ -52,11 +54,18 @@ pub(super) fn check(events: &Events, verdict: &mut Verdict) {
         );
         check(
             "G8 a replaced connection closes",
-            next.is_some(),
+            next_connect.is_some(),
             connection.closed.is_some(),
         );
-        check_ending(events, connection, wills, next, &mut check);
-        check_detection(events, connection, wills.first().copied(), next, &mut check);
+
+        check_ending(events, connection, wills, next_connect, &mut check);
+        check_detection(
+            events,
+            connection,
+            wills.first().copied(),
+            next_connect,
+            &mut check,
+        );
         check_presence(events, connection, &mut check);
     }
 }
@@ -77,53 +86,65 @@ fn check_ending(
     events: &Events,
     connection: &DeviceConnection,
     wills: &[Duration],
-    next: Option<Duration>,
+    next_connect: Option<Duration>,
     check: &mut dyn FnMut(&'static str, bool, bool),
 ) {
-    let Some((ended, ending)) = connection.ended else {
+    let Some((ended_at, ending)) = connection.ended else {
         return;
     };
-    let is_calm = |until| events.is_calm(ended..until);
+
+    let is_calm = |until| events.is_calm(ended_at..until);
     let is_reachable = |time| events.is_reachable(connection.gateway, time);
-    let is_reported = is_reachable(connection.opened..next.unwrap_or(Duration::MAX))
-        && !next.is_some_and(|next| events.missing_links.contains(&(next, connection.gateway)));
-    let (first, last) = (wills.first().copied(), wills.last().copied());
+    let is_reported = is_reachable(connection.opened..next_connect.unwrap_or(Duration::MAX))
+        && !next_connect.is_some_and(|next_connect| {
+            events
+                .missing_links
+                .contains(&(next_connect, connection.gateway))
+        });
+    let first_will = wills.first().copied();
+    let last_will = wills.last().copied();
 
     let is_ungraceful = matches!(ending, Ending::Drop | Ending::Silence | Ending::TakeOver);
     check(
         "G6 an ungraceful end has a will",
         is_ungraceful && is_reported,
-        first.is_some(),
+        first_will.is_some(),
     );
-    let is_lost = next.is_none() && (is_ungraceful || ending == Ending::GatewayCrash);
+
+    let is_lost = next_connect.is_none() && (is_ungraceful || ending == Ending::GatewayCrash);
     check(
         "G6 a device that stays away has a will",
         is_lost,
-        first.is_some() || has_will_of_rival(events, connection),
+        first_will.is_some() || has_will_of_rival(events, connection),
     );
     check(
         "G6 a DISCONNECT has no will",
         ending == Ending::Disconnect && is_reported && !connection.has_rival,
-        first.is_none(),
+        first_will.is_none(),
     );
-    let before_crash = connection.opened..ended.saturating_sub(Duration::from_millis(20));
-    let is_back = ending == Ending::GatewayCrash
+
+    let before_crash = connection.opened..ended_at.saturating_sub(Duration::from_millis(20));
+    let has_reconnected = ending == Ending::GatewayCrash
         && is_reachable(before_crash)
         && !connection.has_rival
-        && next.is_some_and(|next| next + DETECTION < ended + events.grace);
+        && next_connect
+            .is_some_and(|next_connect| next_connect + DETECTION < ended_at + events.grace);
     check(
         "G6 a reconnect within the grace period has no will",
-        is_back,
-        first.is_none(),
+        has_reconnected,
+        first_will.is_none(),
     );
     check(
         "G7 a reconnect within the grace period is not offline",
-        is_back,
+        has_reconnected,
         offline_at(events, connection).is_none(),
     );
+
     check(
         "G6 a will arrives once",
-        last.is_some_and(|last| is_calm(last) || events.has_stable_owners(connection.opened..last)),
+        last_will.is_some_and(|last_will| {
+            is_calm(last_will) || events.has_stable_owners(connection.opened..last_will)
+        }),
         wills.len() == 1,
     );
 }
@@ -131,44 +152,44 @@ fn check_ending(
 fn check_detection(
     events: &Events,
     connection: &DeviceConnection,
-    first: Option<Duration>,
-    next: Option<Duration>,
+    first_will: Option<Duration>,
+    next_connect: Option<Duration>,
     check: &mut dyn FnMut(&'static str, bool, bool),
 ) {
-    let Some((ended, ending)) = connection.ended else {
+    let Some((ended_at, ending)) = connection.ended else {
         return;
     };
-    let is_calm = |until| events.is_calm(ended..until);
+    let is_calm = |until| events.is_calm(ended_at..until);
     check(
         "G11 the gateway keeps a healthy connection",
-        is_calm(ended) && !connection.has_rival,
+        is_calm(ended_at) && !connection.has_rival,
         ending != Ending::ClosedByGateway,
     );
 
-    for (rule, applies, since, detected) in [
+    for (rule, expected_ending, since, detected) in [
         (
             "G7 a closed socket is detected in time",
             Ending::Drop,
-            Some(ended),
-            first,
+            Some(ended_at),
+            first_will,
         ),
         (
             "G7 silence is detected in time",
             Ending::Silence,
-            Some(ended + connection.keep_alive * 3 / 2),
-            first,
+            Some(ended_at + connection.keep_alive * 3 / 2),
+            first_will,
         ),
         (
             "G8 a takeover is immediate",
             Ending::TakeOver,
-            next,
+            next_connect,
             connection.closed,
         ),
     ] {
         let deadline = since.map(|since| since + DETECTION);
         check(
             rule,
-            ending == applies && deadline.is_some_and(is_calm),
+            ending == expected_ending && deadline.is_some_and(is_calm),
             detected.is_some() && detected <= deadline,
         );
     }
@@ -188,8 +209,8 @@ fn check_presence(
     connection: &DeviceConnection,
     check: &mut dyn FnMut(&'static str, bool, bool),
 ) {
-    let ended = connection.ended.map_or(Duration::MAX, |(at, _)| at);
-    let early_offline = offline_at(events, connection).filter(|at| *at < ended);
+    let ended_at = connection.ended.map_or(Duration::MAX, |(at, _)| at);
+    let early_offline = offline_at(events, connection).filter(|at| *at < ended_at);
     // An owner cannot distinguish a gateway that is unreachable for the grace period from a dead one.
     let has_grace_expired = early_offline.is_some_and(|at| {
         let grace_start = (at + DETECTION).saturating_sub(events.grace);
@@ -205,7 +226,7 @@ fn check_presence(
     for read in &events.presence_reads {
         let is_connected = read.device == connection.device
             && connection.opened < read.time.start
-            && read.time.end < ended;
+            && read.time.end < ended_at;
         check(
             "G7 a connected device is read as online",
             is_connected && !connection.has_rival && events.is_calm(read.time.clone()),

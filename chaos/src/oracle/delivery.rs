@@ -69,14 +69,14 @@ fn check_follower(
         );
     }
 
-    for (name, began) in &follower.named_stored {
+    for (name, started_at) in &follower.named_stored {
         verdict.check_if(
             "G5 the delta of a named shadow arrives",
             follower
                 .subscribed_since
-                .is_some_and(|since| since < *began),
+                .is_some_and(|since| since < *started_at),
             follower.named_received.contains(name),
-            &(device, name, began),
+            &(device, name, started_at),
         );
     }
 }

@@ -155,8 +155,8 @@ fn a_repeated_epoch_and_a_lost_message_are_found() {
     let verdict = check_history(&events);
     assert_eq!(verdict.violations.len(), 2, "{:?}", verdict.violations);
     // Three acknowledged; two received, one of them twice.
-    let told = (verdict.queued, verdict.received, verdict.receptions);
-    assert_eq!(told, (3, 2, 3));
+    let counts = (verdict.queued, verdict.received, verdict.receptions);
+    assert_eq!(counts, (3, 2, 3));
     assert!((verdict.receptions_per_message - 1.5).abs() < f64::EPSILON);
     assert!(verdict.is_void(), "too few comparisons");
 }

@@ -96,15 +96,15 @@ pub(super) fn compare(
     let (allowed, mut lost): (Vec<_>, Vec<_>) =
         missing.partition(|(_, write)| !is_external && may_be_lost(kind, write, faults));
     lost.sort_by_key(|(_, write)| write.at);
+
     let lost = lost.into_iter().map(|(key, Acknowledgment { at, node })| {
-        let (name, ended) = (
-            kind.name(),
-            faults.partition_point(|fault| fault.until < *at),
-        );
+        let name = kind.name();
+        let earlier_faults = faults.partition_point(|fault| fault.until < *at);
         format!(
-            "{name}: lost {key}, which node {node} acknowledged at {at:.3?}, after {ended} faults"
+            "{name}: lost {key}, which node {node} acknowledged at {at:.3?}, after {earlier_faults} faults"
         )
     });
+
     let end = faults.last().map(|fault| fault.until);
     Finding {
         kind,
@@ -122,6 +122,7 @@ fn may_be_lost(kind: DataKind, write: &Acknowledgment, faults: &[FaultRecord]) -
     if matches!(kind, DataKind::CatalogChange | DataKind::AuditEntry) {
         return false;
     }
+
     // `None` is any node: a client learns neither the shard owner nor the heir of a removed node.
     let mut holder = (kind != DataKind::Sample).then_some(write.node);
     for fault in faults.iter().filter(|fault| write.at <= fault.until) {

@@ -56,16 +56,21 @@ impl DataLoad {
         history: &Arc<History>,
         load: &mut Load,
     ) -> Result<Self> {
-        let (devices, within) = (options.devices, Duration::from_secs(options.heals_within));
+        let devices = options.devices;
+        let heal_timeout = Duration::from_secs(options.heals_within);
         let webhook = Webhook::start(nodes)?;
         let spec = json!({ "type": "webhook", "url": webhook.url(), "streams": ["telemetry"] });
         let sink = json!({ "spec": spec });
-        nodes.change("PUT", "sinks/chaos", &sink, within).await?;
+        nodes
+            .change("PUT", "sinks/chaos", &sink, heal_timeout)
+            .await?;
+
         for n in 0..devices {
             let path = format!("devices/{}", writer::meter(n));
-            nodes.change("PUT", &path, &json!({}), within).await?;
+            nodes.change("PUT", &path, &json!({}), heal_timeout).await?;
         }
         sleep(SINK_START_DELAY).await;
+
         let journal = Arc::new(Journal::new(Arc::clone(history)));
         for (n, writer) in (0..).zip(Writer::all(devices, &journal)) {
             load.spawn(|stop| writer.run(seed, n, nodes.sites.clone(), stop));
@@ -75,7 +80,7 @@ impl DataLoad {
             webhook,
             devices,
             uses_clickhouse: options.clickhouse.is_some(),
-            heals_within: within,
+            heals_within: heal_timeout,
         })
     }
 
@@ -94,18 +99,23 @@ impl DataLoad {
         faults: &[FaultRecord],
     ) -> Vec<Result<Finding>> {
         self.webhook.set_up(true);
-        let (reader, mut findings) = (Reader { nodes, load: self }, Vec::new());
+        let reader = Reader { nodes, load: self };
+        let mut findings = Vec::new();
+
         for kind in DataKind::ALL {
             let is_external = self.uses_clickhouse && kind == DataKind::Sample;
-            let began = Instant::now();
+            let started_at = Instant::now();
             let finding = loop {
                 let stored = reader.read(kind).await;
                 let writes = self.journal.writes(kind);
                 let finding = stored
                     .map(|stored| check::compare(kind, &writes, &stored, faults, is_external));
+
                 // Spools need time to drain, and an election can interrupt a read.
-                let is_complete = finding.as_ref().is_ok_and(|found| found.lost.is_empty());
-                if is_complete || began.elapsed() > self.heals_within {
+                let is_complete = finding
+                    .as_ref()
+                    .is_ok_and(|finding| finding.lost.is_empty());
+                if is_complete || started_at.elapsed() > self.heals_within {
                     break finding;
                 }
                 sleep(RETRY_DELAY).await;

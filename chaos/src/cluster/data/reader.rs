@@ -35,27 +35,29 @@ impl Reader<'_> {
             .filter_map(NodeHandle::live)
             .collect();
         let mut by_node = Vec::new();
-        for up in &live {
+        for node in &live {
             by_node.push(match kind {
-                DataKind::Sample => self.samples(up).await?,
-                DataKind::CatalogChange => self.catalog_changes(up).await?,
-                DataKind::AuditEntry => self.audit_entries(up).await?,
+                DataKind::Sample => self.samples(node).await?,
+                DataKind::CatalogChange => self.catalog_changes(node).await?,
+                DataKind::AuditEntry => self.audit_entries(node).await?,
                 DataKind::Attachment => return self.attachments(&live).await,
                 DataKind::SinkRecord => return Ok(self.load.webhook.received()),
             });
         }
+
         let common = by_node.into_iter().reduce(|a, b| &a & &b);
         common.context("no node is running")
     }
 
-    async fn samples(&self, up: &LiveNode) -> Result<Keys> {
+    async fn samples(&self, node: &LiveNode) -> Result<Keys> {
         let mut keys = Keys::new();
         for device in (0..self.load.devices).map(meter) {
             let path = format!("devices/{device}/history?metric=n&from=-7d");
-            let points = self.list(up, &path, "points").await?;
+            let points = self.list(node, &path, "points").await?;
             let values = points
                 .iter()
                 .filter_map(|point| point.get("value")?.as_f64());
+
             for n in values {
                 let is_new = keys.insert(key(&device, n));
                 ensure!(
@@ -70,8 +72,8 @@ impl Reader<'_> {
     async fn attachments(&self, live: &[LiveNode]) -> Result<Keys> {
         let mut keys = Keys::new();
         let paths = self.load.journal.writes(DataKind::Attachment).into_keys();
-        for (path, up) in paths.zip(live.iter().cycle()) {
-            let response = up.request("GET", &path, None, String::new()).await?;
+        for (path, node) in paths.zip(live.iter().cycle()) {
+            let response = node.request("GET", &path, None, String::new()).await?;
             // An unavailable node takes seconds to reject each request, so do not try the rest.
             ensure!(response.status < 500, "GET {path}: {}", response.text());
             if response.body == content(&path).as_bytes() {
@@ -81,21 +83,24 @@ impl Reader<'_> {
         Ok(keys)
     }
 
-    async fn catalog_changes(&self, up: &LiveNode) -> Result<Keys> {
-        let sites = self.list(up, "sites?limit=500", "items").await?;
+    async fn catalog_changes(&self, node: &LiveNode) -> Result<Keys> {
+        let sites = self.list(node, "sites?limit=500", "items").await?;
         let writes = self.load.journal.writes(DataKind::CatalogChange);
         Ok(applied_changes(&sites, writes.keys()))
     }
 
     /// Counts entries by site, because a provisional entry does not describe its change.
-    async fn audit_entries(&self, up: &LiveNode) -> Result<Keys> {
+    async fn audit_entries(&self, node: &LiveNode) -> Result<Keys> {
         // A change that was applied needs an entry even if its client got no response.
-        for change in self.catalog_changes(up).await? {
+        for change in self.catalog_changes(node).await? {
             self.load
                 .journal
-                .record(&[DataKind::AuditEntry], &change, up);
+                .record(&[DataKind::AuditEntry], &change, node);
         }
-        let entries = self.list(up, "audit?kind=site&limit=500", "items").await?;
+
+        let entries = self
+            .list(node, "audit?kind=site&limit=500", "items")
+            .await?;
         let mut counts = BTreeMap::<_, u32>::new();
         let keys = entries.iter().filter_map(name).map(|site| {
             let count = counts.entry(site).or_default();
@@ -106,18 +111,19 @@ impl Reader<'_> {
     }
 
     /// Reads the array `field` from all pages.
-    async fn list(&self, up: &LiveNode, path: &str, field: &str) -> Result<Vec<Value>> {
-        let token = fs::read_to_string(self.nodes.data_dir(up.node).join("local-admin-token"))?;
-        let (mut all, mut next) = (Vec::new(), Some(path.to_owned()));
+    async fn list(&self, node: &LiveNode, path: &str, field: &str) -> Result<Vec<Value>> {
+        let token = fs::read_to_string(self.nodes.data_dir(node.node).join("local-admin-token"))?;
+        let mut all_items = Vec::new();
+        let mut next = Some(path.to_owned());
         while let Some(url) = next {
-            let page = up.request_ok("GET", &url, Some(token.trim()), String::new());
+            let page = node.request_ok("GET", &url, Some(token.trim()), String::new());
             let page = page.await?;
             let items = page.get(field).and_then(Value::as_array);
-            all.extend_from_slice(items.with_context(|| format!("{url} has no `{field}`"))?);
+            all_items.extend_from_slice(items.with_context(|| format!("{url} has no `{field}`"))?);
             let cursor = page.get("next").and_then(Value::as_str);
             next = cursor.map(|cursor| format!("{path}&cursor={cursor}"));
         }
-        Ok(all)
+        Ok(all_items)
     }
 }
 
@@ -138,6 +144,7 @@ fn applied_changes<'a>(sites: &[Value], acknowledged: impl Iterator<Item = &'a S
             keys.insert(key(name, 2));
         }
     }
+
     for (site, _) in acknowledged.filter_map(|change| change.split_once('#')) {
         if is_temporary(site) && !keys.contains(&key(site, 1)) {
             keys.extend([key(site, 1), key(site, 2)]);

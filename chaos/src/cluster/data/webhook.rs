@@ -42,13 +42,16 @@ impl Webhook {
         } else {
             listeners.push(net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?);
         }
+
         let this = Self {
             address: listeners.first().context("no node")?.local_addr()?,
             state: Arc::default(),
         };
+
         for listener in listeners {
             listener.set_nonblocking(true)?;
-            let (listener, this) = (TcpListener::from_std(listener)?, this.clone());
+            let listener = TcpListener::from_std(listener)?;
+            let this = this.clone();
             tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
                     tokio::spawn(this.clone().serve(BufReader::new(stream)));
@@ -77,7 +80,8 @@ impl Webhook {
 
     async fn serve(self, mut stream: BufReader<TcpStream>) -> Result<()> {
         loop {
-            let (mut line, mut body) = (String::new(), Vec::new());
+            let mut line = String::new();
+            let mut body = Vec::new();
             while line != "\r\n" {
                 line.clear();
                 ensure!(
@@ -89,6 +93,7 @@ impl Webhook {
                 }
             }
             stream.read_exact(&mut body).await?;
+
             let status = self.accept(&serde_json::from_slice(&body)?);
             let response = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
             stream.write_all(response.as_bytes()).await?;

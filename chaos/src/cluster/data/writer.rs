@@ -62,8 +62,9 @@ impl Journal {
         }
     }
 
-    pub(super) fn record(&self, kinds: &[DataKind], key: &str, up: &LiveNode) {
-        let (at, node) = (self.history.now(), up.node);
+    pub(super) fn record(&self, kinds: &[DataKind], key: &str, live: &LiveNode) {
+        let at = self.history.now();
+        let node = live.node;
         let mut writes = self.writes.lock().unwrap_or_else(PoisonError::into_inner);
         for kind in kinds {
             let write = writes.entry(*kind).or_default().entry(key.to_owned());
@@ -108,38 +109,41 @@ impl Writer {
         self,
         seed: u64,
         n: u16,
-        sites: NodeHandles,
+        nodes: NodeHandles,
         stop: watch::Receiver<bool>,
     ) -> Result<()> {
         let mut rng = seeded_rng(seed, RngPurpose::Data(n));
-        let (mut round, mut final_attempts) = (0, 0);
+        let mut round = 0;
+        let mut final_attempts = 0;
         loop {
             round += 1;
-            let up = sites.any(&mut rng).await?;
-            let written = up
-                .run(Box::pin(self.clone().write(up.clone(), round)))
+            let node = nodes.any(&mut rng).await?;
+            let result = node
+                .run(Box::pin(self.clone().write(node.clone(), round)))
                 .await?;
+
             if *stop.borrow() {
                 final_attempts += 1;
-                if written.is_ok() || final_attempts == FINAL_ATTEMPTS {
-                    return written.with_context(|| format!("{:?}", self.role));
+                if result.is_ok() || final_attempts == FINAL_ATTEMPTS {
+                    return result.with_context(|| format!("{:?}", self.role));
                 }
             }
             sleep(ROUND_INTERVAL).await;
         }
     }
 
-    async fn write(self, up: LiveNode, round: u32) -> Result<()> {
+    async fn write(self, node: LiveNode, round: u32) -> Result<()> {
         match self.role {
-            Role::Meter(n) => Box::pin(self.report(&up, &meter(n), round)).await,
-            Role::Uploader => self.upload(&up, round).await,
-            Role::CatalogEditor => self.edit_site(&up, round).await,
+            Role::Meter(n) => Box::pin(self.report(&node, &meter(n), round)).await,
+            Role::Uploader => self.upload(&node, round).await,
+            Role::CatalogEditor => self.edit_site(&node, round).await,
         }
     }
 
-    async fn report(&self, up: &LiveNode, device: &str, round: u32) -> Result<()> {
-        let (client, mut events) = connect(device, up.endpoints, true).await?;
+    async fn report(&self, node: &LiveNode, device: &str, round: u32) -> Result<()> {
+        let (client, mut events) = connect(device, node.endpoints, true).await?;
         let topic = format!("umbel/devices/{device}/telemetry");
+
         for n in round * REPORTS_PER_CONNECTION..(round + 1) * REPORTS_PER_CONNECTION {
             let report = json!({ "n": n }).to_string();
             client
@@ -149,23 +153,24 @@ impl Writer {
                 matches!(packet, Packet::PubAck(_))
             })
             .await?;
+
             let kinds = [DataKind::Sample, DataKind::SinkRecord];
-            self.journal.record(&kinds, &key(device, n), up);
+            self.journal.record(&kinds, &key(device, n), node);
             sleep(REPORT_INTERVAL * u32::from(self.devices)).await;
         }
         Ok(())
     }
 
-    async fn upload(&self, up: &LiveNode, round: u32) -> Result<()> {
+    async fn upload(&self, node: &LiveNode, round: u32) -> Result<()> {
         let device = meter(u16::try_from(round % u32::from(self.devices.max(1)))?);
         let path = format!("devices/{device}/events/e-{round:02}/attachments/file");
-        up.request_ok("PUT", &path, None, content(&path)).await?;
-        self.journal.record(&[DataKind::Attachment], &path, up);
+        node.request_ok("PUT", &path, None, content(&path)).await?;
+        self.journal.record(&[DataKind::Attachment], &path, node);
         Ok(())
     }
 
     /// Creates a site, and then changes or deletes it.
-    async fn edit_site(&self, up: &LiveNode, round: u32) -> Result<()> {
+    async fn edit_site(&self, node: &LiveNode, round: u32) -> Result<()> {
         let site = format!("chaos-{round}");
         let put = |text| {
             (
@@ -173,16 +178,17 @@ impl Writer {
                 json!({ "spec": { "description": text } }).to_string(),
             )
         };
-        let second = if is_temporary(&site) {
+        let second_change = if is_temporary(&site) {
             ("DELETE", String::new())
         } else {
             put(CHANGED)
         };
-        for (n, (method, body)) in [(1, put("created")), (2, second)] {
-            up.request_ok(method, &format!("sites/{site}"), None, body)
+
+        for (n, (method, body)) in [(1, put("created")), (2, second_change)] {
+            node.request_ok(method, &format!("sites/{site}"), None, body)
                 .await?;
             let kinds = [DataKind::CatalogChange, DataKind::AuditEntry];
-            self.journal.record(&kinds, &key(&site, n), up);
+            self.journal.record(&kinds, &key(&site, n), node);
         }
         Ok(())
     }
