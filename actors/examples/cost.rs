@@ -92,6 +92,7 @@ fn usage() -> Result<(f64, f64)> {
         .nth(1)
         .context("no resident pages")?
         .parse()?;
+
     let stat = std::fs::read_to_string("/proc/self/stat")?;
     let ticks = stat
         .split(' ')
@@ -103,23 +104,24 @@ fn usage() -> Result<(f64, f64)> {
 }
 
 /// Runs a step and prints the cost per operation.
-async fn step(what: &str, count: usize, work: impl Future<Output = Result<()>>) -> Result<()> {
+async fn step(label: &str, count: usize, work: impl Future<Output = Result<()>>) -> Result<()> {
     let (bytes, cpu) = usage()?;
     let start = Instant::now();
     work.await?;
+
     let (bytes_after, cpu_after) = usage()?;
-    let each = f64::from(u32::try_from(count)?);
+    let operations = f64::from(u32::try_from(count)?);
     println!(
-        "{what:<34} {:>9.1} B resident each   {:>6.2} us CPU each   {:>9.0} per second",
-        (bytes_after - bytes) / each,
-        (cpu_after - cpu) / each * 1e6,
-        each / start.elapsed().as_secs_f64(),
+        "{label:<34} {:>9.1} B resident each   {:>6.2} us CPU each   {:>9.0} per second",
+        (bytes_after - bytes) / operations,
+        (cpu_after - cpu) / operations * 1e6,
+        operations / start.elapsed().as_secs_f64(),
     );
     Ok(())
 }
 
 async fn connect(fleet: &FleetRouter, count: usize) -> Result<()> {
-    let opened = stream::iter(0..count)
+    let results = stream::iter(0..count)
         .map(|number| async move {
             let client = ClientId::parse(&name(number))?;
             fleet
@@ -131,7 +133,7 @@ async fn connect(fleet: &FleetRouter, count: usize) -> Result<()> {
         .buffer_unordered(IN_FLIGHT)
         .collect::<Vec<_>>()
         .await;
-    opened.into_iter().collect()
+    results.into_iter().collect()
 }
 
 async fn update(fleet: &FleetRouter, count: usize, devices: usize) -> Result<()> {
@@ -155,6 +157,7 @@ async fn update(fleet: &FleetRouter, count: usize, devices: usize) -> Result<()>
         .buffer_unordered(IN_FLIGHT)
         .collect::<Vec<_>>()
         .await;
+
     replies.into_iter().collect()
 }
 
@@ -174,12 +177,14 @@ impl Node {
         let ledger: Arc<dyn Ledger> = Arc::new(ledger.clone());
         let nodes = Arc::new(OneNode::new(NodeId(1), Arc::clone(&ledger)));
         let outbox = Arc::<Sink>::default();
+
         let (fleet, running) =
             LocalFleet::start(config, ledger, nodes, outbox, Arc::clone(clock)).await?;
-        let (fleet, rounds) = FleetRouter::start(fleet, Arc::new(NoPeers), Timing::default());
+        let (fleet, gateway_tasks) =
+            FleetRouter::start(fleet, Arc::new(NoPeers), Timing::default());
         Ok(Self {
             fleet,
-            rounds,
+            rounds: gateway_tasks,
             running,
         })
     }
@@ -201,6 +206,7 @@ async fn main() -> Result<()> {
     // Use the record of one disconnected device as the template for all.
     let node = Node::start(&ledger, &clock).await?;
     node.fleet.local().recover().await;
+
     let client = ClientId::parse("pattern")?;
     let opened = node.fleet.connect(&client, hello()).await?;
     let reason = umbel_core::device::DisconnectReason::ClientInitiated;
@@ -208,10 +214,12 @@ async fn main() -> Result<()> {
         .disconnect(&client, opened.epoch, reason, None, false)
         .await?;
     node.stop().await;
+
     let shard = ShardId::for_key("pattern", SHARDS);
     let row = ledger
         .get(shard, Table::Device, b"pattern")?
         .context("no record")?;
+
     let ledger = MemoryLedger::new(SHARDS);
     for number in 0..devices {
         let id = name(number);
@@ -233,26 +241,34 @@ async fn main() -> Result<()> {
         Ok(())
     })
     .await?;
-    let round = ROUND.min(devices);
+
+    let round_size = ROUND.min(devices);
     step(
         "connect (wake, commit, sleep)",
-        round,
-        connect(fleet, round),
+        round_size,
+        connect(fleet, round_size),
     )
     .await?;
-    step("connect again, warm heap", round, connect(fleet, round)).await?;
+    step(
+        "connect again, warm heap",
+        round_size,
+        connect(fleet, round_size),
+    )
+    .await?;
+
     step(
         "first shadow update (stays awake)",
-        round / 4,
-        update(fleet, round / 4, round / 4),
+        round_size / 4,
+        update(fleet, round_size / 4, round_size / 4),
     )
     .await?;
     step(
         "shadow update of an awake device",
-        2 * round,
-        update(fleet, 2 * round, round / 4),
+        2 * round_size,
+        update(fleet, 2 * round_size, round_size / 4),
     )
     .await?;
+
     println!("{:?}", fleet.counts().await?);
     node.stop().await;
     Ok(())

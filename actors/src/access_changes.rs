@@ -70,6 +70,7 @@ impl AccessChanges {
             (None, Some(after)) if !after.attributes.groups.is_empty() => AccessChange::Device,
             _ => return,
         };
+
         if let Some(device) = client.as_device() {
             self.add(change(device));
         }

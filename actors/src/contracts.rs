@@ -22,6 +22,7 @@ impl LocalFleet {
             let Some(next) = current.updated(read()) else {
                 return;
             };
+
             drop(contracts.compare_and_swap(&current, Arc::new(next)));
             if !current.is_empty() {
                 // The replaced contracts may have rejected configurations.
@@ -55,6 +56,7 @@ impl LocalFleet {
             .and_then(|contract| {
                 contract.validate(desired(before), desired(after), is_configuration)
             });
+
         violation.map_or(Ok(()), |violation| {
             Err(ShadowError::violates_schema(
                 &violation.pointer,

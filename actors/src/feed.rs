@@ -136,17 +136,18 @@ impl std::fmt::Debug for Feed {
 impl Feed {
     /// Numbering starts at the wall clock in milliseconds times 1,000. That exceeds all numbers
     /// from before a restart, as long as the rate stays below a million events per second.
-    pub(crate) fn new(capacity: usize, started: Timestamp) -> Self {
-        let next = started.millis().saturating_mul(1000);
+    pub(crate) fn new(capacity: usize, started_at: Timestamp) -> Self {
+        let next_seq = started_at.millis().saturating_mul(1000);
         let ring = Ring {
             events: VecDeque::with_capacity(capacity.min(1024)),
-            next,
+            next: next_seq,
             is_closed: false,
         };
+
         Self {
             ring: Mutex::new(ring),
             capacity: capacity.max(1),
-            latest: watch::Sender::new(next),
+            latest: watch::Sender::new(next_seq),
             access_changes: AccessChanges::default(),
             observer: OnceLock::new(),
             event_observers: RwLock::default(),
@@ -180,7 +181,8 @@ impl Feed {
         if let Some(observer) = self.observer.get() {
             observer.event(&device, &kind, at);
         }
-        let next = {
+
+        let next_seq = {
             let mut ring = self.ring.lock();
             let seq = ring.next;
             ring.next += 1;
@@ -196,11 +198,12 @@ impl Feed {
             }));
             ring.next
         };
+
         // Concurrent publishers may get here out of order. Readers check the ring anyway.
         self.latest.send_if_modified(|latest| {
-            let rose = next > *latest;
-            *latest = (*latest).max(next);
-            rose
+            let has_advanced = next_seq > *latest;
+            *latest = (*latest).max(next_seq);
+            has_advanced
         });
     }
 
@@ -212,8 +215,9 @@ impl Feed {
 
     fn at(&self, seq: u64) -> Option<Delivery> {
         let ring = self.ring.lock();
-        let kept = u64::try_from(ring.events.len()).unwrap_or(u64::MAX);
-        let oldest = ring.next.saturating_sub(kept);
+        let buffered = u64::try_from(ring.events.len()).unwrap_or(u64::MAX);
+        let oldest = ring.next.saturating_sub(buffered);
+
         if seq < oldest {
             return Some(Delivery::Lagged {
                 missed: oldest - seq,
@@ -223,10 +227,11 @@ impl Feed {
         if seq > ring.next {
             // The reader's cursor comes from a clock that was ahead, so treat it as lagged.
             return Some(Delivery::Lagged {
-                missed: kept.max(1),
+                missed: buffered.max(1),
                 next: oldest,
             });
         }
+
         let index = usize::try_from(seq - oldest).unwrap_or(usize::MAX);
         match ring.events.get(index) {
             Some(event) => Some(Delivery::Event(Arc::clone(event))),
@@ -248,11 +253,11 @@ impl Events {
     /// subscribes to new events only.
     pub(crate) fn new(feed: &Arc<Feed>, after: Option<u64>) -> Self {
         let latest = feed.latest.subscribe();
-        let next = after.map_or_else(|| feed.ring.lock().next, |seen| seen.saturating_add(1));
+        let next_seq = after.map_or_else(|| feed.ring.lock().next, |seq| seq.saturating_add(1));
         Self {
             feed: Arc::clone(feed),
             latest,
-            next,
+            next: next_seq,
         }
     }
 

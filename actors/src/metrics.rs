@@ -280,9 +280,11 @@ pub(crate) struct Meters {
 
 impl Meters {
     pub(crate) fn new() -> Self {
-        let refused = Refused::ALL.map(|why| (why, counter!(REFUSED, "reason" => why.label())));
+        let refused =
+            Refused::ALL.map(|reason| (reason, counter!(REFUSED, "reason" => reason.label())));
         let commands = CommandKind::ALL
             .map(|kind| (kind, histogram!(COMMAND_SECONDS, "kind" => kind.label())));
+
         Self {
             wakes: counter!(WAKES),
             sleeps: counter!(SLEEPS),
@@ -310,20 +312,20 @@ impl Meters {
         }
     }
 
-    pub(crate) fn refused(&self, why: Refused) {
-        if let Some((_, counter)) = self.refused.iter().find(|(reason, _)| *reason == why) {
+    pub(crate) fn refused(&self, error: Refused) {
+        if let Some((_, counter)) = self.refused.iter().find(|(reason, _)| *reason == error) {
             counter.increment(1);
         }
     }
 
-    pub(crate) fn expired_waiting(&self, number: usize) {
-        let shown = u32::try_from(number).unwrap_or(u32::MAX);
-        self.expired_waiting.set(f64::from(shown));
+    pub(crate) fn expired_waiting(&self, count: usize) {
+        let clamped = u32::try_from(count).unwrap_or(u32::MAX);
+        self.expired_waiting.set(f64::from(clamped));
     }
 
-    pub(crate) fn record_latency(&self, kind: CommandKind, took: Duration) {
-        if let Some((_, histogram)) = self.commands.iter().find(|(known, _)| *known == kind) {
-            histogram.record(took);
+    pub(crate) fn record_latency(&self, kind: CommandKind, latency: Duration) {
+        if let Some((_, histogram)) = self.commands.iter().find(|(other, _)| *other == kind) {
+            histogram.record(latency);
         }
     }
 }
@@ -362,10 +364,10 @@ impl ForwardMeters {
     }
 
     pub(crate) fn set_totals(&self, totals: Totals) {
-        let shown = |number| f64::from(u32::try_from(number).unwrap_or(u32::MAX));
-        self.held.set(shown(totals.open));
-        self.ends_waiting.set(shown(totals.ends));
-        self.in_doubt.set(shown(totals.doubts));
+        let to_f64 = |number| f64::from(u32::try_from(number).unwrap_or(u32::MAX));
+        self.held.set(to_f64(totals.open));
+        self.ends_waiting.set(to_f64(totals.ends));
+        self.in_doubt.set(to_f64(totals.doubts));
     }
 
     pub(crate) fn record_resync(&self, is_complete: bool) {
@@ -378,10 +380,10 @@ impl ForwardMeters {
 }
 
 /// Records a request forwarded to an owner.
-pub(crate) fn count_forward(verb: &'static str, error: Option<Refused>, took: Duration) {
+pub(crate) fn count_forward(verb: &'static str, error: Option<Refused>, latency: Duration) {
     let result = error.map_or("answered", Refused::label);
     counter!(FORWARDED, "verb" => verb, "result" => result).increment(1);
-    histogram!(FORWARD_SECONDS, "verb" => verb).record(took);
+    histogram!(FORWARD_SECONDS, "verb" => verb).record(latency);
 }
 
 /// Counts the answer to a shadow request.
@@ -402,6 +404,7 @@ pub(crate) fn count_shadow(verb: Verb, reply: &Reply) {
             _ => "failed",
         },
     };
+
     counter!(SHADOW_REQUESTS, "verb" => verb, "result" => result).increment(1);
 }
 
@@ -442,6 +445,7 @@ fn describe_load_shedding() {
     for cause in Cause::ALL {
         overload_counter(cause).increment(0);
     }
+
     describe_counter!(
         LOAD_SHED,
         "Requests, messages and connections rejected, delayed or closed near the memory limit"

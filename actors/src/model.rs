@@ -124,8 +124,8 @@ impl Refused {
 }
 
 impl From<ProposeError> for Refused {
-    fn from(refusal: ProposeError) -> Self {
-        match refusal {
+    fn from(error: ProposeError) -> Self {
+        match error {
             ProposeError::NotOwner => Self::NotOwner,
             ProposeError::Busy => Self::Overloaded,
             ProposeError::StorageFull => Self::StorageFull,
@@ -169,13 +169,13 @@ pub struct DeviceView {
 }
 
 impl FieldValues for DeviceView {
-    fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
-        let known = QueryableDevice {
+    fn any(&self, field: &Field, predicate: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
+        let queryable = QueryableDevice {
             id: self.id.as_str(),
             record: &self.record,
             flapping: self.flapping,
         };
-        known.any(field, passes)
+        queryable.any(field, predicate)
     }
 }
 

@@ -80,6 +80,7 @@ impl LoadShedder {
                 metrics::overload_counter(cause),
             )
         });
+
         is_new |= now - episode.latest >= QUIET_PERIOD;
         episode.rejected = if is_new {
             count

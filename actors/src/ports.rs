@@ -83,7 +83,7 @@ pub trait Peers: Send + Sync + 'static {
         &self,
         node: NodeId,
         request: &FleetRequest,
-        within: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<FleetResponse, PeerError>>;
     /// Sends a best-effort notification.
     fn notify(&self, node: NodeId, request: &FleetRequest) -> Result<(), PeerError>;

@@ -40,20 +40,20 @@ pub(crate) fn barrier(client: &ClientId) -> Write {
 pub(crate) fn writes(
     client: &ClientId,
     writes: Vec<RecordWrite>,
-    oldest: Release,
+    oldest_release: Release,
 ) -> Result<Vec<Write>, Refused> {
     let mut rows = Vec::with_capacity(writes.len() + 2);
     for write in writes {
         match write {
             RecordWrite::Record(record) => {
-                let value = record::encode_device(&record, oldest)
-                    .map_err(|why| unencodable(client, &why))?;
+                let value = record::encode_device(&record, oldest_release)
+                    .map_err(|error| unencodable(client, &error))?;
                 rows.push(Write::put(Table::Device, client.as_str(), value));
             },
             RecordWrite::RemoveRecord => rows.push(Write::delete(Table::Device, client.as_str())),
             RecordWrite::Shadow { kind, stored } => {
                 let value =
-                    record::encode_shadow(&stored).map_err(|why| unencodable(client, &why))?;
+                    record::encode_shadow(&stored).map_err(|error| unencodable(client, &error))?;
                 rows.push(Write::put(Table::Shadow, shadow_key(client, &kind), value));
             },
             RecordWrite::RemoveShadow { kind } => {
@@ -72,15 +72,15 @@ pub(crate) fn writes(
     Ok(rows)
 }
 
-fn unencodable(client: &ClientId, why: &dyn std::error::Error) -> Refused {
-    tracing::error!(device = %client, error = %why, "cannot encode a device record");
+fn unencodable(client: &ClientId, error: &dyn std::error::Error) -> Refused {
+    tracing::error!(device = %client, error = %error, "cannot encode a device record");
     Refused::TooLarge
 }
 
 /// Parses a shadow key.
 pub(crate) fn parse_shadow_key(key: &[u8]) -> Option<(ClientId, ShadowKind)> {
-    let at = key.iter().position(|byte| *byte == SEPARATOR)?;
-    let (client, name) = key.split_at_checked(at)?;
+    let separator = key.iter().position(|byte| *byte == SEPARATOR)?;
+    let (client, name) = key.split_at_checked(separator)?;
     let client = parse_client_key(client)?;
     let kind = match std::str::from_utf8(name.get(1..)?).ok()? {
         "" => ShadowKind::Classic,
@@ -108,7 +108,7 @@ impl<'a> Rows<'a> {
 
     pub(crate) fn get(self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
         let value = self.ledger.get(self.shard, table, key);
-        value.map_err(|why| self.unreadable(&why))
+        value.map_err(|error| self.unreadable(&error))
     }
 
     /// Up to `limit` rows with this prefix, after a key.
@@ -120,7 +120,7 @@ impl<'a> Rows<'a> {
         limit: usize,
     ) -> Result<Pairs, Refused> {
         let rows = self.ledger.scan(self.shard, table, prefix, after, limit);
-        rows.map_err(|why| self.unreadable(&why))
+        rows.map_err(|error| self.unreadable(&error))
     }
 
     /// The record of a client.
@@ -135,7 +135,7 @@ impl<'a> Rows<'a> {
             return Ok(Shadow::with_version_floor(self.skipped_versions()?));
         };
         let stored = self.decode_shadow(&value)?;
-        Shadow::from_stored(&stored).map_err(|why| self.unreadable(&why))
+        Shadow::from_stored(&stored).map_err(|error| self.unreadable(&error))
     }
 
     /// Total number of versions skipped by cluster restores.
@@ -151,16 +151,16 @@ impl<'a> Rows<'a> {
     }
 
     pub(crate) fn decode_device(self, value: &[u8]) -> Result<DeviceRecord, Refused> {
-        record::decode_device(value).map_err(|why| self.unreadable(&why))
+        record::decode_device(value).map_err(|error| self.unreadable(&error))
     }
 
     pub(crate) fn decode_shadow(self, value: &[u8]) -> Result<StoredShadow, Refused> {
-        record::decode_shadow(value).map_err(|why| self.unreadable(&why))
+        record::decode_shadow(value).map_err(|error| self.unreadable(&error))
     }
 
     /// Logs a failed read. The storage layer quarantines a damaged shard.
-    pub(crate) fn unreadable(self, why: &dyn std::error::Error) -> Refused {
-        tracing::error!(shard = %self.shard, error = %why, "cannot read a stored record");
+    pub(crate) fn unreadable(self, error: &dyn std::error::Error) -> Refused {
+        tracing::error!(shard = %self.shard, error = %error, "cannot read a stored record");
         Refused::Unreadable
     }
 }

@@ -47,16 +47,23 @@ impl AlertStore {
     pub async fn acknowledge(
         &self,
         alert: u64,
-        by: String,
+        user: String,
         comment: Option<String>,
     ) -> Result<Result<Box<Alert>, AcknowledgeError>, Refused> {
-        self.0.0.call(AcknowledgeAlert { alert, by, comment }).await
+        self.0
+            .0
+            .call(AcknowledgeAlert {
+                alert,
+                by: user,
+                comment,
+            })
+            .await
     }
 
     /// Whether this node evaluates rules: the owner of the first shard does.
     pub fn is_evaluator(&self) -> bool {
-        let home = self.0.local().shard_by_id(ALERT_SHARD);
-        home.is_some_and(|home| home.term().is_ok())
+        let shard = self.0.local().shard_by_id(ALERT_SHARD);
+        shard.is_some_and(|shard| shard.term().is_ok())
     }
 
     /// Updates the alerts and returns after the commit. Evaluator only.
@@ -70,7 +77,8 @@ impl AlertStore {
         probe: &Probe,
         tracked: &BTreeSet<String>,
     ) -> Result<(GroupCounts, usize), Refused> {
-        let (inner, mut groups) = (&self.0.0, GroupCounts::default());
+        let inner = &self.0.0;
+        let mut groups = GroupCounts::default();
         if !inner.supports::<TrackDevices>() {
             let request = |shards| SurveyDevices {
                 shards,
@@ -82,12 +90,14 @@ impl AlertStore {
             }
             return Ok((groups, missing.len()));
         }
+
         let request = |shards| TrackDevices {
             shards,
             probe: probe.clone(),
             tracked: tracked.clone(),
         };
         let (parts, missing) = inner.gather(request).await?;
+
         groups.tracked = Some(Arc::new(tracked.clone()));
         for (part, named) in parts {
             groups += GroupCounts { named, ..part };

@@ -41,11 +41,13 @@ impl LocalFleet {
             Some(alerts) => alerts,
             None => load(&shard)?,
         };
+
         let outcome = change(&mut alerts);
         let writes = alerts.take_changes().into_iter().map(write);
-        for some in writes.collect::<Result<Vec<_>, _>>()?.chunks(WRITES_MAX) {
-            guard.commit(some.to_vec()).await?;
+        for batch in writes.collect::<Result<Vec<_>, _>>()?.chunks(WRITES_MAX) {
+            guard.commit(batch.to_vec()).await?;
         }
+
         *guard.cache() = Some(alerts);
         guard.ensure_term()?;
         Ok(outcome)
@@ -53,13 +55,16 @@ impl LocalFleet {
 }
 
 fn load(shard: &Shard) -> Result<Alerts, Refused> {
-    let (stored, mut rows, mut after) = (shard.rows(), Vec::new(), None::<Vec<u8>>);
+    let shard_rows = shard.rows();
+    let mut rows = Vec::new();
+    let mut after = None::<Vec<u8>>;
     loop {
-        let pairs = stored.scan(Table::Alert, &[], after.as_deref(), ROWS)?;
+        let pairs = shard_rows.scan(Table::Alert, &[], after.as_deref(), ROWS)?;
         for (_, value) in &pairs {
             let row = codec::decode::<Row>(FORMAT, value);
-            rows.push(row.map_err(|why| stored.unreadable(&why))?);
+            rows.push(row.map_err(|error| shard_rows.unreadable(&error))?);
         }
+
         if pairs.len() < ROWS {
             return Ok(rows.into_iter().collect());
         }
@@ -68,13 +73,14 @@ fn load(shard: &Shard) -> Result<Alerts, Refused> {
 }
 
 pub(crate) fn write((key, row): (Key, Option<Row>)) -> Result<Write, Refused> {
-    let numbered = |kind: u8, id: u64| [[kind].as_slice(), &id.to_be_bytes()].concat();
+    let key_with_id = |kind: u8, id: u64| [[kind].as_slice(), &id.to_be_bytes()].concat();
     let key = match key {
         Key::Head => vec![b'h'],
-        Key::Delivery(id) => numbered(b'd', id),
-        Key::Alert(id) => numbered(b'a', id),
-        Key::Members(id) => numbered(b'm', id),
+        Key::Delivery(id) => key_with_id(b'd', id),
+        Key::Alert(id) => key_with_id(b'a', id),
+        Key::Members(id) => key_with_id(b'm', id),
     };
+
     let Some(row) = row else {
         return Ok(Write::delete(Table::Alert, key));
     };
@@ -90,28 +96,31 @@ pub(super) async fn survey(
 ) -> Result<GroupCounts, Refused> {
     let shards = fleet.owned(shards)?;
     // An unknown field can only come from a node with a newer release.
-    let by = probe.by.as_deref().map(Field::parse_grouping).transpose();
-    let by = by.map_err(|_unknown| Refused::Unavailable)?;
+    let group_by = probe.by.as_deref().map(Field::parse_grouping).transpose();
+    let group_by = group_by.map_err(|_unknown| Refused::Unavailable)?;
+
     let read = move || {
         for shard in &shards {
-            survey_shard(shard, &probe, by.as_ref(), &mut groups)?;
+            survey_shard(shard, &probe, group_by.as_ref(), &mut groups)?;
         }
         Ok(groups)
     };
-    let counted = umbel_storage::spawn_blocking(read).await;
-    counted.unwrap_or(Err(Refused::Stopping))
+    let result = umbel_storage::spawn_blocking(read).await;
+    result.unwrap_or(Err(Refused::Stopping))
 }
 
 fn survey_shard(
     shard: &Arc<Shard>,
     probe: &Probe,
-    by: Option<&Field>,
+    group_by: Option<&Field>,
     groups: &mut GroupCounts,
 ) -> Result<(), Refused> {
-    let (term, now) = (shard.term()?, shard.common.clock.shared());
+    let term = shard.term()?;
+    let now = shard.common.clock.shared();
     let listened = now.since(shard.owned_since());
     let tracked = groups.tracked.clone();
-    let by_value = |device: &DeviceId, was_online| {
+
+    let evaluate_metric = |device: &DeviceId, was_online| {
         probe
             .concern
             .metric()
@@ -120,13 +129,15 @@ fn survey_shard(
                 let latest = table.last_arrival(device, metric);
                 // Without a value since its deletion, a device can only be tracked as the earlier device with the same ID.
                 let is_new = latest.is_none() && table.was_deleted(device);
+
                 // Requests from release 0.2 lack the list of devices that have crossed the limit. Any device may be one of them,
                 // including a device whose value the previous owner had.
                 let is_tracked = !is_new
                     && tracked.as_ref().map_or_else(
                         || latest.is_some() || (was_online && listened < probe.concern.window()),
-                        |all| all.contains(device.as_str()),
+                        |ids| ids.contains(device.as_str()),
                     );
+
                 probe.concern.evaluate_latest(
                     latest,
                     MetricContext {
@@ -138,28 +149,32 @@ fn survey_shard(
                 )
             })
     };
-    let doubt = shard
-        .index
-        .read()
-        .evaluate_probe(probe, (by, now), &by_value, groups);
+
+    let undecided =
+        shard
+            .index
+            .read()
+            .evaluate_probe(probe, (group_by, now), &evaluate_metric, groups);
+
     let mut count = |device: &DeviceId, record: &DeviceRecord, flapping| {
-        let known = QueryableDevice {
+        let queryable = QueryableDevice {
             id: device.as_str(),
             record,
             flapping,
         };
         probe.count(
-            &known,
-            (by, now),
-            |was_online| by_value(device, was_online),
+            &queryable,
+            (group_by, now),
+            |was_online| evaluate_metric(device, was_online),
             groups,
         );
     };
-    for device in doubt {
+    for device in undecided {
         if let Some(view) = query::read_device(shard, device.clone())? {
             count(&device, &view.record, view.flapping);
         }
     }
+
     if probe.concern.metric().is_some() {
         // A gateway can publish for an unregistered device.
         let blank = DeviceRecord::new(Kind::Device, now);
@@ -170,13 +185,15 @@ fn survey_shard(
             count(device, &blank, false);
         }
     }
+
     shard.ensure_term(term)
 }
 
 /// The devices that may lack a record: those that reported without one, and tracked ones whose values were lost in a restart
 /// or a shard move.
 fn unregistered(shard: &Shard, tracked: Option<&BTreeSet<String>>) -> Vec<DeviceId> {
-    let (latest, shards) = (shard.latest.read(), shard.common.ledger.shards());
+    let latest = shard.latest.read();
+    let shards = shard.common.ledger.shards();
     let lost = tracked
         .into_iter()
         .flatten()

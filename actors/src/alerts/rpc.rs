@@ -86,7 +86,7 @@ impl Rpc for ListAlerts {
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let page = fleet.with_alerts(|alerts| {
             let problems = alerts.problems();
-            let problems = problems.map(|(rule, why)| (rule.clone(), why.to_owned()));
+            let problems = problems.map(|(rule, reason)| (rule.clone(), reason.to_owned()));
             AlertPage {
                 alerts: alerts.list(&self.listing),
                 evaluated_at: alerts.evaluated_at(self.listing.name.as_ref()),
@@ -139,11 +139,11 @@ impl Rpc for AcknowledgeAlert {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let now = fleet.common.clock.shared();
-        let done = fleet.with_alerts(|alerts| {
+        let update = fleet.with_alerts(|alerts| {
             let alert = alerts.acknowledge(self.alert, (&self.by, self.comment.as_deref()), now);
             alert.cloned().map(Box::new)
         });
-        done.await
+        update.await
     }
 }
 

@@ -85,7 +85,7 @@ fn alert_rpc_encoding_is_stable() {
         limit: 2.0,
         clear: 1.0,
     };
-    let concerns = [
+    let conditions = [
         DeviceCondition::Offline,
         DeviceCondition::Matches(query.clone()),
         DeviceCondition::Metric {
@@ -98,15 +98,20 @@ fn alert_rpc_encoding_is_stable() {
             silent_for: window,
         },
     ];
-    let surveys = concerns.map(|concern| {
+    let surveys = conditions.map(|condition| {
         let (among, by) = (Some(query.clone()), Some("site".to_owned()));
         AlertRequest::Survey(SurveyDevices {
             shards: vec![ShardId(4)],
-            probe: Probe { among, by, concern },
+            probe: Probe {
+                among,
+                by,
+                concern: condition,
+            },
         })
     });
+
     let deliveries = alerts().deliveries(&listing());
-    let asks = surveys.into_iter().chain([
+    let requests = surveys.into_iter().chain([
         AlertRequest::List(ListAlerts {
             listing: AlertListQuery {
                 states: vec![State::Silenced],
@@ -131,6 +136,7 @@ fn alert_rpc_encoding_is_stable() {
             delivery: deliveries[0].clone(),
         }),
     ]);
+
     let mut groups = GroupCounts::default();
     let examples = vec!["e".to_owned()];
     groups.add(
@@ -143,7 +149,7 @@ fn alert_rpc_encoding_is_stable() {
             examples,
         },
     );
-    let tolds = [
+    let responses = [
         AlertResponse::Groups(groups),
         AlertResponse::Alerts(AlertPage {
             alerts: Vec::new(),
@@ -153,11 +159,12 @@ fn alert_rpc_encoding_is_stable() {
         AlertResponse::Deliveries(Vec::new()),
         AlertResponse::Acknowledged(Err(AcknowledgeError::Resolved)),
     ];
-    let said = asks.map(|ask| hex(&FleetRequest::Alerts(Box::new(ask))));
-    let said = said
-        .chain(tolds.map(|told| hex(&FleetResponse::Alerts(Box::new(told)))))
+
+    let encoded = requests.map(|request| hex(&FleetRequest::Alerts(Box::new(request))));
+    let encoded = encoded
+        .chain(responses.map(|response| hex(&FleetResponse::Alerts(Box::new(response)))))
         .collect::<Vec<_>>();
-    assert_eq!(said, MESSAGES, "{said:#?}");
+    assert_eq!(encoded, MESSAGES, "{encoded:#?}");
 }
 
 #[test]
@@ -168,26 +175,30 @@ fn tracked_device_encoding_of_release_0_3_is_stable() {
     let Operation::Put(value) = write.operation else {
         panic!("nothing is deleted");
     };
+
     let probe = Probe {
         among: None,
         by: None,
         concern: DeviceCondition::Offline,
     };
-    let ask = AlertRequest::Track(TrackDevices {
+    let request = AlertRequest::Track(TrackDevices {
         shards: vec![ShardId(4)],
         probe,
         tracked: ["d".to_owned()].into(),
     });
-    let named = r#"{"groups":{"g":{"a":"Affected","b":"Recovering","c":"NoData"}},"newcomers":2}"#;
-    let told = AlertResponse::Tracked((
+
+    let devices_json =
+        r#"{"groups":{"g":{"a":"Affected","b":"Recovering","c":"NoData"}},"newcomers":2}"#;
+    let response = AlertResponse::Tracked((
         GroupCounts::default(),
-        serde_json::from_str(named).expect("named devices"),
+        serde_json::from_str(devices_json).expect("named devices"),
     ));
+
     assert_eq!(
         [
             format!("{} {}", hex(&write.key), hex(&value)),
-            hex(&FleetRequest::Alerts(Box::new(ask))),
-            hex(&FleetResponse::Alerts(Box::new(told))),
+            hex(&FleetRequest::Alerts(Box::new(request))),
+            hex(&FleetResponse::Alerts(Box::new(response))),
         ],
         [
             "096d0000000000000001 12010301020161000162010501016101070209",

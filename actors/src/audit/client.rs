@@ -34,12 +34,15 @@ impl FleetRouter {
     /// Appends entries durably. Safe to retry after an unknown outcome: reads remove duplicates.
     pub async fn append_audit(&self, entries: Vec<Entry>) -> Result<(), Refused> {
         let inner = &self.0;
-        let mut all = self.audit_shards();
+        let mut shards = self.audit_shards();
         // Any shard can store an entry, so skip shards without an owner.
-        let served = all
+        let available = shards
             .clone()
             .find(|shard| inner.find_route(shard) != Route::Unavailable);
-        let shard = served.or_else(|| all.next()).ok_or(Refused::Unavailable)?;
+        let shard = available
+            .or_else(|| shards.next())
+            .ok_or(Refused::Unavailable)?;
+
         let request = AppendAudit {
             shard: shard.id,
             entries,
@@ -50,9 +53,9 @@ impl FleetRouter {
     /// Returns all shards, starting with the next one in turn.
     fn audit_shards(&self) -> impl Iterator<Item = &Arc<Shard>> + Clone {
         let shards = &self.0.fleet.shards;
-        let turn = self.0.entries.fetch_add(1, Ordering::Relaxed) % shards.len().max(1);
-        let (before, from) = shards.split_at_checked(turn).unwrap_or((shards, &[]));
-        from.iter().chain(before)
+        let offset = self.0.entries.fetch_add(1, Ordering::Relaxed) % shards.len().max(1);
+        let (before, rest) = shards.split_at_checked(offset).unwrap_or((shards, &[]));
+        rest.iter().chain(before)
     }
 
     /// Commits the provisional entry of a change that has not begun, and returns its shard. Returns
@@ -62,27 +65,34 @@ impl FleetRouter {
         if !inner.supports::<WithdrawAudit>() {
             return Ok(None);
         }
+
         let entries = vec![Entry {
             count: PROVISIONAL,
             ..entry
         }];
-        let all = self.audit_shards();
+        let shards = self.audit_shards();
+
         // A local shard comes first, because a paused peer would delay the change.
-        let local = all.clone().find(|shard| shard.term().is_ok());
+        let local = shards.clone().find(|shard| shard.term().is_ok());
         if let Some(shard) = local {
-            let appended = inner.fleet.append_audit(shard.id, &entries);
-            if inner.await_local(appended).await.is_ok() {
+            let append = inner.fleet.append_audit(shard.id, &entries);
+            if inner.await_local(append).await.is_ok() {
                 return Ok(Some(shard.id));
             }
         }
+
         let is_remote = |shard: &&Arc<Shard>| matches!(inner.find_route(shard), Route::Remote(_));
-        let shard = all.clone().find(is_remote).or_else(|| all.clone().next());
+        let shard = shards
+            .clone()
+            .find(is_remote)
+            .or_else(|| shards.clone().next());
         let shard = shard.ok_or(Refused::Unavailable)?.id;
+
         match inner.call(AppendAudit { shard, entries }).await {
             Ok(()) => Ok(Some(shard)),
             // Only the entry is in doubt, not the change.
             Err(Refused::Unknown) => Err(Refused::Unavailable),
-            Err(why) => Err(why),
+            Err(error) => Err(error),
         }
     }
 
@@ -112,6 +122,7 @@ impl FleetRouter {
                 ..AuditPage::default()
             });
         }
+
         let limit = limit.clamp(1, ENTRIES_MAX);
         let request = |shards| {
             Box::new(ListAudit {
@@ -122,6 +133,7 @@ impl FleetRouter {
             })
         };
         let (pages, missing) = inner.gather(request).await?;
+
         let EntryPage { entries, next } = merge_pages(pages, limit);
         let mut page = AuditPage {
             entries,
@@ -174,6 +186,7 @@ impl FleetRouter {
 fn merge_pages(pages: Vec<EntryPage>, limit: usize) -> EntryPage {
     let cursors: Vec<_> = pages.iter().filter_map(|page| page.next).collect();
     let mut entries: Vec<_> = pages.into_iter().flat_map(|page| page.entries).collect();
+
     // A retried entry can be in two shards. The copy with the highest count is the latest.
     entries.sort_by_key(|entry| Reverse((entry.stamp, entry.count)));
     entries.dedup_by_key(|entry| entry.stamp);
@@ -181,6 +194,7 @@ fn merge_pages(pages: Vec<EntryPage>, limit: usize) -> EntryPage {
         // A provisional entry stands for one request.
         entry.count = entry.count.max(1);
     }
+
     let next = trim_page(
         &mut entries,
         cursors,

@@ -44,15 +44,17 @@ impl LocalFleet {
     ) -> Result<(), Refused> {
         let shard = self.shard_by_id(shard).ok_or(Refused::NotOwner)?;
         let term = shard.term()?;
-        let row = |entry: &Entry| {
+
+        let to_row = |entry: &Entry| {
             // An entry from a retry queue can arrive after the redaction has passed its key.
             let mut entry = entry.clone();
             self.redact_entry(&mut entry);
             put_entry(&entry)
         };
-        let rows = entries.iter().map(row).collect::<Result<_, Refused>>()?;
-        let noted = self.common.ledger.propose(shard.id, term, rows).await;
-        Ok(noted?)
+        let rows = entries.iter().map(to_row).collect::<Result<_, Refused>>()?;
+
+        let result = self.common.ledger.propose(shard.id, term, rows).await;
+        Ok(result?)
     }
 
     pub(crate) async fn withdraw_audit(&self, shard: ShardId, id: AuditId) -> Result<(), Refused> {
@@ -122,13 +124,15 @@ impl Source<'_> {
         let Some(after) = self.after.take() else {
             return Ok(());
         };
+
         let rows = self.shard.rows();
         let pairs = rows.scan(Table::Audit, &[], Some(&after), limit)?;
         if pairs.len() == limit {
             self.after = pairs.last().map(|(key, _)| key.clone());
         }
+
         for (_, value) in pairs {
-            let entry = codec::decode(FORMAT, &value).map_err(|why| rows.unreadable(&why))?;
+            let entry = codec::decode(FORMAT, &value).map_err(|error| rows.unreadable(&error))?;
             self.rows.push_back(entry);
         }
         Ok(())
@@ -142,7 +146,8 @@ pub(super) fn page(
     limit: usize,
 ) -> Result<EntryPage, Refused> {
     let limit = limit.clamp(1, ENTRIES_MAX);
-    let at_once = (2 * limit / shards.len().max(1)).clamp(*ROWS.start(), *ROWS.end());
+    let batch_size = (2 * limit / shards.len().max(1)).clamp(*ROWS.start(), *ROWS.end());
+
     // Start the scan at the end of the requested time range.
     let until = filter.until.map(|at| AuditId {
         at,
@@ -150,6 +155,7 @@ pub(super) fn page(
     });
     let before = before.into_iter().chain(until).min();
     let after = before.map_or_else(Vec::new, |before| before.key().to_vec());
+
     let mut sources: Vec<_> = shards
         .iter()
         .map(|shard| Source {
@@ -163,20 +169,23 @@ pub(super) fn page(
         entry.count == PROVISIONAL
             && now.is_some_and(|now| now.since(entry.stamp.at) < PROVISIONAL_HIDDEN_FOR)
     };
-    let (mut page, mut bytes) = (EntryPage::default(), 0);
+
+    let mut page = EntryPage::default();
+    let mut bytes = 0;
     for _ in 0..SCAN_MAX {
         for source in &mut sources {
             if source.rows.is_empty() {
-                source.fill(at_once)?;
+                source.fill(batch_size)?;
             }
         }
+
         // A retry after an unknown outcome can store an entry in two shards. For an aggregated
         // entry, the highest count wins.
-        let latest = |source: &&mut Source<'_>| {
+        let sort_key = |source: &&mut Source<'_>| {
             let first = source.rows.front();
             first.map(|entry| (entry.stamp, entry.count))
         };
-        let source = sources.iter_mut().max_by_key(latest);
+        let source = sources.iter_mut().max_by_key(sort_key);
         let entry = source.and_then(|source| source.rows.pop_front());
         let Some(entry) =
             entry.filter(|entry| filter.since.is_none_or(|since| entry.stamp.at >= since))
@@ -184,6 +193,7 @@ pub(super) fn page(
             page.next = None;
             return Ok(page);
         };
+
         if page.entries.len() >= limit || bytes > PAGE_BYTES_MAX {
             return Ok(page);
         }

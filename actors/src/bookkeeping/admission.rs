@@ -26,9 +26,9 @@ impl PermitPool {
 
     pub(crate) fn try_acquire(self: &Arc<Self>) -> Option<PoolPermit> {
         let before = self.taken.fetch_add(1, Ordering::AcqRel);
-        let place = PoolPermit(Arc::clone(self));
+        let permit = PoolPermit(Arc::clone(self));
         // Over the limit, dropping the permit undoes the increment.
-        (before < self.max).then_some(place)
+        (before < self.max).then_some(permit)
     }
 
     /// Whether only the last quarter of the permits is free.

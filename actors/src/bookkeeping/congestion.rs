@@ -126,6 +126,7 @@ impl CongestionWindow {
         if let Some(permit) = self.try_acquire() {
             return Some(permit);
         }
+
         // Boxed, so that requests that need not wait have small futures.
         Box::pin(async {
             tokio::select! {
@@ -222,11 +223,14 @@ impl State {
     }
 
     /// Resizes the window after a request that started at `since`.
-    fn adapt(&mut self, since: Instant, is_refused: bool) {
-        let latency = since.elapsed();
+    fn adapt(&mut self, started_at: Instant, is_refused: bool) {
+        let latency = started_at.elapsed();
         if is_refused || latency >= self.limits.quick {
             // Ignore requests that started before the last decrease.
-            if self.last_decrease.is_none_or(|decrease| since > decrease) {
+            if self
+                .last_decrease
+                .is_none_or(|decrease| started_at > decrease)
+            {
                 let factor = self.limits.quick.div_duration_f64(latency);
                 self.size *= factor.clamp(DECREASE_FACTOR_MIN, DECREASE_FACTOR_MAX);
                 self.last_decrease = Some(Instant::now());
@@ -236,6 +240,7 @@ impl State {
             // grows by one per round.
             self.size += self.last_decrease.map_or(1.0, |_| 1.0 / self.size);
         }
+
         self.size = self
             .size
             .clamp(self.limits.min.into(), self.limits.max.into());
@@ -339,31 +344,34 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn waiters_are_fifo_and_a_rejection_shrinks_the_window() {
-        let sizes = WindowLimits {
+        let limits = WindowLimits {
             min: 1,
             ..WindowLimits::fixed(2, QueueOrder::AdaptiveLifo)
         };
-        let window = CongestionWindow::new(sizes);
+        let window = CongestionWindow::new(limits);
         let (first, mut second) = (window.try_acquire(), window.try_acquire().expect("free"));
-        let patience = Duration::from_secs(5);
+
+        let timeout = Duration::from_secs(5);
         let (mut next, mut last) = (
-            Box::pin(window.acquire(patience)),
-            Box::pin(window.acquire(patience)),
+            Box::pin(window.acquire(timeout)),
+            Box::pin(window.acquire(timeout)),
         );
         assert!(poll!(&mut next).is_pending());
         assert!(poll!(&mut last).is_pending());
+
         drop(first);
         assert!(poll!(&mut last).is_pending(), "waiters are served in order");
         let next = next.await.expect("its turn");
+
         second.refused();
         drop(second);
         drop(next);
         assert!(last.await.is_some());
 
         let fixed = CongestionWindow::new(WindowLimits::fixed(1, QueueOrder::Fifo));
-        let held = fixed.try_acquire();
-        assert!(fixed.acquire(patience).await.is_none(), "too long");
-        drop(held);
-        assert!(fixed.acquire(patience).await.is_some());
+        let permit = fixed.try_acquire();
+        assert!(fixed.acquire(timeout).await.is_none(), "too long");
+        drop(permit);
+        assert!(fixed.acquire(timeout).await.is_some());
     }
 }

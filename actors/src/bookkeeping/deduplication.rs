@@ -90,27 +90,27 @@ impl DedupIndex {
     }
 
     pub(crate) fn set_published(&self, id: &RequestId) {
-        if let Some(told) = self.0.lock().told.get_mut(id) {
-            *told = true;
+        if let Some(is_published) = self.0.lock().told.get_mut(id) {
+            *is_published = true;
         }
     }
 
     /// Records a committed command.
     pub(crate) fn insert(&self, id: RequestId, now: Tick) {
-        let mut known = self.0.lock();
-        if known.told.insert(id, false).is_none() {
-            known.order.push_back((now, id));
-            known.node_total.fetch_add(1, Ordering::Relaxed);
+        let mut state = self.0.lock();
+        if state.told.insert(id, false).is_none() {
+            state.order.push_back((now, id));
+            state.node_total.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     pub(crate) fn clear(&self) {
-        let mut known = self.0.lock();
-        known
+        let mut state = self.0.lock();
+        state
             .node_total
-            .fetch_sub(known.told.len(), Ordering::Relaxed);
-        known.told = HashMap::new();
-        known.order = VecDeque::new();
+            .fetch_sub(state.told.len(), Ordering::Relaxed);
+        state.told = HashMap::new();
+        state.order = VecDeque::new();
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -119,23 +119,25 @@ impl DedupIndex {
 
     /// Removes and returns the expired IDs, once they are worth a log entry.
     fn take_expired(&self, now: Tick) -> Vec<RequestId> {
-        let mut known = self.0.lock();
+        let mut state = self.0.lock();
         let mut expired = Vec::new();
-        let is_older = |nth, age| known.order.get(nth).is_some_and(|(at, _)| now - *at >= age);
+        let is_older = |nth, age| state.order.get(nth).is_some_and(|(at, _)| now - *at >= age);
         let is_due = is_older(0, WINDOW + PRUNE_DELAY) || is_older(PRUNED_MIN - 1, WINDOW);
+
         while is_due && expired.len() < PRUNED_MAX {
-            match known.order.front() {
+            match state.order.front() {
                 Some((at, id)) if now - *at >= WINDOW => {
                     expired.push(*id);
-                    known.order.pop_front();
+                    state.order.pop_front();
                 },
                 Some(_) | None => break,
             }
         }
+
         for id in &expired {
-            known.told.remove(id);
+            state.told.remove(id);
         }
-        known.node_total.fetch_sub(expired.len(), Ordering::Relaxed);
+        state.node_total.fetch_sub(expired.len(), Ordering::Relaxed);
         expired
     }
 
@@ -151,7 +153,7 @@ impl DedupIndex {
 pub(crate) fn outcome(
     effects: &[Effect],
     verb: Option<Verb>,
-    (current, next): (u64, Option<&Shadow>),
+    (current_version, next): (u64, Option<&Shadow>),
     now: Timestamp,
 ) -> Option<Outcome> {
     let reply = effects.iter().find_map(|effect| match effect {
@@ -163,6 +165,7 @@ pub(crate) fn outcome(
         | Effect::Evict { .. }
         | Effect::Schedule { .. } => None,
     })?;
+
     match reply {
         Reply::Opened(opened) => Some(Outcome::Opened(*opened)),
         Reply::Record(_) => Some(Outcome::Edited),
@@ -170,7 +173,7 @@ pub(crate) fn outcome(
         Reply::Shadow(umbel_core::shadow::Reply::Accepted(_)) => {
             // The response to a deletion carries the deleted version.
             let version = match verb? {
-                Verb::Delete => current,
+                Verb::Delete => current_version,
                 Verb::Update => next?.version(),
                 Verb::Get => return None,
             };
@@ -209,7 +212,7 @@ pub(crate) fn row(id: &RequestId, outcome: Outcome) -> Result<Write, Refused> {
 /// Reads a command's outcome, if it was applied.
 pub(crate) fn find(rows: Rows<'_>, id: &RequestId) -> Result<Option<Outcome>, Refused> {
     let row = rows.get(Table::Applied, &key(id))?;
-    row.map(|row| codec::decode(FORMAT, &row).map_err(|why| rows.unreadable(&why)))
+    row.map(|row| codec::decode(FORMAT, &row).map_err(|error| rows.unreadable(&error)))
         .transpose()
 }
 
@@ -217,12 +220,8 @@ pub(crate) fn find(rows: Rows<'_>, id: &RequestId) -> Result<Option<Outcome>, Re
 ///
 /// Each row gets a whole [`WINDOW`] again. Its age is unknown without trusting wall clocks, and a
 /// row that expires early would let a retry apply twice.
-pub(crate) async fn recover(
-    rows: Rows<'_>,
-    applied: &DedupIndex,
-    now: Tick,
-) -> Result<(), Refused> {
-    applied.clear();
+pub(crate) async fn recover(rows: Rows<'_>, index: &DedupIndex, now: Tick) -> Result<(), Refused> {
+    index.clear();
     let mut after: Option<Vec<u8>> = None;
     loop {
         let pairs = rows.scan(Table::Applied, &[], after.as_deref(), PAGE)?;
@@ -230,11 +229,12 @@ pub(crate) async fn recover(
             return Ok(());
         };
         after = Some(last.clone());
+
         for (key, _) in &pairs {
             let Some(id) = id_of(key) else {
                 return Err(Refused::Unreadable);
             };
-            applied.insert(id, now);
+            index.insert(id, now);
         }
         tokio::task::yield_now().await;
     }
@@ -244,25 +244,27 @@ pub(crate) async fn recover(
 pub(crate) fn prune(
     ledger: &dyn Ledger,
     (shard, term): (ShardId, Term),
-    applied: &Arc<DedupIndex>,
+    index: &Arc<DedupIndex>,
     now: Tick,
 ) {
     for _ in 0..PRUNE_ENTRIES_MAX {
-        let expired = applied.take_expired(now);
+        let expired = index.take_expired(now);
         if expired.is_empty() {
             return;
         }
+
         let writes = expired
             .iter()
             .map(|id| Write::delete(Table::Applied, key(id)))
             .collect();
         let receipt = ledger.propose(shard, term, writes);
-        let applied = Arc::clone(applied);
+
+        let index = Arc::clone(index);
         tokio::spawn(async move {
             // After an ownership change, the new owner does its own pruning.
             match receipt.await {
                 Ok(()) | Err(ProposeError::NotOwner) => {},
-                Err(_) => applied.put_back(expired, now),
+                Err(_) => index.put_back(expired, now),
             }
         });
     }

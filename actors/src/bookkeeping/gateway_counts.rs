@@ -33,47 +33,55 @@ struct Counted {
 }
 
 impl GatewayCounts {
-    pub(crate) fn get(&self, life: u32) -> GatewayClients {
-        let counted = self.0.lock();
-        counted.lives.get(&life).copied().unwrap_or_default()
+    pub(crate) fn get(&self, incarnation: u32) -> GatewayClients {
+        let state = self.0.lock();
+        state.lives.get(&incarnation).copied().unwrap_or_default()
     }
 
     /// The digest of an incarnation's clients, excluding `without`, which is evaluated under the
     /// lock.
-    pub(crate) fn digest(&self, life: u32, without: impl Iterator<Item = ClientEntry>) -> Digest {
-        let counted = self.0.lock();
-        let all = counted.lives.get(&life).copied().unwrap_or_default();
-        let without = without.filter(|(of, _)| *of == life);
-        all.digest - without.map(|(_, digest)| digest).sum()
+    pub(crate) fn digest(
+        &self,
+        incarnation: u32,
+        excluded: impl Iterator<Item = ClientEntry>,
+    ) -> Digest {
+        let state = self.0.lock();
+        let clients = state.lives.get(&incarnation).copied().unwrap_or_default();
+        let excluded = excluded.filter(|(other, _)| *other == incarnation);
+        clients.digest - excluded.map(|(_, digest)| digest).sum()
     }
 
     /// Runs `change` and moves the client to its new `head`. Holds the lock throughout, because
     /// recovery may clear the same slot.
     pub(crate) fn update<T>(
         &self,
-        head: impl Fn() -> ClientEntry,
+        read_entry: impl Fn() -> ClientEntry,
         change: impl FnOnce() -> T,
     ) -> T {
-        let mut counted = self.0.lock();
-        let ((from, before), changed, (to, after)) = (head(), change(), head());
+        let mut state = self.0.lock();
+        let (from, before) = read_entry();
+        let result = change();
+        let (to, after) = read_entry();
+
         if to != NO_INCARNATION {
-            counted.arrivals += 1;
-            let arrival = counted.arrivals;
-            let heads = counted.lives.entry(to).or_default();
-            heads.present += 1;
-            heads.digest = heads.digest + after;
+            state.arrivals += 1;
+            let arrival = state.arrivals;
+            let clients = state.lives.entry(to).or_default();
+            clients.present += 1;
+            clients.digest = clients.digest + after;
             if from != to {
-                heads.last_arrival = arrival;
+                clients.last_arrival = arrival;
             }
         }
-        if let Some(heads) = counted.lives.get_mut(&from) {
-            heads.present -= 1;
-            heads.digest = heads.digest - before;
-            if heads.present == 0 {
-                counted.lives.remove(&from);
+
+        if let Some(clients) = state.lives.get_mut(&from) {
+            clients.present -= 1;
+            clients.digest = clients.digest - before;
+            if clients.present == 0 {
+                state.lives.remove(&from);
             }
         }
-        changed
+        result
     }
 }
 

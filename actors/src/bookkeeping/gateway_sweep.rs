@@ -60,9 +60,9 @@ impl GatewaySweep {
         &self,
         expected: RangeInclusive<usize>,
     ) -> Option<Vec<ClientId>> {
-        let answered = &self.state.lock().answered;
-        let is_expected = expected.contains(&answered.len());
-        is_expected.then(|| answered.iter().cloned().collect())
+        let confirmed = &self.state.lock().answered;
+        let is_expected = expected.contains(&confirmed.len());
+        is_expected.then(|| confirmed.iter().cloned().collect())
     }
 
     pub(crate) fn confirm(&self, client: ClientId) {
@@ -75,9 +75,9 @@ impl GatewaySweep {
     }
 
     /// Extends the deadline while the gateway is sending its list.
-    pub(crate) fn prolong(&self, until: Tick) {
+    pub(crate) fn prolong(&self, deadline: Tick) {
         let mut state = self.state.lock();
-        state.until = state.until.map(|set| set.max(until));
+        state.until = state.until.map(|current| current.max(deadline));
     }
 
     /// Queues a client whose actor could not run the check.
@@ -117,7 +117,7 @@ impl GatewaySweep {
 
     fn is_due(&self, now: Tick) -> bool {
         let mut state = self.state.lock();
-        state.is_closing |= state.until.is_some_and(|until| until <= now);
+        state.is_closing |= state.until.is_some_and(|deadline| deadline <= now);
         state.is_closing
     }
 }
@@ -144,137 +144,164 @@ impl GatewaySweeps {
     }
 
     /// Records that this gateway has a client in the shard.
-    pub(crate) fn track(&self, life: Incarnation) {
+    pub(crate) fn track(&self, incarnation: Incarnation) {
         let mut gateways = self.gateways.lock();
-        match gateways.get_mut(&life) {
-            Some(is_called) => *is_called = false,
+        match gateways.get_mut(&incarnation) {
+            Some(is_gone) => *is_gone = false,
             None => {
-                gateways.insert(life, false);
+                gateways.insert(incarnation, false);
             },
         }
     }
 
     /// Records a gateway that a client's record already marks as lost, so it needs no sweep.
-    pub(crate) fn track_gone(&self, life: Incarnation) {
-        self.gateways.lock().entry(life).or_insert(true);
+    pub(crate) fn track_gone(&self, incarnation: Incarnation) {
+        self.gateways.lock().entry(incarnation).or_insert(true);
     }
 
     /// Confirms a client that just connected.
-    pub(crate) fn connected(&self, life: Incarnation, client: &ClientId) {
-        self.track(life);
+    pub(crate) fn connected(&self, incarnation: Incarnation, client: &ClientId) {
+        self.track(incarnation);
         if self.is_any.load(Ordering::Acquire) {
-            self.confirm(life, client);
+            self.confirm(incarnation, client);
         }
     }
 
-    pub(crate) fn confirm(&self, life: Incarnation, client: &ClientId) {
-        for roll in self.open.lock().iter().filter(|roll| roll.life == life) {
-            roll.confirm(client.clone());
+    pub(crate) fn confirm(&self, incarnation: Incarnation, client: &ClientId) {
+        for sweep in self
+            .open
+            .lock()
+            .iter()
+            .filter(|sweep| sweep.life == incarnation)
+        {
+            sweep.confirm(client.clone());
         }
     }
 
     /// Confirms all clients of a gateway.
-    pub(crate) fn confirm_all(&self, life: Incarnation) {
-        for roll in self.open.lock().iter().filter(|roll| roll.life == life) {
-            let mut state = roll.state.lock();
-            (state.is_confirmed, state.is_closing) = (true, true);
+    pub(crate) fn confirm_all(&self, incarnation: Incarnation) {
+        for sweep in self
+            .open
+            .lock()
+            .iter()
+            .filter(|sweep| sweep.life == incarnation)
+        {
+            let mut state = sweep.state.lock();
+            state.is_confirmed = true;
+            state.is_closing = true;
         }
         // If the gateway was just found gone, this makes it get a new sweep.
-        self.track(life);
+        self.track(incarnation);
     }
 
     /// Opens a sweep with a deadline, or returns the one that is already open.
-    pub(crate) fn open(&self, life: Incarnation, until: Tick) -> Arc<GatewaySweep> {
+    pub(crate) fn open(&self, incarnation: Incarnation, deadline: Tick) -> Arc<GatewaySweep> {
         let mut open = self.open.lock();
-        let known = open
+        let existing = open
             .iter()
-            .find(|roll| roll.life == life && !roll.state.lock().is_closing);
-        if let Some(roll) = known {
-            return Arc::clone(roll);
+            .find(|sweep| sweep.life == incarnation && !sweep.state.lock().is_closing);
+        if let Some(sweep) = existing {
+            return Arc::clone(sweep);
         }
+
         let state = State {
-            until: Some(until),
+            until: Some(deadline),
             ..State::default()
         };
-        self.add(&mut open, life, state)
+        self.add(&mut open, incarnation, state)
     }
 
     /// Starts a sweep of a lost gateway. Confirmations in other open sweeps do not count.
-    pub(crate) fn sweep_gone(&self, life: Incarnation) {
+    pub(crate) fn sweep_gone(&self, incarnation: Incarnation) {
         let state = State {
             is_closing: true,
             ..State::default()
         };
-        self.add(&mut self.open.lock(), life, state);
+        self.add(&mut self.open.lock(), incarnation, state);
     }
 
     fn add(
         &self,
         open: &mut Vec<Arc<GatewaySweep>>,
-        life: Incarnation,
+        incarnation: Incarnation,
         state: State,
     ) -> Arc<GatewaySweep> {
         let state = Mutex::new(state);
-        let roll = Arc::new(GatewaySweep { life, state });
-        open.push(Arc::clone(&roll));
+        let sweep = Arc::new(GatewaySweep {
+            life: incarnation,
+            state,
+        });
+        open.push(Arc::clone(&sweep));
         self.is_any.store(true, Ordering::Release);
-        roll
+        sweep
     }
 
     /// Extends the deadline of all sweeps.
-    pub(crate) fn prolong_all(&self, until: Tick) {
-        self.open.lock().iter().for_each(|roll| roll.prolong(until));
+    pub(crate) fn prolong_all(&self, deadline: Tick) {
+        self.open
+            .lock()
+            .iter()
+            .for_each(|sweep| sweep.prolong(deadline));
     }
 
     /// Extends the deadline of sweeps whose gateway is connected.
-    pub(crate) fn prolong_linked(&self, nodes: &dyn Nodes, until: Tick) {
+    pub(crate) fn prolong_linked(&self, nodes: &dyn Nodes, deadline: Tick) {
         let open = self.open.lock();
-        let linked = open.iter().filter(|roll| is_linked(roll.life, nodes));
-        linked.for_each(|roll| roll.prolong(until));
+        let linked = open.iter().filter(|sweep| is_linked(sweep.life, nodes));
+        linked.for_each(|sweep| sweep.prolong(deadline));
     }
 
     /// Starts a gateway's reconciliation round.
-    pub(crate) fn begin(&self, life: Incarnation, round: u64, until: Tick) -> Arc<GatewaySweep> {
-        let roll = self.open(life, until);
-        roll.state.lock().round = Some(round);
-        roll
+    pub(crate) fn begin(
+        &self,
+        incarnation: Incarnation,
+        round: u64,
+        deadline: Tick,
+    ) -> Arc<GatewaySweep> {
+        let sweep = self.open(incarnation, deadline);
+        sweep.state.lock().round = Some(round);
+        sweep
     }
 
     /// Finds the sweep of a reconciliation round.
-    pub(crate) fn find(&self, life: Incarnation, round: u64) -> Option<Arc<GatewaySweep>> {
+    pub(crate) fn find(&self, incarnation: Incarnation, round: u64) -> Option<Arc<GatewaySweep>> {
         let open = self.open.lock();
-        let found = open.iter().find(|roll| {
-            let state = roll.state.lock();
-            roll.life == life && state.round == Some(round) && !state.is_closing
+        let matching = open.iter().find(|sweep| {
+            let state = sweep.state.lock();
+            sweep.life == incarnation && state.round == Some(round) && !state.is_closing
         });
-        found.map(Arc::clone)
+        matching.map(Arc::clone)
     }
 
     pub(crate) fn is_any_open(&self) -> bool {
         self.is_any.load(Ordering::Acquire)
     }
 
-    fn is_open(&self, life: Incarnation) -> bool {
-        self.open.lock().iter().any(|roll| roll.life == life)
+    fn is_open(&self, incarnation: Incarnation) -> bool {
+        self.open
+            .lock()
+            .iter()
+            .any(|sweep| sweep.life == incarnation)
     }
 
     /// Returns the lost gateways that have not been swept yet.
     pub(crate) fn newly_gone(&self, nodes: &dyn Nodes) -> Vec<Incarnation> {
         let mut gateways = self.gateways.lock();
         let mut gone = Vec::new();
-        for (life, is_called) in gateways.iter_mut() {
-            let is_due = match check_liveness(*life, nodes) {
+        for (incarnation, is_gone) in gateways.iter_mut() {
+            let is_due = match check_liveness(*incarnation, nodes) {
                 Liveness::Alive => {
-                    *is_called = false;
+                    *is_gone = false;
                     false
                 },
                 Liveness::Gone => true,
                 // This node may not know the gateway yet, so give it the usual deadline.
-                Liveness::Unknown => !self.is_open(*life),
+                Liveness::Unknown => !self.is_open(*incarnation),
             };
-            if is_due && life.is_known() && !*is_called {
-                *is_called = true;
-                gone.push(*life);
+
+            if is_due && incarnation.is_known() && !*is_gone {
+                *is_gone = true;
+                gone.push(*incarnation);
             }
         }
         gone
@@ -286,24 +313,26 @@ impl GatewaySweeps {
         }
         let open = self.open.lock();
         open.iter()
-            .filter(|roll| roll.is_due(now))
+            .filter(|sweep| sweep.is_due(now))
             .map(Arc::clone)
             .collect()
     }
 
     /// Removes a finished sweep once no actor references it.
-    pub(crate) fn end(&self, roll: &Arc<GatewaySweep>) {
+    pub(crate) fn end(&self, sweep: &Arc<GatewaySweep>) {
         let mut open = self.open.lock();
         // The caller and the list hold two references.
-        if Arc::strong_count(roll) > 2 || !roll.state.lock().again.is_empty() {
+        if Arc::strong_count(sweep) > 2 || !sweep.state.lock().again.is_empty() {
             return;
         }
-        open.retain(|known| !Arc::ptr_eq(known, roll));
+
+        open.retain(|other| !Arc::ptr_eq(other, sweep));
         self.is_any.store(!open.is_empty(), Ordering::Release);
         drop(open);
-        let doubted = roll.state.lock().doubted;
-        if doubted > 0 {
-            debug!(gateway = %roll.life, doubted, "checked the unconfirmed clients of a gateway");
+
+        let unconfirmed_count = sweep.state.lock().doubted;
+        if unconfirmed_count > 0 {
+            debug!(gateway = %sweep.life, doubted = unconfirmed_count, "checked the unconfirmed clients of a gateway");
         }
     }
 }

@@ -60,19 +60,21 @@ pub(crate) enum Liveness {
 }
 
 /// Evaluates a gateway's liveness from the local peer list.
-pub(crate) fn check_liveness(life: Incarnation, nodes: &dyn Nodes) -> Liveness {
-    if life.node == nodes.me() {
-        return if life.boot == nodes.boot().0 {
+pub(crate) fn check_liveness(incarnation: Incarnation, nodes: &dyn Nodes) -> Liveness {
+    if incarnation.node == nodes.me() {
+        return if incarnation.boot == nodes.boot().0 {
             Liveness::Alive
         } else {
             Liveness::Gone
         };
     }
+
     let peers = nodes.peers();
-    let Some(peer) = peers.iter().find(|peer| peer.node == life.node) else {
+    let Some(peer) = peers.iter().find(|peer| peer.node == incarnation.node) else {
         return Liveness::Unknown;
     };
-    let is_replaced = peer.boot.is_some_and(|boot| boot.0 > life.boot);
+
+    let is_replaced = peer.boot.is_some_and(|boot| boot.0 > incarnation.boot);
     if peer.reach == Reachability::Gone || is_replaced {
         Liveness::Gone
     } else {
@@ -82,25 +84,25 @@ pub(crate) fn check_liveness(life: Incarnation, nodes: &dyn Nodes) -> Liveness {
 
 /// Returns `true` if the gateway is unreachable or gone. A client that reconnects through another
 /// node meanwhile is not a takeover.
-pub(crate) fn is_cut_off(life: Incarnation, nodes: &dyn Nodes) -> bool {
-    if check_liveness(life, nodes) != Liveness::Alive {
+pub(crate) fn is_cut_off(incarnation: Incarnation, nodes: &dyn Nodes) -> bool {
+    if check_liveness(incarnation, nodes) != Liveness::Alive {
         return true;
     }
     let peers = nodes.peers();
-    let peer = peers.iter().find(|peer| peer.node == life.node);
+    let peer = peers.iter().find(|peer| peer.node == incarnation.node);
     peer.is_some_and(|peer| peer.reach != Reachability::Connected)
 }
 
 /// Returns `true` if exactly this incarnation is connected. Restored records may name later boots
 /// than exist.
-pub(crate) fn is_linked(life: Incarnation, nodes: &dyn Nodes) -> bool {
-    if life.node == nodes.me() {
-        return life.boot == nodes.boot().0;
+pub(crate) fn is_linked(incarnation: Incarnation, nodes: &dyn Nodes) -> bool {
+    if incarnation.node == nodes.me() {
+        return incarnation.boot == nodes.boot().0;
     }
     let peers = nodes.peers();
-    let peer = peers.iter().find(|peer| peer.node == life.node);
+    let peer = peers.iter().find(|peer| peer.node == incarnation.node);
     peer.is_some_and(|peer| {
-        peer.reach == Reachability::Connected && peer.boot == Some(Boot(life.boot))
+        peer.reach == Reachability::Connected && peer.boot == Some(Boot(incarnation.boot))
     })
 }
 
@@ -113,17 +115,17 @@ pub(crate) const NO_INCARNATION: u32 = 0;
 
 impl Incarnations {
     /// Interns an incarnation. Numbers start at 1.
-    pub(crate) fn intern(&self, life: Incarnation) -> u32 {
-        let known = position(&self.0.read(), life);
-        if let Some(number) = known {
+    pub(crate) fn intern(&self, incarnation: Incarnation) -> u32 {
+        let existing = position(&self.0.read(), incarnation);
+        if let Some(number) = existing {
             return number;
         }
-        let mut lives = self.0.write();
-        if let Some(number) = position(&lives, life) {
+        let mut incarnations = self.0.write();
+        if let Some(number) = position(&incarnations, incarnation) {
             return number;
         }
-        lives.push(life);
-        u32::try_from(lives.len()).unwrap_or(NO_INCARNATION)
+        incarnations.push(incarnation);
+        u32::try_from(incarnations.len()).unwrap_or(NO_INCARNATION)
     }
 
     pub(crate) fn resolve(&self, number: u32) -> Option<Incarnation> {
@@ -132,8 +134,10 @@ impl Incarnations {
     }
 }
 
-fn position(lives: &[Incarnation], life: Incarnation) -> Option<u32> {
+fn position(incarnations: &[Incarnation], incarnation: Incarnation) -> Option<u32> {
     // Search from the end, because most clients use the latest incarnation.
-    let index = lives.iter().rposition(|known| *known == life)?;
+    let index = incarnations
+        .iter()
+        .rposition(|other| *other == incarnation)?;
     u32::try_from(index + 1).ok()
 }

@@ -41,8 +41,11 @@ impl LeaseLapse {
     }
 
     /// Returns `true` during a lapse, and for `within` after a long one.
-    pub(crate) fn is_recent(&self, now: Tick, within: Duration) -> bool {
+    pub(crate) fn is_recent(&self, now: Tick, window: Duration) -> bool {
         let state = self.0.lock();
-        state.since.is_some() || state.long_ended.is_some_and(|ended| now - ended < within)
+        state.since.is_some()
+            || state
+                .long_ended
+                .is_some_and(|ended_at| now - ended_at < window)
     }
 }

@@ -34,34 +34,38 @@ pub(crate) struct Departures(Mutex<BTreeMap<NodeId, Seen>>);
 impl Departures {
     /// Updates the entries from the peer list.
     pub(crate) fn follow(&self, nodes: &dyn Nodes, now: Tick) {
-        let mut all = self.0.lock();
+        let mut peers = self.0.lock();
         for peer in nodes.peers() {
             let new = Seen {
                 boot: peer.boot,
                 began: now,
                 gone: None,
             };
-            let seen = all.entry(peer.node).or_insert(new);
-            if seen.boot != peer.boot {
-                let began = seen.gone.unwrap_or(now);
-                *seen = Seen { began, ..new };
+            let entry = peers.entry(peer.node).or_insert(new);
+
+            if entry.boot != peer.boot {
+                let started_at = entry.gone.unwrap_or(now);
+                *entry = Seen {
+                    began: started_at,
+                    ..new
+                };
             }
-            seen.gone = match peer.reach {
-                Reachability::Gone => seen.gone.or(Some(now)),
+            entry.gone = match peer.reach {
+                Reachability::Gone => entry.gone.or(Some(now)),
                 Reachability::Connected | Reachability::Unreachable => None,
             };
         }
     }
 
     /// Returns the loss time of a gateway that is known to be gone.
-    pub(crate) fn since(&self, life: Incarnation, nodes: &dyn Nodes, now: Tick) -> Tick {
-        if life.node == nodes.me() {
+    pub(crate) fn since(&self, incarnation: Incarnation, nodes: &dyn Nodes, now: Tick) -> Tick {
+        if incarnation.node == nodes.me() {
             return Tick::default(); // An earlier incarnation of this node ended before this process started.
         }
         self.follow(nodes, now);
-        match self.0.lock().get(&life.node) {
-            Some(seen) if seen.boot.is_some_and(|boot| boot.0 > life.boot) => seen.began,
-            Some(seen) => seen.gone.unwrap_or(now),
+        match self.0.lock().get(&incarnation.node) {
+            Some(peer) if peer.boot.is_some_and(|boot| boot.0 > incarnation.boot) => peer.began,
+            Some(peer) => peer.gone.unwrap_or(now),
             None => now,
         }
     }
@@ -111,32 +115,34 @@ mod tests {
     #[test]
     fn the_loss_time_of_a_gateway_survives_its_restart() {
         let nodes = MemoryNodes::new(NodeId(1), Boot(1));
-        let see = |boot, reach| {
+        let set_peer = |boot, reach| {
             nodes.set_peer(Peer {
                 node: NodeId(2),
                 boot: Some(Boot(boot)),
                 reach,
             });
         };
-        let life = |boot| Incarnation {
+        let incarnation = |boot| Incarnation {
             node: NodeId(2),
             boot,
         };
         let departures = Departures::default();
-        see(5, Reachability::Connected);
+
+        set_peer(5, Reachability::Connected);
         departures.follow(&nodes, at(1));
-        see(5, Reachability::Gone);
+        set_peer(5, Reachability::Gone);
         departures.follow(&nodes, at(10));
-        assert_eq!(departures.since(life(5), &nodes, at(20)), at(10));
-        see(6, Reachability::Connected);
-        assert_eq!(departures.since(life(5), &nodes, at(30)), at(10));
+        assert_eq!(departures.since(incarnation(5), &nodes, at(20)), at(10));
+        set_peer(6, Reachability::Connected);
+        assert_eq!(departures.since(incarnation(5), &nodes, at(30)), at(10));
+
         // The gateway was only partitioned for a while.
-        see(6, Reachability::Gone);
+        set_peer(6, Reachability::Gone);
         departures.follow(&nodes, at(40));
-        see(6, Reachability::Connected);
+        set_peer(6, Reachability::Connected);
         departures.follow(&nodes, at(50));
-        see(6, Reachability::Gone);
-        assert_eq!(departures.since(life(6), &nodes, at(60)), at(60));
+        set_peer(6, Reachability::Gone);
+        assert_eq!(departures.since(incarnation(6), &nodes, at(60)), at(60));
     }
 
     #[test]

@@ -38,8 +38,8 @@ impl InDoubtDevices {
 
 impl InDoubtGuard<'_> {
     /// Records the error that blocks the outcome.
-    pub(crate) fn set_cause(&self, why: Refused) {
-        self.0.0.lock().insert(self.1.clone(), Some(why));
+    pub(crate) fn set_cause(&self, cause: Refused) {
+        self.0.0.lock().insert(self.1.clone(), Some(cause));
     }
 }
 

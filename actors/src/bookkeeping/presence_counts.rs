@@ -30,9 +30,9 @@ impl PresenceTotals {
         if from == to {
             return;
         }
-        for (standing, step) in [(from, -1), (to, 1)] {
-            if let Some(total) = standing.and_then(|standing| self.total(standing)) {
-                total.fetch_add(step, Ordering::Relaxed);
+        for (bucket, delta) in [(from, -1), (to, 1)] {
+            if let Some(total) = bucket.and_then(|bucket| self.total(bucket)) {
+                total.fetch_add(delta, Ordering::Relaxed);
             }
         }
     }
@@ -60,7 +60,7 @@ impl PresenceTotals {
         let totals = if is_device { &self.devices } else { &self.apps };
         PRESENCES
             .iter()
-            .position(|known| *known == presence)
+            .position(|other| *other == presence)
             .and_then(|index| totals.get(index))
     }
 }

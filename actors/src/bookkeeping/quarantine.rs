@@ -42,48 +42,50 @@ impl FailureTable {
     ) -> Directive {
         // Doubling keeps the amortized cost constant when a whole fleet fails at once.
         if self.cases.len() > PRUNE_THRESHOLD.max(2 * self.left) {
-            self.cases.retain(|_, case| {
-                case.quarantined_at.is_some() || !case.strikes.is_forgotten(policy, now)
+            self.cases.retain(|_, record| {
+                record.quarantined_at.is_some() || !record.strikes.is_forgotten(policy, now)
             });
             self.left = self.cases.len();
         }
-        let case = self.cases.entry(device.clone()).or_default();
+
+        let record = self.cases.entry(device.clone()).or_default();
         let end = message.floor_char_boundary(MESSAGE_BYTES_MAX);
         message
             .get(..end)
             .unwrap_or_default()
-            .clone_into(&mut case.message);
-        let directive = case.strikes.record_failure(policy, now);
+            .clone_into(&mut record.message);
+
+        let directive = record.strikes.record_failure(policy, now);
         if directive == Directive::Quarantine {
-            case.quarantined_at = Some(wall);
+            record.quarantined_at = Some(wall);
         }
         directive
     }
 
     /// The last failure of a device.
     pub(crate) fn message(&self, device: &ClientId) -> Option<&str> {
-        self.cases.get(device).map(|case| case.message.as_str())
+        self.cases.get(device).map(|record| record.message.as_str())
     }
 
     /// Releases a device and clears its failures. Returns `false` if it was not quarantined.
     pub(crate) fn release(&mut self, device: &ClientId) -> bool {
-        let is_in = self
+        let is_quarantined = self
             .cases
             .get(device)
-            .is_some_and(|case| case.quarantined_at.is_some());
-        if is_in {
+            .is_some_and(|record| record.quarantined_at.is_some());
+        if is_quarantined {
             self.cases.remove(device);
         }
-        is_in
+        is_quarantined
     }
 
     pub(crate) fn quarantined(&self) -> impl Iterator<Item = Quarantined> {
-        self.cases.iter().filter_map(|(device, case)| {
-            case.quarantined_at.map(|since| Quarantined {
+        self.cases.iter().filter_map(|(device, record)| {
+            record.quarantined_at.map(|since| Quarantined {
                 device: device.clone(),
                 since,
-                failures: case.strikes.count(),
-                message: case.message.clone(),
+                failures: record.strikes.count(),
+                message: record.message.clone(),
             })
         })
     }
@@ -91,7 +93,7 @@ impl FailureTable {
     pub(crate) fn quarantined_count(&self) -> usize {
         self.cases
             .values()
-            .filter(|case| case.quarantined_at.is_some())
+            .filter(|record| record.quarantined_at.is_some())
             .count()
     }
 }

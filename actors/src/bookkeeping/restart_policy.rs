@@ -50,11 +50,11 @@ impl RecentFailures {
             return Directive::Quarantine;
         }
         let doublings = u32::try_from(self.0.len() - 1).unwrap_or(u32::MAX).min(20);
-        let rest = policy
+        let backoff = policy
             .rest_min
             .saturating_mul(1 << doublings)
             .min(policy.rest_max);
-        Directive::RestartAfter(rest)
+        Directive::RestartAfter(backoff)
     }
 
     /// Returns `true` if all failures have left the window.

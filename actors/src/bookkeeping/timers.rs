@@ -93,26 +93,26 @@ impl Alarms {
         }
     }
 
-    pub(crate) fn set(&mut self, device: ClientId, at: Tick, alarm: Alarm) {
+    pub(crate) fn set(&mut self, device: ClientId, due_at: Tick, alarm: Alarm) {
         let key = (device, alarm.subject());
         let fresh = Pending {
-            at,
+            at: due_at,
             alarm,
             armed: TimerEntry::default(),
         };
         let pending = self.pending.entry(key.clone()).or_insert(fresh);
-        pending.at = at;
+        pending.at = due_at;
         pending.alarm = alarm;
-        pending.armed.arm(&mut self.wheel, key, at);
+        pending.armed.arm(&mut self.wheel, key, due_at);
     }
 
     /// Reschedules an undelivered alarm unless a newer one has the same subject.
-    pub(crate) fn set_again(&mut self, device: ClientId, at: Tick, alarm: Alarm) {
+    pub(crate) fn set_again(&mut self, device: ClientId, due_at: Tick, alarm: Alarm) {
         if !self
             .pending
             .contains_key(&(device.clone(), alarm.subject()))
         {
-            self.set(device, at, alarm);
+            self.set(device, due_at, alarm);
         }
     }
 
@@ -140,6 +140,7 @@ impl Alarms {
             },
             |key, _| keys.push(key),
         );
+
         for key in keys {
             if let Some(pending) = self.pending.remove(&key) {
                 self.due.push_back((key.0, pending.alarm));

@@ -49,13 +49,14 @@ pub(crate) struct Publication {
 impl Wills {
     /// Registers a will for publishing. Returns `None` if it is already registered.
     pub(crate) fn begin(&self, id: WillId) -> Option<Publication> {
-        let mut known = self.0.lock();
-        if known.published.contains_key(&id) {
+        let mut state = self.0.lock();
+        if state.published.contains_key(&id) {
             return None;
         }
+
         let (sender, receiver) = watch::channel(false);
-        known.published.insert(id.clone(), receiver);
-        drop(known);
+        state.published.insert(id.clone(), receiver);
+        drop(state);
         Some(Publication {
             wills: self.clone(),
             id,
@@ -77,11 +78,11 @@ impl Wills {
 
     /// Returns `true` while this process is publishing the will.
     pub(crate) fn is_publishing(&self, id: &WillId) -> bool {
-        let known = self.0.lock();
-        known
+        let state = self.0.lock();
+        state
             .published
             .get(id)
-            .is_some_and(|is_out| !*is_out.borrow())
+            .is_some_and(|is_published| !*is_published.borrow())
     }
 
     /// Forgets a will whose completion is committed.
@@ -91,27 +92,30 @@ impl Wills {
 
     /// Keeps a will whose completion could not be committed, for the next owner's query.
     pub(crate) fn unconfirmed(&self, id: WillId) {
-        let mut known = self.0.lock();
-        known.unconfirmed.push_back(id);
-        if known.unconfirmed.len() > UNCONFIRMED_MAX
-            && let Some(oldest) = known.unconfirmed.pop_front()
+        let mut state = self.0.lock();
+        state.unconfirmed.push_back(id);
+        if state.unconfirmed.len() > UNCONFIRMED_MAX
+            && let Some(oldest) = state.unconfirmed.pop_front()
         {
-            known.published.remove(&oldest);
+            state.published.remove(&oldest);
         }
     }
 
     /// Returns those of `wills` that this process published. Waits for any in progress.
     pub(crate) async fn filter_published(&self, wills: Vec<WillId>) -> Vec<WillId> {
-        let mut out = Vec::new();
+        let mut published = Vec::new();
         for id in wills {
-            let state = self.0.lock().published.get(&id).cloned();
-            if let Some(mut state) = state
-                && state.wait_for(|is_out| *is_out).await.is_ok()
+            let receiver = self.0.lock().published.get(&id).cloned();
+            if let Some(mut receiver) = receiver
+                && receiver
+                    .wait_for(|is_published| *is_published)
+                    .await
+                    .is_ok()
             {
-                out.push(id);
+                published.push(id);
             }
         }
-        out
+        published
     }
 }
 

@@ -42,50 +42,58 @@ impl FleetRouter {
     pub async fn put_certificate(
         &self,
         certificate: Certificate,
-        expect: CertificatePrecondition,
+        precondition: CertificatePrecondition,
     ) -> Result<Certificate, CertificateError> {
-        let (id, mut is_followed) = (certificate.id, false);
+        let id = certificate.id;
+        let mut has_linked_sites = false;
         let devices: Vec<_> = certificate.devices().cloned().collect();
         for device in devices {
             // Assign first, so that revoking all certificates of a device misses none.
             let assignment = self.0.call(AssignCertificate { device, id }).await?;
-            is_followed |= assignment.has_linked_sites;
+            has_linked_sites |= assignment.has_linked_sites;
         }
+
         let request = PutCertificate {
             certificate,
-            expect,
+            expect: precondition,
         };
-        let kept = self.0.call(request).await??;
-        Box::pin(self.sites()?.certificate_changed(&kept, is_followed)).await?;
-        Ok(kept)
+        let stored = self.0.call(request).await??;
+        Box::pin(self.sites()?.certificate_changed(&stored, has_linked_sites)).await?;
+        Ok(stored)
     }
 
     /// Deletes a certificate that is not active. It is still rejected until it expires.
     pub async fn delete_certificate(
         &self,
         id: &CertificateId,
-        expect: CertificatePrecondition,
+        precondition: CertificatePrecondition,
     ) -> Result<Option<Certificate>, CertificateError> {
-        let request = DeleteCertificate { id: *id, expect };
-        let forgotten = self.0.call(request).await?;
-        Ok(forgotten?)
+        let request = DeleteCertificate {
+            id: *id,
+            expect: precondition,
+        };
+        let deleted = self.0.call(request).await?;
+        Ok(deleted?)
     }
 
     pub async fn certificates_of(&self, device: &DeviceId) -> Result<Vec<Certificate>, Refused> {
         if !self.has_certificates() {
             return Ok(Vec::new());
         }
+
         let request = ListDeviceCertificates {
             device: device.clone(),
         };
         let ids = self.0.call(request).await?;
-        let mut found = Vec::with_capacity(ids.len());
+
+        let mut certificates = Vec::with_capacity(ids.len());
         for id in ids {
             let certificate = self.certificate(&id).await?;
             // It may have been reassigned to another device.
-            found.extend(certificate.filter(|one| one.is_attached_to(device)));
+            certificates
+                .extend(certificate.filter(|certificate| certificate.is_attached_to(device)));
         }
-        Ok(found)
+        Ok(certificates)
     }
 
     /// Lists a page of the cluster's certificates, ordered by ID.
@@ -97,27 +105,32 @@ impl FleetRouter {
     ) -> Result<CertificatePage, Refused> {
         let limit = limit.clamp(1, CERTIFICATES_MAX);
         let mut page = CertificatePage::default();
+
         if let Some(device) = &filter.device {
             page.certificates = self.certificates_of(device).await?;
-            let is_wanted =
-                |one: &Certificate| filter.matches(one) && after.is_none_or(|after| one.id > after);
+            let is_wanted = |certificate: &Certificate| {
+                filter.matches(certificate) && after.is_none_or(|after| certificate.id > after)
+            };
             page.certificates.retain(is_wanted);
             page.sort_and_truncate(limit);
             return Ok(page);
         }
+
         if !self.has_certificates() {
             return Ok(page);
         }
+
         let request = |shards| ListCertificates {
             shards,
             filter: filter.clone(),
             after,
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
         };
-        for some in self.0.scatter(request).await? {
-            page.next = page.next.into_iter().chain(some.next).min();
-            page.certificates.extend(some.certificates);
+        for part in self.0.scatter(request).await? {
+            page.next = page.next.into_iter().chain(part.next).min();
+            page.certificates.extend(part.certificates);
         }
+
         page.sort_and_truncate(limit);
         Ok(page)
     }
@@ -132,13 +145,14 @@ impl FleetRouter {
         if !self.has_certificates() {
             return Ok(page);
         }
+
         let request = |shards| ListCertificatesByAge {
             shards,
             filter: filter.clone(),
             order,
         };
-        for some in self.0.scatter(request).await? {
-            order.merge(&mut page, some.certificates);
+        for part in self.0.scatter(request).await? {
+            order.merge(&mut page, part.certificates);
         }
         Ok(page)
     }
@@ -148,20 +162,21 @@ impl FleetRouter {
         &self,
         filter: Filter,
     ) -> Result<BTreeMap<Month, u64>, Refused> {
-        let mut ends = BTreeMap::new();
+        let mut expiries = BTreeMap::new();
         if !self.has_certificates() {
-            return Ok(ends);
+            return Ok(expiries);
         }
+
         let request = |shards| CountExpiries {
             shards,
             filter: filter.clone(),
         };
-        for some in self.0.scatter(request).await? {
-            for (month, count) in some {
-                *ends.entry(month).or_default() += count;
+        for counts in self.0.scatter(request).await? {
+            for (month, count) in counts {
+                *expiries.entry(month).or_default() += count;
             }
         }
-        Ok(ends)
+        Ok(expiries)
     }
 
     /// Records that devices connected with these certificates, ignoring those without a record.

@@ -40,42 +40,46 @@ impl FleetRouter {
     /// Starts the task that warns of expiring certificates and removes expired ones, in the shards of this node.
     pub fn spawn_certificate_expiry(&self) -> TaskHandle {
         let task = Task::new("certificate_expiry").every(POLL_INTERVAL);
-        task.spawn((self.clone(), ScanResults::new()), |(router, looked)| {
-            Box::pin(router.scan_due_certificate_shards(looked, SCAN_PAUSE))
+        task.spawn((self.clone(), ScanResults::new()), |(router, scans)| {
+            Box::pin(router.scan_due_certificate_shards(scans, SCAN_PAUSE))
         })
     }
 
     pub(super) async fn scan_due_certificate_shards(
         &self,
-        looked: &mut ScanResults,
+        scans: &mut ScanResults,
         pause: Duration,
     ) -> TaskResult {
         let mut result = Ok(Next::Scheduled);
         if !self.has_certificates() {
             return result;
         }
+
         let fleet = &self.0.fleet;
         for shard in fleet.shards.iter() {
             if shard.term().is_err() {
-                looked.remove(&shard.id);
+                scans.remove(&shard.id);
                 continue;
             }
+
             let now = fleet.common.clock.tick();
-            let last = looked.get(&shard.id);
-            if last.is_some_and(|(last, _)| now - *last < SCAN_INTERVAL) {
+            let last_scan = scans.get(&shard.id);
+            if last_scan.is_some_and(|(last_scan, _)| now - *last_scan < SCAN_INTERVAL) {
                 continue;
             }
+
             match self.scan_certificate_shard(shard, pause).await {
-                Ok(ending) => drop(looked.insert(shard.id, (now, ending))),
-                Err(why) => result = Err(why.into()),
+                Ok(expiring) => drop(scans.insert(shard.id, (now, expiring))),
+                Err(error) => result = Err(error.into()),
             }
         }
-        for within in ExpiryWindow::ALL {
-            let sooner = looked
+
+        for window in ExpiryWindow::ALL {
+            let sooner = scans
                 .values()
-                .flat_map(|(_, ending)| ending.range(within..));
+                .flat_map(|(_, expiring)| expiring.range(window..));
             let count: f64 = sooner.map(|(_, count)| f64::from(*count)).sum();
-            gauge!(CERTIFICATES_EXPIRING, "within" => within.label()).set(count);
+            gauge!(CERTIFICATES_EXPIRING, "within" => window.label()).set(count);
         }
         result
     }
@@ -85,21 +89,31 @@ impl FleetRouter {
         shard: &Arc<Shard>,
         pause: Duration,
     ) -> Result<BTreeMap<ExpiryWindow, u32>, Refused> {
-        let (mut last, mut ending) = (None, BTreeMap::new());
+        let mut last = None;
+        let mut expiring = BTreeMap::new();
         loop {
             shard.term()?;
             let rows = scan_after(shard, last.as_ref(), SCAN_BATCH_SIZE)?;
+
             let now = self.0.fleet.common.clock.shared();
-            for within in rows.iter().filter_map(|one| one.expiry_window(now)) {
-                *ending.entry(within).or_default() += 1;
+            for window in rows
+                .iter()
+                .filter_map(|certificate| certificate.expiry_window(now))
+            {
+                *expiring.entry(window).or_default() += 1;
             }
-            let over: Vec<_> = rows.iter().filter(|one| one.is_purgeable(now)).collect();
-            if !over.is_empty() {
-                self.purge_certificates(shard, &over).await?;
+
+            let purgeable: Vec<_> = rows
+                .iter()
+                .filter(|certificate| certificate.is_purgeable(now))
+                .collect();
+            if !purgeable.is_empty() {
+                self.purge_certificates(shard, &purgeable).await?;
             }
             self.publish_expiry_warnings(shard, &rows).await?;
+
             if rows.len() < SCAN_BATCH_SIZE {
-                return Ok(ending);
+                return Ok(expiring);
             }
             last = rows.last().map(|last| last.id);
             sleep(pause).await;
@@ -111,38 +125,41 @@ impl FleetRouter {
     async fn purge_certificates(
         &self,
         shard: &Arc<Shard>,
-        over: &[&Certificate],
+        purgeable: &[&Certificate],
     ) -> Result<(), Refused> {
         let fleet = &self.0.fleet;
-        let mut of = Vec::new();
-        for one in over {
-            for device in one.devices() {
+        let mut assignments = Vec::new();
+        for certificate in purgeable {
+            for device in certificate.devices() {
                 let shard = fleet.shard(&device.clone().into()).id;
-                of.push((shard, (device.clone(), one.id)));
+                assignments.push((shard, (device.clone(), certificate.id)));
             }
         }
+
         let request = |shards: Vec<_>| UnassignCertificates {
-            pairs: items_of(&of, &shards),
+            pairs: items_of(&assignments, &shards),
         };
         self.0.scatter(request).await?;
-        delete_expired(shard, over).await?;
-        self.assign_activated(over).await
+
+        delete_expired(shard, purgeable).await?;
+        self.assign_activated(purgeable).await
     }
 
     /// Reassigns pending certificates that were activated during their removal, so that revoking
     /// all certificates of a device misses none.
-    async fn assign_activated(&self, over: &[&Certificate]) -> Result<(), Refused> {
-        let waited =
-            |one: &&&Certificate| one.status == Status::PendingActivation && one.device.is_some();
-        for one in over.iter().filter(waited) {
-            let Some(known) = self.certificate(&one.id).await? else {
+    async fn assign_activated(&self, purgeable: &[&Certificate]) -> Result<(), Refused> {
+        let was_pending = |certificate: &&&Certificate| {
+            certificate.status == Status::PendingActivation && certificate.device.is_some()
+        };
+        for certificate in purgeable.iter().filter(was_pending) {
+            let Some(stored) = self.certificate(&certificate.id).await? else {
                 continue;
             };
-            if let Err(CertificateError::Refused(why)) = self
-                .put_certificate(known, CertificatePrecondition::Anything)
+            if let Err(CertificateError::Refused(error)) = self
+                .put_certificate(stored, CertificatePrecondition::Anything)
                 .await
             {
-                return Err(why);
+                return Err(error);
             }
         }
         Ok(())
@@ -157,19 +174,22 @@ impl FleetRouter {
         let common = &self.0.fleet.common;
         let now = common.clock.shared();
         let mut warned = Vec::new();
-        for one in rows {
-            let (Some(within), Some(device)) = (one.warning(now), &one.device) else {
+        for certificate in rows {
+            let (Some(window), Some(device)) = (certificate.warning(now), &certificate.device)
+            else {
                 continue;
             };
+
             let kind = FleetEventKind::Expiring {
-                certificate: one.id,
-                ends_at: one.not_after,
+                certificate: certificate.id,
+                ends_at: certificate.not_after,
             };
             common.feed.publish(now, device.clone().into(), kind);
-            let message = expiring_event(device, &one.id, one.not_after, now);
+            let message = expiring_event(device, &certificate.id, certificate.not_after, now);
             common.outbox.publish(Arc::new(message)).await;
-            warned.push((one.id, within));
+            warned.push((certificate.id, window));
         }
+
         if warned.is_empty() {
             return Ok(());
         }

@@ -51,30 +51,32 @@ impl LocalFleet {
     pub(super) fn certificate(&self, id: &CertificateId) -> Result<Option<Certificate>, Refused> {
         let shard = self.shard_of(id);
         let term = shard.owned_term()?;
-        let found = read(shard, id)?;
+        let certificate = read(shard, id)?;
         if shard.owned_term()? != term {
             return Err(Refused::NotOwner);
         }
-        Ok(found)
+        Ok(certificate)
     }
 
     pub(super) async fn store_certificate(
         &self,
-        wanted: Certificate,
-        expect: CertificatePrecondition,
+        requested: Certificate,
+        precondition: CertificatePrecondition,
     ) -> Result<Result<Certificate, CertificateConflict>, Refused> {
-        let shard = self.shard_of(&wanted.id);
+        let shard = self.shard_of(&requested.id);
         let mut writer = shard.certificates.lock(shard).await?;
-        let current = read(shard, &wanted.id)?;
+        let current = read(shard, &requested.id)?;
+
         let now = self.common.clock.wall();
-        let certificate = match decide_update(current.as_ref(), wanted, expect, now) {
+        let certificate = match decide_update(current.as_ref(), requested, precondition, now) {
             Ok(CertificateUpdate::Changed(certificate)) => certificate,
-            Ok(CertificateUpdate::Unchanged(same)) => {
+            Ok(CertificateUpdate::Unchanged(unchanged)) => {
                 writer.ensure_term()?;
-                return Ok(Ok(*same));
+                return Ok(Ok(*unchanged));
             },
             Err(conflict) => return Ok(Err(conflict)),
         };
+
         let row = row(&certificate)?;
         writer.commit(vec![row]).await?;
         if current.is_some_and(|current| !current.grants_same_access(&certificate)) {
@@ -90,10 +92,10 @@ impl LocalFleet {
         uses: Vec<(CertificateId, Timestamp)>,
     ) -> Result<Vec<(CertificateId, CertificateId)>, Refused> {
         let by_shard = by_shard(uses, |(id, _)| self.shard_of(id).id);
-        let noted = by_shard
+        let updates = by_shard
             .into_values()
             .map(|uses| self.record_uses_in_shard(uses));
-        Ok(try_join_all(noted).await?.concat())
+        Ok(try_join_all(updates).await?.concat())
     }
 
     async fn record_uses_in_shard(
@@ -103,18 +105,22 @@ impl LocalFleet {
         let Some((first, _)) = uses.first() else {
             return Ok(Vec::new());
         };
+
         let shard = self.shard_of(first);
         let mut writer = shard.certificates.lock(shard).await?;
-        let (mut rows, mut replaced) = (Vec::new(), Vec::new());
-        for (id, at) in uses {
-            let Some(known) = read(shard, &id)? else {
+
+        let mut rows = Vec::new();
+        let mut replaced = Vec::new();
+        for (id, used_at) in uses {
+            let Some(stored) = read(shard, &id)? else {
                 continue;
             };
-            replaced.extend(known.replaces.map(|old| (id, old)));
-            if let Some(used) = known.with_last_used(at) {
-                rows.push(row(&used)?);
+            replaced.extend(stored.replaces.map(|old| (id, old)));
+            if let Some(updated) = stored.with_last_used(used_at) {
+                rows.push(row(&updated)?);
             }
         }
+
         writer.commit(rows).await?;
         Ok(replaced)
     }
@@ -122,7 +128,7 @@ impl LocalFleet {
     pub(super) async fn delete_certificate(
         &self,
         id: &CertificateId,
-        expect: CertificatePrecondition,
+        precondition: CertificatePrecondition,
     ) -> Result<Result<Option<Certificate>, CertificateConflict>, Refused> {
         let shard = self.shard_of(id);
         let mut writer = shard.certificates.lock(shard).await?;
@@ -130,9 +136,10 @@ impl LocalFleet {
             writer.ensure_term()?;
             return Ok(Ok(None));
         };
+
         let revision = current.revision;
-        if expect != CertificatePrecondition::Anything
-            && expect != CertificatePrecondition::Revision(revision)
+        if precondition != CertificatePrecondition::Anything
+            && precondition != CertificatePrecondition::Revision(revision)
         {
             let revision = Some(revision);
             return Ok(Err(CertificateConflict::Revision { revision }));
@@ -140,6 +147,7 @@ impl LocalFleet {
         if current.status == Status::Active {
             return Ok(Err(CertificateConflict::Active));
         }
+
         let row = Write::delete(Table::Certificate, *id.as_bytes());
         writer.commit(vec![row]).await?;
         Ok(Ok(Some(current)))
@@ -153,10 +161,12 @@ impl LocalFleet {
         let client = ClientId::from(device.clone());
         let shard = self.shard(&client);
         let key = key_of(&client, id);
+
         let mut writer = shard.certificates.lock(shard).await?;
         if shard.rows().get(Table::CertificateOf, &key)?.is_some() {
             return writer.ensure_term();
         }
+
         let row = Write::put(Table::CertificateOf, key, vec![ASSIGNED]);
         writer.commit(vec![row]).await
     }
@@ -169,24 +179,31 @@ impl LocalFleet {
             let client = ClientId::from(device);
             (self.shard(&client).id, key_of(&client, &id))
         });
+
         for (shard, keys) in by_shard(keys, |(shard, _)| *shard) {
-            let owned = self.shard_by_id(shard).ok_or(Refused::NotOwner)?;
+            let local_shard = self.shard_by_id(shard).ok_or(Refused::NotOwner)?;
             let rows = keys.into_iter();
             let rows = rows.map(|(_, key)| Write::delete(Table::CertificateOf, key));
             let rows = rows.collect();
-            owned.certificates.lock(&owned).await?.commit(rows).await?;
+            local_shard
+                .certificates
+                .lock(&local_shard)
+                .await?
+                .commit(rows)
+                .await?;
         }
         Ok(())
     }
 
     pub(super) fn certificates_of(&self, device: &DeviceId) -> Result<Vec<CertificateId>, Refused> {
         let client = ClientId::from(device.clone());
-        let (shard, prefix) = (self.shard(&client), records::prefix(&client));
+        let shard = self.shard(&client);
+        let prefix = records::prefix(&client);
         let term = shard.term()?;
         let rows = shard.rows();
-        let found = rows.scan(Table::CertificateOf, &prefix, None, PER_DEVICE_MAX)?;
+        let pairs = rows.scan(Table::CertificateOf, &prefix, None, PER_DEVICE_MAX)?;
         shard.ensure_term(term)?;
-        let ids = found.iter().map(|(key, _)| {
+        let ids = pairs.iter().map(|(key, _)| {
             let id = key.get(prefix.len()..).and_then(|id| id.try_into().ok());
             id.map(CertificateId::new).ok_or(Refused::Unreadable)
         });
@@ -195,13 +212,19 @@ impl LocalFleet {
 }
 
 /// Deletes the given certificates if they are still due for removal.
-pub(super) async fn delete_expired(shard: &Shard, over: &[&Certificate]) -> Result<(), Refused> {
+pub(super) async fn delete_expired(
+    shard: &Shard,
+    purgeable: &[&Certificate],
+) -> Result<(), Refused> {
     let mut writer = shard.certificates.lock(shard).await?;
     let now = shard.common.clock.shared();
-    let mut rows = Vec::with_capacity(over.len());
-    for one in over {
-        if read(shard, &one.id)?.is_some_and(|known| known.is_purgeable(now)) {
-            rows.push(Write::delete(Table::Certificate, *one.id.as_bytes()));
+    let mut rows = Vec::with_capacity(purgeable.len());
+    for certificate in purgeable {
+        if read(shard, &certificate.id)?.is_some_and(|stored| stored.is_purgeable(now)) {
+            rows.push(Write::delete(
+                Table::Certificate,
+                *certificate.id.as_bytes(),
+            ));
         }
     }
     writer.commit(rows).await
@@ -214,24 +237,24 @@ pub(super) async fn record_warnings(
 ) -> Result<(), Refused> {
     let mut writer = shard.certificates.lock(shard).await?;
     let mut rows = Vec::with_capacity(warned.len());
-    for (id, within) in warned {
-        if let Some(mut known) = read(shard, id)? {
-            known.warned = Some(*within);
-            rows.push(row(&known)?);
+    for (id, window) in warned {
+        if let Some(mut certificate) = read(shard, id)? {
+            certificate.warned = Some(*window);
+            rows.push(row(&certificate)?);
         }
     }
     writer.commit(rows).await
 }
 
 fn by_shard<T>(
-    all: impl IntoIterator<Item = T>,
-    lies: impl Fn(&T) -> ShardId,
+    items: impl IntoIterator<Item = T>,
+    shard_of: impl Fn(&T) -> ShardId,
 ) -> BTreeMap<ShardId, Vec<T>> {
-    let mut sorted: BTreeMap<_, Vec<T>> = BTreeMap::new();
-    for one in all {
-        sorted.entry(lies(&one)).or_default().push(one);
+    let mut groups: BTreeMap<_, Vec<T>> = BTreeMap::new();
+    for item in items {
+        groups.entry(shard_of(&item)).or_default().push(item);
     }
-    sorted
+    groups
 }
 
 fn key_of(client: &ClientId, id: &CertificateId) -> Vec<u8> {
@@ -256,7 +279,7 @@ fn decode(shard: &Shard, value: &[u8]) -> Result<Certificate, Refused> {
         [FORMAT_1, body @ ..] => codec::decode_body(&[body, &[0, 0]].concat()),
         _ => codec::decode(FORMAT, value),
     };
-    decoded.map_err(|why| shard.rows().unreadable(&why))
+    decoded.map_err(|error| shard.rows().unreadable(&error))
 }
 
 /// Reads the certificates after `last`.
@@ -278,27 +301,35 @@ pub(super) fn page(
     limit: usize,
 ) -> Result<CertificatePage, Refused> {
     let limit = limit.clamp(1, CERTIFICATES_MAX);
-    let looks = SCAN_MAX / shards.len().max(1);
+    let scan_limit = SCAN_MAX / shards.len().max(1);
     let mut page = CertificatePage::default();
+
     for shard in shards {
-        let (mut after, mut looked, mut found) = (after, 0, 0);
-        while found < limit && looked < looks.max(1) {
+        let mut after = after;
+        let mut scanned = 0;
+        let mut match_count = 0;
+        while match_count < limit && scanned < scan_limit.max(1) {
             let rows = scan_after(shard, after.as_ref(), ROWS)?;
             let is_last = rows.len() < ROWS;
-            looked += rows.len();
+            scanned += rows.len();
             after = rows.last().map(|last| last.id).or(after);
-            let wanted = rows.into_iter().filter(|one| filter.matches(one));
-            let before = page.certificates.len();
-            page.certificates.extend(wanted);
-            found += page.certificates.len() - before;
+
+            let matching = rows
+                .into_iter()
+                .filter(|certificate| filter.matches(certificate));
+            let len_before = page.certificates.len();
+            page.certificates.extend(matching);
+            match_count += page.certificates.len() - len_before;
             if is_last {
                 after = None;
                 break;
             }
         }
+
         // The page ends at the smallest cursor.
         page.next = page.next.into_iter().chain(after).min();
     }
+
     page.sort_and_truncate(limit);
     Ok(page)
 }
@@ -311,7 +342,7 @@ impl CertificatePage {
             &mut self.certificates,
             self.next,
             limit,
-            |one| one.id,
+            |certificate| certificate.id,
             Ord::cmp,
         );
     }
@@ -321,13 +352,18 @@ pub(super) fn count_by_expiry(
     shards: &[Arc<Shard>],
     filter: &Filter,
 ) -> Result<BTreeMap<Month, u64>, Refused> {
-    let mut ends = BTreeMap::new();
-    scan(shards, filter, |some| {
-        for one in some.iter().filter(|one| one.has_known_expiry()) {
-            *ends.entry(Month::containing(one.not_after)).or_default() += 1;
+    let mut expiries = BTreeMap::new();
+    scan(shards, filter, |batch| {
+        for certificate in batch
+            .iter()
+            .filter(|certificate| certificate.has_known_expiry())
+        {
+            *expiries
+                .entry(Month::containing(certificate.not_after))
+                .or_default() += 1;
         }
     })?;
-    Ok(ends)
+    Ok(expiries)
 }
 
 pub(super) fn by_age(
@@ -336,8 +372,8 @@ pub(super) fn by_age(
     order: AgePageRequest,
 ) -> Result<CertificatePage, Refused> {
     let mut page = CertificatePage::default();
-    scan(shards, filter, |some| {
-        order.merge(&mut page.certificates, some);
+    scan(shards, filter, |batch| {
+        order.merge(&mut page.certificates, batch);
     })?;
     Ok(page)
 }
@@ -346,15 +382,15 @@ pub(super) fn by_age(
 fn scan(
     shards: &[Arc<Shard>],
     filter: &Filter,
-    mut see: impl FnMut(Vec<Certificate>),
+    mut visit: impl FnMut(Vec<Certificate>),
 ) -> Result<(), Refused> {
     for shard in shards {
         let mut after = None;
         loop {
             let mut rows = scan_after(shard, after.as_ref(), ROWS)?;
             after = rows.get(ROWS - 1).map(|last| last.id);
-            rows.retain(|one| filter.matches(one));
-            see(rows);
+            rows.retain(|certificate| filter.matches(certificate));
+            visit(rows);
             if after.is_none() {
                 break;
             }

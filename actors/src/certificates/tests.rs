@@ -257,23 +257,28 @@ async fn register_expiring(net: &TestCluster, count: u8) -> Vec<Certificate> {
 #[tokio::test]
 async fn the_owner_announces_an_expiring_certificate_once() {
     let net = three_node_cluster().await;
-    let known = register_expiring(&net, 35).await;
+    let certificates = register_expiring(&net, 35).await;
     let mut readers: Vec<_> = (1..=3).map(|node| net.router(node).events(None)).collect();
     for node in [1, 2, 3, 3, 2, 1] {
         run_scan(&net, node).await;
     }
-    let mut told = Vec::new();
+
+    let mut announced = Vec::new();
     for events in &mut readers {
         while let Some(Delivery::Event(event)) = events.next().now_or_never() {
             if let FleetEventKind::Expiring { certificate, .. } = event.kind {
-                told.push(certificate);
+                announced.push(certificate);
             }
         }
     }
-    told.sort();
-    let soon: Vec<_> = known[1..=30].iter().map(|one| one.id).collect();
+    announced.sort();
+
+    let expected: Vec<_> = certificates[1..=30]
+        .iter()
+        .map(|registered| registered.id)
+        .collect();
     assert_eq!(
-        told, soon,
+        announced, expected,
         "the first has expired, and the last ones do not expire soon"
     );
     let topic = "$aws/events/certificates/expiring/cam-1";
@@ -451,7 +456,7 @@ fn a_record_keeps_its_bytes_unless_it_uses_the_fields_of_release_0_4() {
 #[test]
 fn certificate_rpc_encoding_is_stable() {
     let id = CertificateId::new([0xab; 32]);
-    let small = Certificate::from_id(id, Status::Revoked);
+    let certificate = Certificate::from_id(id, Status::Revoked);
     let shards = vec![ShardId(4)];
     let filter = Filter {
         statuses: vec![Status::Active],
@@ -462,10 +467,11 @@ fn certificate_rpc_encoding_is_stable() {
         after: None,
         limit: 9,
     };
-    let asks = [
+
+    let requests = [
         CertificateRequest::Get(GetCertificate { id }),
         CertificateRequest::Put(PutCertificate {
-            certificate: small.clone(),
+            certificate: certificate.clone(),
             expect: CertificatePrecondition::Revision(3),
         }),
         CertificateRequest::Delete(DeleteCertificate {
@@ -496,10 +502,11 @@ fn certificate_rpc_encoding_is_stable() {
             pairs: vec![(device(1), id)],
         }),
     ];
-    let told = [
+
+    let responses = [
         CertificateResponse::Found(None),
         CertificateResponse::Stored(Err(CertificateConflict::Active)),
-        CertificateResponse::Deleted(Ok(Some(small))),
+        CertificateResponse::Deleted(Ok(Some(certificate))),
         CertificateResponse::Assigned(()),
         CertificateResponse::Ids(vec![id]),
         CertificateResponse::Page(CertificatePage {
@@ -509,14 +516,20 @@ fn certificate_rpc_encoding_is_stable() {
         CertificateResponse::Expiries(vec![(Month::containing(Timestamp::default()), 7)]),
         CertificateResponse::Replaced(vec![(id, id)]),
     ];
-    let asks = asks.map(|ask| FleetRequest::Certificates(Box::new(ask)));
-    let told = told.map(|told| FleetResponse::Certificates(Box::new(told)));
-    let asks = asks.iter().map(|ask| codec::encode(1, ask));
-    let said = asks.chain(told.iter().map(|told| codec::encode(1, told)));
-    let one = "ab".repeat(32);
-    let said = said.map(|said| hex::encode(&said.expect("encodes")[1..]).replace(&one, "ID"));
-    let said: Vec<_> = said.collect();
-    assert_eq!(said, MESSAGES, "{said:#?}");
+
+    let requests = requests.map(|request| FleetRequest::Certificates(Box::new(request)));
+    let responses = responses.map(|responses| FleetResponse::Certificates(Box::new(responses)));
+    let requests = requests.iter().map(|request| codec::encode(1, request));
+    let encoded = requests.chain(
+        responses
+            .iter()
+            .map(|responses| codec::encode(1, responses)),
+    );
+    let id_hex = "ab".repeat(32);
+    let encoded =
+        encoded.map(|encoded| hex::encode(&encoded.expect("encodes")[1..]).replace(&id_hex, "ID"));
+    let encoded: Vec<_> = encoded.collect();
+    assert_eq!(encoded, MESSAGES, "{encoded:#?}");
 }
 
 const MESSAGES: [&str; 18] = [

@@ -58,7 +58,7 @@ impl FeedError {
             ShardError::Expired => Self::Expired(shard),
             ShardError::Foreign => Self::Foreign,
             ShardError::Off => Self::Off,
-            ShardError::Refused(why) => Self::Refused(why),
+            ShardError::Refused(cause) => Self::Refused(cause),
         }
     }
 }
@@ -83,9 +83,11 @@ impl FleetRouter {
     }
 
     pub fn change_log(&self) -> Result<ChangeLog, FeedError> {
-        let is_on =
+        let is_enabled =
             self.0.fleet.common.config.changes.is_enabled && self.0.supports::<ReadChanges>();
-        is_on.then(|| ChangeLog(self.clone())).ok_or(FeedError::Off)
+        is_enabled
+            .then(|| ChangeLog(self.clone()))
+            .ok_or(FeedError::Off)
     }
 }
 
@@ -139,6 +141,7 @@ impl ChangeLog {
                 Err(error) => return Err(FeedError::of_shard(shard, error)),
             }
         }
+
         page.unavailable.sort_unstable();
         Ok(page)
     }
@@ -154,13 +157,13 @@ impl ChangeLog {
         // A random order keeps a busy shard from starving the others. Unread shards come last,
         // because their positions cannot expire.
         let random = RandomState::new();
-        let order = |shard: ShardId| {
+        let sort_key = |shard: ShardId| {
             (
                 cursor.get(shard) == Position::OLDEST,
                 random.hash_one(shard),
             )
         };
-        shards.sort_by_cached_key(|shard| order(*shard));
+        shards.sort_by_cached_key(|shard| sort_key(*shard));
         let total = shards.len();
 
         let request = |shards: Vec<ShardId>| ReadChanges {
@@ -172,7 +175,7 @@ impl ChangeLog {
             scope: scope.clone(),
         };
         let mut pages = self.gather(shards, request).await;
-        pages.sort_by_cached_key(|(shard, _)| order(*shard));
+        pages.sort_by_cached_key(|(shard, _)| sort_key(*shard));
         pages
     }
 
@@ -196,11 +199,11 @@ impl ChangeLog {
         shards: Vec<ShardId>,
         request: impl Fn(Vec<ShardId>) -> R + Sync,
     ) -> ByShard<T> {
-        let (replies, missing, why) = match self.0.0.gather_from(shards.clone(), request).await {
+        let (replies, missing, error) = match self.0.0.gather_from(shards.clone(), request).await {
             Ok((replies, missing)) => (replies, missing, Refused::Unavailable),
-            Err(why) => (Vec::new(), shards, why),
+            Err(error) => (Vec::new(), shards, error),
         };
-        let missing = missing.into_iter().map(|shard| (shard, Err(why.into())));
+        let missing = missing.into_iter().map(|shard| (shard, Err(error.into())));
         replies.into_iter().flatten().chain(missing).collect()
     }
 

@@ -191,10 +191,11 @@ impl Delivery {
 
     async fn deliver_all(&self) {
         // An earlier task may have ended in the middle of a batch.
-        let Some(first) = self.update(|backlog| backlog.taken = backlog.checkpoint.finished) else {
+        let Some(initial) = self.update(|backlog| backlog.taken = backlog.checkpoint.finished)
+        else {
             return;
         };
-        let mut saved = first.checkpoint;
+        let mut saved = initial.checkpoint;
         let mut state = None;
 
         loop {
@@ -203,6 +204,7 @@ impl Delivery {
                 sleep(POLL_INTERVAL).await;
                 continue;
             };
+
             let progress = state.get_or_insert_with(|| Progress {
                 repeat: (saved.confirmed < saved.finished).then(|| Waiting {
                     offset: saved.confirmed,
@@ -223,8 +225,8 @@ impl Delivery {
                 match self.checkpoint().await {
                     Ok(true) => return,
                     Ok(false) => saved = backlog.checkpoint,
-                    Err(why) => {
-                        tracing::debug!(error = %why, "cannot save a position in the change log");
+                    Err(error) => {
+                        tracing::debug!(error = %error, "cannot save a position in the change log");
                     },
                 }
                 self.update(|backlog| backlog.saved_at = Instant::now());
@@ -242,12 +244,12 @@ impl Delivery {
     fn advance(&self, consumers: &dyn Consumers, progress: &mut Progress) -> Option<Backlog> {
         let Backlog {
             mut checkpoint,
-            taken,
+            taken: dispatched,
             ..
         } = self.update(|_| ())?;
         progress.running.retain(|batch| !(batch.is_done)());
         let starts = progress.running.iter().map(|batch| batch.offset);
-        let finished = starts.fold(taken, u64::min);
+        let finished = starts.fold(dispatched, u64::min);
         checkpoint.finished = checkpoint.finished.max(finished);
 
         let offset = progress
@@ -265,6 +267,7 @@ impl Delivery {
             checkpoint.confirmed = spooled.offset;
             progress.spooled = None;
         }
+
         self.update(|backlog| backlog.checkpoint = checkpoint)
     }
 
@@ -289,6 +292,7 @@ impl Delivery {
             }
             return Ok(true);
         }
+
         if backlog.taken >= backlog.end {
             return Ok(false);
         }
@@ -303,6 +307,7 @@ impl Delivery {
             let is_done = consumers.deliver(&self.consumer, messages).await;
             progress.running.push(Waiting { offset, is_done });
         }
+
         // Until here, retention counts the batch as lost, because a stalled consumer may never take it.
         self.update(|backlog| backlog.taken = backlog.taken.max(end));
         self.shard
@@ -312,7 +317,7 @@ impl Delivery {
     }
 
     /// Reads this consumer's messages from the next records that end at or before `limit`.
-    fn read(&self, start: u64, limit: u64) -> Result<Batch, Refused> {
+    fn read(&self, start: u64, end_max: u64) -> Result<Batch, Refused> {
         let identity = self.shard.tail(self.term)?.identity;
         let mut scanner = Scanner::new(self.shard.rows(), start);
         let mut batch = Batch {
@@ -320,9 +325,10 @@ impl Delivery {
             messages: Vec::new(),
             unreadable: 0,
         };
+
         while batch.end - start < BATCH_BYTES
             && let Some((end, bytes)) = scanner.next_encoded()?
-            && end <= limit
+            && end <= end_max
         {
             batch.end = end;
             let Ok(record) = rows::decode::<ChangeRecord>(self.shard.rows(), &bytes) else {
@@ -341,7 +347,7 @@ impl Delivery {
                 if message
                     .consumers
                     .iter()
-                    .any(|named| *named.reader() == self.consumer)
+                    .any(|consumer| *consumer.reader() == self.consumer)
                 {
                     batch
                         .messages
@@ -350,6 +356,7 @@ impl Delivery {
                 offset += LoggedMessage::SPACING;
             }
         }
+
         self.shard.ensure_owned(self.term)?;
         Ok(batch)
     }
@@ -369,6 +376,7 @@ impl Delivery {
             } else {
                 rows::put(&key, &backlog.checkpoint)?
             };
+
             (
                 shard
                     .common
@@ -407,8 +415,8 @@ impl LocalFleet {
     }
 
     /// Waits until sinks and rules have confirmed all changes, so that no other owner repeats them.
-    pub async fn drain_changes(&self, limit: Duration) {
-        let deadline = Instant::now() + limit;
+    pub async fn drain_changes(&self, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
         while Instant::now() < deadline {
             let mut has_backlog = false;
             for shard in self.shards.iter().filter(|shard| shard.is_owned()) {
@@ -418,6 +426,7 @@ impl LocalFleet {
                     has_backlog = true;
                 }
             }
+
             if !has_backlog {
                 return;
             }

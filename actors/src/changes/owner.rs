@@ -42,8 +42,8 @@ pub(super) async fn position(
         return Err(ShardError::Off);
     }
 
-    let identity = shard.tail(term)?.identity_write()?;
-    if let Some(write) = identity {
+    let identity_write = shard.tail(term)?.identity_write()?;
+    if let Some(write) = identity_write {
         let receipt = shard.common.ledger.propose(id, term, vec![write]);
         receipt.await.map_err(Refused::from)?;
     }
@@ -80,6 +80,7 @@ impl PageReader<'_> {
     fn read(&mut self, id: ShardId, from: Position) -> Result<ShardPage, ShardError> {
         let shard = self.fleet.shard_by_id(id).ok_or(Refused::NotOwner)?;
         let term = shard.owned_term()?;
+
         let tail = shard.tail(term)?;
         let log = tail.identity.id;
         let end = tail.next;
@@ -89,6 +90,7 @@ impl PageReader<'_> {
         } else {
             from
         };
+
         if !tail.is_on(&shard) {
             return Err(ShardError::Off);
         }
@@ -105,6 +107,7 @@ impl PageReader<'_> {
         };
         let has_markers = page.has_more && marker::any(shard.rows())?;
         let mut scanner = Scanner::new(shard.rows(), from.offset);
+
         while page.has_more && self.entries_left > 0 && self.bytes_left > 0 {
             let Some((offset, mut record)) = scanner.next_record()? else {
                 page.has_more = false;
@@ -113,6 +116,7 @@ impl PageReader<'_> {
             self.bytes_left = self.bytes_left.saturating_sub(offset - page.next.offset);
             page.next.offset = offset;
             page.has_more = offset < end;
+
             if has_markers && !erased::redact(shard.rows(), &mut record)? {
                 continue;
             }
@@ -128,6 +132,7 @@ impl PageReader<'_> {
         shard.ensure_owned(term)?;
         let is_expired = shard.tail(term)?.trimmed > from.offset;
         let is_unread = page.has_more && page.next == from;
+
         if is_oldest && (is_expired || is_unread) {
             return Ok(ShardPage {
                 entries: Vec::new(),
@@ -171,6 +176,7 @@ pub(super) fn export(shard: &Shard, request: ExportShadows) -> Result<ExportPage
         if rows.is_empty() {
             break;
         }
+
         for (key, value) in rows {
             let stored = shard.rows().decode_shadow(&value)?;
             if stored.document.is_some()
@@ -183,6 +189,7 @@ pub(super) fn export(shard: &Shard, request: ExportShadows) -> Result<ExportPage
                     stored,
                 });
             }
+
             bytes += (key.len() + value.len()) as u64;
             page.next = Some(key);
             if bytes >= PAGE_BYTES {

@@ -76,12 +76,13 @@ pub(super) async fn run(fleet: &LocalFleet) -> TaskResult {
         |shard: &Arc<Shard>| Some(shard.tail(shard.recovered_term()?).ok()?.bytes());
     let sizes = fleet.shards.iter().filter_map(size_of_owned).collect();
     let bytes_max = shard_limit(sizes, fleet.common.log_share());
-    let rounds: Vec<_> = fleet
+
+    let tasks: Vec<_> = fleet
         .shards
         .iter()
         .map(|shard| maintain(Arc::clone(shard), bytes_max))
         .collect();
-    let results: Vec<_> = stream::iter(rounds)
+    let results: Vec<_> = stream::iter(tasks)
         .buffer_unordered(CONCURRENCY)
         .collect()
         .await;
@@ -99,7 +100,7 @@ pub(super) async fn run(fleet: &LocalFleet) -> TaskResult {
     match results.into_iter().find_map(Result::err) {
         None | Some(Refused::Stopping) => Ok(Next::Scheduled),
         Some(Refused::NotOwner) => Ok(Next::After(BACKOFF.first)),
-        Some(why) => Err(why.into()),
+        Some(error) => Err(error.into()),
     }
 }
 
@@ -112,13 +113,13 @@ fn shard_limit(mut sizes: Vec<u64>, share: u64) -> u64 {
     }
 
     // The slack lets one commit delete the records of many.
-    let mut left = budget - 2 * (budget / CHECKS_PER_SHARE);
+    let mut remaining = budget - 2 * (budget / CHECKS_PER_SHARE);
     sizes.sort_unstable();
     for (size, shards) in sizes.into_iter().zip((1..=count).rev()) {
-        if size > left / shards {
-            return left / shards;
+        if size > remaining / shards {
+            return remaining / shards;
         }
-        left -= size;
+        remaining -= size;
     }
     u64::MAX
 }
@@ -128,18 +129,20 @@ async fn maintain(shard: Arc<Shard>, bytes_max: u64) -> Result<bool, Refused> {
     let Some(term) = shard.recovered_term() else {
         return Ok(false);
     };
+
     let now = shard.common.clock.shared();
-    let keep = shard.common.config.changes.keep;
+    let retention = shard.common.config.changes.keep;
     let is_due = {
         let mut tail = shard.tail(term)?;
         for (consumer, backlog) in &mut tail.backlogs {
             backlog.start_delivery(&shard, term, consumer);
         }
         // The slack lets one commit delete the records of many.
-        let slack = AGE_CHECK_INTERVAL.min(keep) / 2;
+        let slack = AGE_CHECK_INTERVAL.min(retention) / 2;
         tail.bytes() > bytes_max
-            || (tail.next > 0 && now.since(tail.oldest_at) >= keep.saturating_add(slack))
+            || (tail.next > 0 && now.since(tail.oldest_at) >= retention.saturating_add(slack))
     };
+
     if !is_due {
         erased::expire_markers(&shard).await?;
         return Ok(false);
@@ -151,6 +154,7 @@ async fn maintain(shard: Arc<Shard>, bytes_max: u64) -> Result<bool, Refused> {
     if cut.by_size + cut.by_age > 0 {
         cut.commit(&shard, term).await?;
     }
+
     shard.tail(term)?.oldest_at = cut.oldest_at.unwrap_or(now);
     erased::expire_markers(&shard).await?;
     Ok(cut.is_partial)
@@ -202,6 +206,7 @@ impl Cut {
             // An earlier cut may have failed.
             tail.trimmed
         };
+
         // Age alone drops no message: the cluster may have been down for longer than the retention.
         let confirmed_end = tail
             .backlogs
@@ -219,26 +224,29 @@ impl Cut {
         let mut scanner = Scanner::new(shard.rows(), cut.end);
         while let Some((end, bytes)) = scanner.next_encoded()? {
             let is_excess = cut.end < excess_end;
+
             // Without a backlog, neither the age nor the messages of an excess record matter.
             let record = if is_excess && readers.is_empty() {
                 None
             } else {
                 rows::decode::<ChangeRecord>(shard.rows(), &bytes).ok()
             };
-            let at = record.as_ref().map(|record| record.at).unwrap_or_default();
-            let is_old = end <= confirmed_end && now.since(at) >= shard.common.config.changes.keep;
+            let written_at = record.as_ref().map(|record| record.at).unwrap_or_default();
+            let is_old =
+                end <= confirmed_end && now.since(written_at) >= shard.common.config.changes.keep;
             cut.is_partial = scanner
                 .row_ends
                 .get(ROWS_MAX)
                 .is_some_and(|last| *last <= cut.end);
             if cut.is_partial || !(is_excess || is_old) {
-                cut.oldest_at = Some(at);
+                cut.oldest_at = Some(written_at);
                 break;
             }
 
             cut.end = end;
             cut.by_size += u64::from(is_excess);
             cut.by_age += u64::from(!is_excess);
+
             let consumers = match record {
                 Some(record) => record
                     .messages
@@ -252,6 +260,7 @@ impl Cut {
                 cut.messages.entry(consumer).or_default().push(end);
             }
         }
+
         cut.row_ends = scanner.row_ends;
         cut.row_ends.retain(|end| *end <= cut.end);
         Ok(cut)
@@ -276,6 +285,7 @@ impl Cut {
         let mut losses = Vec::new();
         let mut tail = shard.tail(term)?;
         tail.trimmed = tail.trimmed.max(self.end);
+
         for (consumer, ends) in &self.messages {
             if let Some(backlog) = tail.backlogs.get(consumer.reader()) {
                 let lost = ends.iter().filter(|end| **end > backlog.taken).count();

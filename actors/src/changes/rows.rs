@@ -48,7 +48,7 @@ pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>, Refused> {
 }
 
 pub(super) fn decode<T: DeserializeOwned>(rows: Rows<'_>, bytes: &[u8]) -> Result<T, Refused> {
-    codec::decode(FORMAT, bytes).map_err(|why| rows.unreadable(&why))
+    codec::decode(FORMAT, bytes).map_err(|error| rows.unreadable(&error))
 }
 
 pub(super) fn put(key: &[u8], value: &impl Serialize) -> Result<Write, Refused> {
@@ -66,20 +66,20 @@ pub(super) fn consumer_key(consumer: &Consumer) -> Result<Vec<u8>, Refused> {
 
 /// Needs no pagination, because the catalog limits the number of sinks and rules.
 pub(super) fn consumers(rows: Rows<'_>) -> Result<Vec<(Consumer, Checkpoint)>, Refused> {
-    let found = rows.scan(Table::Change, CONSUMERS, None, usize::MAX)?;
-    let found = found.iter().map(|(key, value)| {
+    let entries = rows.scan(Table::Change, CONSUMERS, None, usize::MAX)?;
+    let entries = entries.iter().map(|(key, value)| {
         let consumer = key.strip_prefix(CONSUMERS).unwrap_or_default();
         Ok((decode(rows, consumer)?, decode(rows, value)?))
     });
-    found.collect()
+    entries.collect()
 }
 
 /// Finds the end of the log by bisection, because the store cannot scan backward.
 pub(super) fn find_end(rows: Rows<'_>, trimmed: u64) -> Result<u64, Refused> {
     let first_after = |offset| {
         let after = change_log::key(offset);
-        let found = rows.scan(Table::Change, change_log::PREFIX, Some(&after), 1)?;
-        Ok::<_, Refused>(found.first().and_then(|(key, _)| change_log::end_of(key)))
+        let pairs = rows.scan(Table::Change, change_log::PREFIX, Some(&after), 1)?;
+        Ok::<_, Refused>(pairs.first().and_then(|(key, _)| change_log::end_of(key)))
     };
     let Some(mut end) = first_after(trimmed)? else {
         return Ok(trimmed);
@@ -152,7 +152,7 @@ impl<'a> Scanner<'a> {
         for (key, row) in page {
             let end = change_log::end_of(&key).ok_or(Refused::Unreadable)?;
             let records = self.assembler.push(end, &row);
-            let records = records.map_err(|why| self.rows.unreadable(&why))?;
+            let records = records.map_err(|error| self.rows.unreadable(&error))?;
             self.ready
                 .extend(records.into_iter().filter(|(end, _)| *end > self.start));
             self.row_ends.push(end);

@@ -55,8 +55,8 @@ pub enum ShardError {
 }
 
 impl From<Refused> for ShardError {
-    fn from(why: Refused) -> Self {
-        Self::Refused(why)
+    fn from(error: Refused) -> Self {
+        Self::Refused(error)
     }
 }
 

@@ -84,11 +84,12 @@ pub(super) struct Tail {
 
 impl Tail {
     fn load(shard: &Shard, term: Term) -> Result<Self, Refused> {
-        let stored = shard.rows();
-        let trimmed = rows::get(stored, rows::TRIMMED)?.unwrap_or(0);
-        let end = rows::find_end(stored, trimmed)?;
-        let skipped_versions = stored.skipped_versions()?;
-        let stored_identity: Option<Identity> = rows::get(stored, rows::IDENTITY)?;
+        let shard_rows = shard.rows();
+        let trimmed = rows::get(shard_rows, rows::TRIMMED)?.unwrap_or(0);
+        let end = rows::find_end(shard_rows, trimmed)?;
+
+        let skipped_versions = shard_rows.skipped_versions()?;
+        let stored_identity: Option<Identity> = rows::get(shard_rows, rows::IDENTITY)?;
         let identity = stored_identity
             .filter(|identity| identity.skipped_versions == skipped_versions)
             .unwrap_or_else(|| Identity {
@@ -98,18 +99,19 @@ impl Tail {
                 previous_end: stored_identity.map_or(0, |_| end),
             });
 
-        let backlogs = rows::consumers(stored)?
+        let backlogs = rows::consumers(shard_rows)?
             .into_iter()
-            .map(|(consumer, saved)| {
+            .map(|(consumer, checkpoint)| {
                 (
                     consumer,
                     Backlog::new(
-                        saved.confirmed.max(trimmed),
-                        saved.finished.max(trimmed),
+                        checkpoint.confirmed.max(trimmed),
+                        checkpoint.finished.max(trimmed),
                         end,
                     ),
                 )
             });
+
         Ok(Self {
             term: Some(term),
             identity,
@@ -211,6 +213,7 @@ impl Shard {
             }
             return Ok((ledger.propose(self.id, term, writes), None));
         };
+
         // Most commits have one record, which then needs no list.
         let first = rows::encode(first)?;
         let others: Vec<_> = others.iter().map(rows::encode).collect::<Result<_, _>>()?;
@@ -229,6 +232,7 @@ impl Shard {
                 change_log::append_owned(&mut writes, offset, record)
             });
         writes.extend(tail.identity_write()?);
+
         for consumer in consumers {
             let backlog = tail.backlogs.entry(consumer.clone());
             let backlog = backlog.or_insert_with(|| Backlog::new(committed, committed, end));
@@ -282,6 +286,7 @@ impl Append {
                 .first()
                 .map_or(highest, |start| highest.min(*start));
         }
+
         publish(LogMark {
             shard: shard.id,
             end: tail.identity.id.at(self.end),

@@ -66,7 +66,7 @@ impl LocalFleet {
 
     /// Starts the task that delivers configurations to the devices of this node's shards.
     pub fn spawn_configuration_delivery(&self) -> TaskHandle {
-        let courier = Distributor {
+        let distributor = Distributor {
             fleet: self.clone(),
             under_way: JoinSet::new(),
             next: Instant::now(),
@@ -75,7 +75,7 @@ impl LocalFleet {
         Task::new("configuration_delivery")
             .every(SCAN_INTERVAL)
             .on(Arc::clone(&self.common.configurations.prompt))
-            .spawn(courier, |courier| Box::pin(courier.run()))
+            .spawn(distributor, |distributor| Box::pin(distributor.run()))
     }
 
     /// Returns the configuration progress of the given local shards.
@@ -87,12 +87,17 @@ impl LocalFleet {
     }
 
     /// Returns the counts, and up to `named` IDs of devices that cannot be configured.
-    fn progress(&self, shards: &[ShardId], named: usize) -> Result<ConfigurationProgress, Refused> {
-        let mut all = ConfigurationProgress::default();
+    fn progress(
+        &self,
+        shards: &[ShardId],
+        stuck_max: usize,
+    ) -> Result<ConfigurationProgress, Refused> {
+        let mut total = ConfigurationProgress::default();
         for shard in self.owned(shards)? {
             let round = self.common.configurations.round(shard.term()?);
             let mut progress = shard.configured.progress(round);
-            if progress.misfits + progress.left_alone > 0 && all.stuck.len() < named {
+
+            if progress.misfits + progress.left_alone > 0 && total.stuck.len() < stuck_max {
                 let table = shard.table.read();
                 let stuck = table.after(None).filter(|slot| {
                     matches!(
@@ -102,25 +107,27 @@ impl LocalFleet {
                 });
                 progress.stuck = stuck
                     .filter_map(|slot| slot.id().as_device())
-                    .take(named)
+                    .take(stuck_max)
                     .collect();
             }
-            all += progress;
+
+            total += progress;
         }
-        Ok(all)
+        Ok(total)
     }
 
     fn update_configuration_gauges(&self) {
-        let mut all = ConfigurationProgress::default();
+        let mut total = ConfigurationProgress::default();
         for shard in self.shards.iter() {
             // Shards of other nodes count as zero.
-            all += self.progress(&[shard.id], 0).unwrap_or_default();
+            total += self.progress(&[shard.id], 0).unwrap_or_default();
         }
+
         for (state, devices) in [
-            ("following", all.following),
-            ("waiting", all.waiting),
-            ("left_alone", all.left_alone),
-            ("misfit", all.misfits),
+            ("following", total.following),
+            ("waiting", total.waiting),
+            ("left_alone", total.left_alone),
+            ("misfit", total.misfits),
         ] {
             let devices = u32::try_from(devices).unwrap_or(u32::MAX);
             gauge!(CONFIGURATIONS, "state" => state).set(f64::from(devices));
@@ -154,52 +161,57 @@ impl Distributor {
         let fleet = self.fleet.clone();
         let configurations = &fleet.common.configurations;
         let Ok(term) = shard.term() else { return };
-        let begun = configurations.round(term);
-        if shard.configured.last_scan() == Some(begun) {
+        let round = configurations.round(term);
+
+        if shard.configured.last_scan() == Some(round) {
             return;
         }
         if configurations.plan().generation() == 0 {
             // No configuration was ever defined.
-            shard.configured.set_last_scan(begun);
+            shard.configured.set_last_scan(round);
             return;
         }
+
         let mut last = None;
         loop {
-            let next_look = Instant::now() + PAUSE;
+            let next_batch_at = Instant::now() + PAUSE;
             // An index could narrow this to the devices that the change affects.
             let devices = shard.slots_after(last.as_ref(), SCAN_BATCH_SIZE);
             for slot in devices.iter().filter(|slot| slot.is_device()) {
                 self.reconcile(shard, slot).await;
             }
             last = devices.last().map(|slot| slot.id().clone());
+
             if devices.len() < SCAN_BATCH_SIZE {
                 break;
             }
             if shard.term() != Ok(term) {
                 return;
             }
+
             if configurations.plan().is_empty()
                 || fleet.common.config.configurations_per_second == 0
             {
                 tokio::task::yield_now().await;
             } else {
-                sleep_until(next_look).await;
+                sleep_until(next_batch_at).await;
             }
             self.reconcile_changed().await;
         }
+
         // Record the round at the start, so that a change during the scan triggers another scan.
-        shard.configured.set_last_scan(begun);
+        shard.configured.set_last_scan(round);
     }
 
     /// Reconciles the devices that are marked as changed.
     async fn reconcile_changed(&mut self) {
-        let due = self.fleet.common.configurations.take_due();
-        for (number, device) in due.iter().enumerate() {
+        let dirty = self.fleet.common.configurations.take_due();
+        for (index, device) in dirty.iter().enumerate() {
             let shard = Arc::clone(self.fleet.shard(device));
             if let Some(slot) = shard.find(device).filter(|slot| slot.is_device()) {
                 self.reconcile(&shard, &slot).await;
             }
-            if number % SCAN_BATCH_SIZE == SCAN_BATCH_SIZE - 1 {
+            if index % SCAN_BATCH_SIZE == SCAN_BATCH_SIZE - 1 {
                 // Let other tasks run.
                 tokio::task::yield_now().await;
             }
@@ -208,9 +220,9 @@ impl Distributor {
 
     async fn reconcile(&mut self, shard: &Arc<Shard>, slot: &Arc<Slot>) {
         match self.evaluate(shard, slot) {
-            Ok(DeviceAction::Keep(standing)) => shard
+            Ok(DeviceAction::Keep(state)) => shard
                 .configured
-                .set_state(slot.configuration_state(), standing),
+                .set_state(slot.configuration_state(), state),
             Ok(DeviceAction::Update {
                 device,
                 request,
@@ -221,6 +233,7 @@ impl Distributor {
                     .configured
                     .set_state(slot.configuration_state(), SyncState::Pending);
                 self.throttle().await;
+
                 let fleet = self.fleet.clone();
                 self.under_way.spawn(async move {
                     let author = Author::configuration(is_restored);
@@ -232,61 +245,64 @@ impl Distributor {
                     (ClientId::from(device), reply)
                 });
             },
-            Ok(DeviceAction::ReportError(standing, message)) => {
+            Ok(DeviceAction::ReportError(state, message)) => {
                 shard
                     .configured
-                    .set_state(slot.configuration_state(), standing);
+                    .set_state(slot.configuration_state(), state);
                 self.throttle().await;
                 self.fleet.record_error(slot.id(), message);
             },
-            Err(why) => self.on_refused(slot.id(), why),
+            Err(error) => self.on_refused(slot.id(), error),
         }
     }
 
     /// Decides the action for a device.
     fn evaluate(&mut self, shard: &Shard, slot: &Slot) -> Result<DeviceAction, Refused> {
         let plan = self.fleet.common.configurations.plan();
-        let nothing = Ok(DeviceAction::Keep(SyncState::None));
+        let no_action = Ok(DeviceAction::Keep(SyncState::None));
         let (Some(device), Some(name)) = (slot.id().as_device(), &plan.delivery().shadow) else {
-            return nothing;
+            return no_action;
         };
         if plan.is_empty() {
-            return nothing;
+            return no_action;
         }
         let Some(record) = shard.load_device(slot.id())? else {
-            return nothing;
+            return no_action;
         };
-        let carrier = ShadowKind::Named(name.clone());
-        let party = shard.sites.party(record.attributes.site.as_deref());
-        if party
+
+        let shadow_kind = ShadowKind::Named(name.clone());
+        let link = shard.sites.party(record.attributes.site.as_deref());
+        if link
             .as_ref()
-            .is_some_and(|party| party.end == SyncSide::Cloud)
+            .is_some_and(|link| link.end == SyncSide::Cloud)
         {
             // The edge site configures this device. Two writers would overwrite each other while
             // their catalogs differ.
-            let held = ConfigShadow::from_shadow(&shard.rows().shadow(slot.id(), &carrier)?);
-            return Ok(DeviceAction::Keep(match held.label() {
+            let current = ConfigShadow::from_shadow(&shard.rows().shadow(slot.id(), &shadow_kind)?);
+            return Ok(DeviceAction::Keep(match current.label() {
                 None => SyncState::None,
-                label if label == held.reported_label() => SyncState::InSync,
+                label if label == current.reported_label() => SyncState::InSync,
                 Some(_) => SyncState::Pending,
             }));
         }
-        let wanted = match self.desired(&plan, &record.attributes) {
-            Ok(Some(wanted)) => wanted,
-            Ok(None) => return nothing,
-            Err(misfit) => {
-                let message = format!("no configuration: {misfit}");
+
+        let desired = match self.desired(&plan, &record.attributes) {
+            Ok(Some(desired)) => desired,
+            Ok(None) => return no_action,
+            Err(error) => {
+                let message = format!("no configuration: {error}");
                 return Ok(report_once(&record, SyncState::Incompatible, message));
             },
         };
-        let held = ConfigShadow::from_shadow(&shard.rows().shadow(slot.id(), &carrier)?);
-        let tell = |payload| {
+
+        let current = ConfigShadow::from_shadow(&shard.rows().shadow(slot.id(), &shadow_kind)?);
+        let update_action = |payload| {
             // At a site, a queued delta may carry a version that the cloud has withdrawn.
-            let replaced = held.version.filter(|_| party.is_some());
-            let obsolete = replaced
-                .map(|version| Obsolete::deltas_before(&device, carrier.clone(), version + 1));
+            let replaced_version = current.version.filter(|_| link.is_some());
+            let obsolete = replaced_version
+                .map(|version| Obsolete::deltas_before(&device, shadow_kind.clone(), version + 1));
             let request = Request {
-                shadow: carrier,
+                shadow: shadow_kind,
                 verb: shadow::Verb::Update,
                 payload,
                 origin: Origin::Http,
@@ -295,19 +311,20 @@ impl Distributor {
                 device,
                 request,
                 obsolete,
-                is_restored: wanted.is_restored(&held),
+                is_restored: desired.is_restored(&current),
             }
         };
+
         // The previous owner may have failed between the commit and the publish.
-        let may_be_untold =
+        let may_be_unpublished =
             record.session.is_some() && slot.configuration_state().sync_state() == SyncState::None;
-        Ok(match plan_shadow_update(&held, &wanted) {
-            ConfigAction::UpToDate if held.reported_label() == held.label() => {
+        Ok(match plan_shadow_update(&current, &desired) {
+            ConfigAction::UpToDate if current.reported_label() == current.label() => {
                 DeviceAction::Keep(SyncState::InSync)
             },
-            ConfigAction::UpToDate if may_be_untold => tell(REPUBLISH_DELTA.into()),
+            ConfigAction::UpToDate if may_be_unpublished => update_action(REPUBLISH_DELTA.into()),
             ConfigAction::UpToDate => DeviceAction::Keep(SyncState::Pending),
-            ConfigAction::Update(_, payload) => tell(payload),
+            ConfigAction::Update(_, payload) => update_action(payload),
             ConfigAction::Unmanaged => {
                 let message = format!(
                     "no configuration: another client created the shadow `{name}`; delete it, or set \
@@ -323,23 +340,25 @@ impl Distributor {
     fn desired(
         &mut self,
         plan: &ConfigPlan,
-        said: &Attributes,
+        attributes: &Attributes,
     ) -> Result<Option<Arc<EffectiveConfig>>, EffectiveConfigError> {
-        let work_out = || plan.resolve(said).map(|wanted| wanted.map(Arc::new));
-        if !has_no_overrides(said) {
-            return work_out();
+        let resolve = || plan.resolve(attributes).map(|config| config.map(Arc::new));
+        if !has_no_overrides(attributes) {
+            return resolve();
         }
-        let (number, answers) = &mut self.answers;
-        if *number != plan.generation() || answers.len() >= CACHE_ENTRIES_MAX {
-            *number = plan.generation();
-            answers.clear();
+
+        let (generation, cache) = &mut self.answers;
+        if *generation != plan.generation() || cache.len() >= CACHE_ENTRIES_MAX {
+            *generation = plan.generation();
+            cache.clear();
         }
+
         let key = (
-            said.device_type.clone(),
-            said.site.clone(),
-            said.derived.issued.clone(),
+            attributes.device_type.clone(),
+            attributes.site.clone(),
+            attributes.derived.issued.clone(),
         );
-        answers.entry(key).or_insert_with(work_out).clone()
+        cache.entry(key).or_insert_with(resolve).clone()
     }
 
     /// Waits until the concurrency and rate limits allow another update.
@@ -349,6 +368,7 @@ impl Distributor {
         if rate == 0 {
             return;
         }
+
         let now = Instant::now();
         if self.next > now {
             sleep_until(self.next).await;
@@ -359,15 +379,15 @@ impl Distributor {
     }
 
     /// Handles completed updates, and waits until at most `left` are in flight.
-    async fn drain_to(&mut self, left: usize) {
+    async fn drain_to(&mut self, limit: usize) {
         loop {
-            let told = if self.under_way.len() > left {
+            let result = if self.under_way.len() > limit {
                 self.under_way.join_next().await
             } else {
                 self.under_way.try_join_next()
             };
-            match told {
-                Some(Ok((device, told))) => self.on_result(&device, told),
+            match result {
+                Some(Ok((device, result))) => self.on_result(&device, result),
                 // The next full scan finds the device again.
                 Some(Err(_panicked)) => {},
                 None => return,
@@ -375,42 +395,42 @@ impl Distributor {
         }
     }
 
-    fn on_result(&self, device: &ClientId, told: Result<Reply, Refused>) {
-        match told {
+    fn on_result(&self, device: &ClientId, result: Result<Reply, Refused>) {
+        match result {
             // The shadow change triggers another check.
             Ok(Reply::Accepted(_)) => {},
-            Ok(Reply::Rejected(why)) if why.error.code == 409 => {
+            Ok(Reply::Rejected(error)) if error.error.code == 409 => {
                 self.fleet.common.configurations.mark_dirty(device);
             },
-            Ok(Reply::Rejected(why)) => {
+            Ok(Reply::Rejected(error)) => {
                 let message = format!(
                     "no configuration: the shadow rejected the update: {}",
-                    why.error
+                    error.error
                 );
                 self.set_status(device, SyncState::Incompatible);
                 self.fleet.record_error(device, message);
             },
-            Err(why) => self.on_refused(device, why),
+            Err(error) => self.on_refused(device, error),
         }
     }
 
-    fn on_refused(&self, device: &ClientId, why: Refused) {
-        debug!(%device, error = %why, "the device did not get its configuration");
-        if self.fleet.shard(device).may_retry(why) {
+    fn on_refused(&self, device: &ClientId, error: Refused) {
+        debug!(%device, error = %error, "the device did not get its configuration");
+        if self.fleet.shard(device).may_retry(error) {
             // The device may or may not have received the update.
             self.set_status(device, SyncState::None);
             self.fleet.common.configurations.mark_dirty(device);
-        } else if why != Refused::NotOwner {
+        } else if error != Refused::NotOwner {
             self.set_status(device, SyncState::Incompatible);
         }
     }
 
-    fn set_status(&self, device: &ClientId, standing: SyncState) {
+    fn set_status(&self, device: &ClientId, state: SyncState) {
         let shard = self.fleet.shard(device);
         if let Some(slot) = shard.find(device) {
             shard
                 .configured
-                .set_state(slot.configuration_state(), standing);
+                .set_state(slot.configuration_state(), state);
         }
     }
 }
@@ -428,11 +448,16 @@ enum DeviceAction {
 }
 
 /// Reports an error unless the device's record already shows it.
-fn report_once(record: &DeviceRecord, standing: SyncState, message: String) -> DeviceAction {
-    let last = record.last_error.as_ref().map(|last| last.message.as_str());
-    if last.is_some_and(|last| !last.is_empty() && message.starts_with(last)) {
-        DeviceAction::Keep(standing)
+fn report_once(record: &DeviceRecord, state: SyncState, message: String) -> DeviceAction {
+    let last_error = record
+        .last_error
+        .as_ref()
+        .map(|last_error| last_error.message.as_str());
+    if last_error
+        .is_some_and(|last_error| !last_error.is_empty() && message.starts_with(last_error))
+    {
+        DeviceAction::Keep(state)
     } else {
-        DeviceAction::ReportError(standing, message)
+        DeviceAction::ReportError(state, message)
     }
 }

@@ -35,9 +35,9 @@ pub(crate) struct Configurations {
 pub(crate) type ScanRound = (Term, u64, u64);
 
 impl Configurations {
-    pub(crate) fn new(terms: &ConfigDelivery) -> Self {
+    pub(crate) fn new(delivery: &ConfigDelivery) -> Self {
         Self {
-            plan: Mutex::new(Arc::new(ConfigPlan::new(terms.clone()))),
+            plan: Mutex::new(Arc::new(ConfigPlan::new(delivery.clone()))),
             following: Mutex::default(),
             due: Mutex::default(),
             forgotten: AtomicU64::new(0),
@@ -52,7 +52,7 @@ impl Configurations {
     /// Updates the plan from `read`. Calls are serialized, so an older plan never overwrites a
     /// newer one.
     pub(crate) fn follow(&self, read: impl FnOnce() -> Resources) {
-        let _one = self.following.lock();
+        let _guard = self.following.lock();
         if let Some(next) = self.plan().updated(&read()) {
             *self.plan.lock() = Arc::new(next);
             self.prompt.notify_one();
@@ -67,8 +67,8 @@ impl Configurations {
 
     /// The scan round that this term requires.
     pub(crate) fn round(&self, term: Term) -> ScanRound {
-        let forgotten = self.forgotten.load(Ordering::Acquire);
-        (term, self.plan().generation(), forgotten)
+        let rescans = self.forgotten.load(Ordering::Acquire);
+        (term, self.plan().generation(), rescans)
     }
 
     /// Marks a device dirty after a change to its record or shadow, and wakes the reconciler.
@@ -81,10 +81,10 @@ impl Configurations {
 
     /// Marks a device dirty for the next pass.
     pub(crate) fn mark_dirty(&self, device: &ClientId) {
-        let mut due = self.due.lock();
-        if due.len() < DUE_MAX {
-            due.insert(device.clone());
-        } else if !due.contains(device) {
+        let mut dirty = self.due.lock();
+        if dirty.len() < DUE_MAX {
+            dirty.insert(device.clone());
+        } else if !dirty.contains(device) {
             self.forgotten.fetch_add(1, Ordering::AcqRel);
         }
     }
@@ -127,8 +127,8 @@ pub(crate) struct AtomicSyncState(AtomicU8);
 
 impl AtomicSyncState {
     pub(crate) fn sync_state(&self) -> SyncState {
-        let number = usize::from(self.0.load(Ordering::Acquire));
-        SyncState::ALL.get(number).copied().unwrap_or_default()
+        let index = usize::from(self.0.load(Ordering::Acquire));
+        SyncState::ALL.get(index).copied().unwrap_or_default()
     }
 }
 
@@ -141,15 +141,15 @@ pub(crate) struct Tally {
 
 impl Tally {
     /// Sets a device's state and updates the counts.
-    pub(crate) fn set_state(&self, place: &AtomicSyncState, standing: SyncState) {
-        let all = || (0_u8..).zip(SyncState::ALL);
-        let number = all().find(|(_, one)| *one == standing);
+    pub(crate) fn set_state(&self, cell: &AtomicSyncState, state: SyncState) {
+        let states = || (0_u8..).zip(SyncState::ALL);
+        let number = states().find(|(_, candidate)| *candidate == state);
         let number = number.map_or(0, |(number, _)| number);
-        let before = place.0.swap(number, Ordering::AcqRel);
+        let before = cell.0.swap(number, Ordering::AcqRel);
         if before != number {
-            for (at, step) in [(before, -1), (number, 1)] {
-                if let Some(devices) = self.devices.get(usize::from(at)) {
-                    devices.fetch_add(step, Ordering::Relaxed);
+            for (index, delta) in [(before, -1), (number, 1)] {
+                if let Some(devices) = self.devices.get(usize::from(index)) {
+                    devices.fetch_add(delta, Ordering::Relaxed);
                 }
             }
         }
@@ -172,17 +172,18 @@ impl Tally {
 
     /// Returns the counts, and whether the scan for `round` is still pending.
     pub(crate) fn progress(&self, round: ScanRound) -> ConfigurationProgress {
-        let of = |standing: SyncState| {
-            let mut all = SyncState::ALL.iter().zip(&self.devices);
-            let found = all.find(|(one, _)| **one == standing);
-            let devices = found.map_or(0, |(_, devices)| devices.load(Ordering::Relaxed));
+        let count = |state: SyncState| {
+            let mut counters = SyncState::ALL.iter().zip(&self.devices);
+            let entry = counters.find(|(candidate, _)| **candidate == state);
+            let devices = entry.map_or(0, |(_, devices)| devices.load(Ordering::Relaxed));
             u64::try_from(devices).unwrap_or_default()
         };
+
         ConfigurationProgress {
-            following: of(SyncState::InSync),
-            waiting: of(SyncState::Pending),
-            left_alone: of(SyncState::Unmanaged),
-            misfits: of(SyncState::Incompatible),
+            following: count(SyncState::InSync),
+            waiting: count(SyncState::Pending),
+            left_alone: count(SyncState::Unmanaged),
+            misfits: count(SyncState::Incompatible),
             shards_to_look_through: u32::from(self.last_scan() != Some(round)),
             stuck: Vec::new(),
         }

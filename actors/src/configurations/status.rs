@@ -21,12 +21,12 @@ pub(crate) fn configuration(shard: &Shard, client: &ClientId) -> Result<Configur
         return Ok(Configuration::default());
     };
     let shadow = Shadow::from_stored(&rows.decode_shadow(&row)?);
-    Ok(read(&shadow.map_err(|why| rows.unreadable(&why))?))
+    Ok(read(&shadow.map_err(|error| rows.unreadable(&error))?))
 }
 
 fn read(shadow: &Shadow) -> Configuration {
-    let held = ConfigShadow::from_shadow(shadow);
-    let Some(label) = held.label() else {
+    let config_shadow = ConfigShadow::from_shadow(shadow);
+    let Some(label) = config_shadow.label() else {
         // Another writer manages this shadow, so there is no version.
         let delta = shadow.document().and_then(Document::delta);
         return Configuration {
@@ -34,8 +34,9 @@ fn read(shadow: &Shadow) -> Configuration {
             is_waiting: delta.is_some(),
         };
     };
+
     Configuration {
         version: Some(label.to_string()),
-        is_waiting: held.reported_label() != Some(label),
+        is_waiting: config_shadow.reported_label() != Some(label),
     }
 }

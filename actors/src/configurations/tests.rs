@@ -61,10 +61,10 @@ impl Fixture {
 
     async fn report_version(&self, id: &str, version: &str) {
         let body = format!(r#"{{"state":{{"reported":{{"version":"{version}"}}}}}}"#);
-        let said = self
+        let reply = self
             .shadow(id, named_shadow_request("config", Verb::Update, &body))
             .await;
-        said.expect("accepted");
+        reply.expect("accepted");
     }
 
     async fn wait_for_progress(&self, wanted: ConfigurationProgress) {
@@ -144,17 +144,19 @@ async fn an_attribute_change_updates_the_configuration() {
     let hq = r#"{"site":"hq","versions":{"v2.0":{"at":"hq"}}}"#;
     world.set_configurations(1, &[("cameras", CAMERAS), ("hq", hq)]);
     world.connect("a", None).await;
-    let say = async |patch: &'static str| {
+    let set_attributes = async |patch: &'static str| {
         let id = device("a");
-        let said = world.router.set_attributes(&id, patch.into(), None);
-        said.await.expect("changed");
+        let update = world.router.set_attributes(&id, patch.into(), None);
+        update.await.expect("changed");
     };
-    say(r#"{"type":"camera"}"#).await;
+
+    set_attributes(r#"{"type":"camera"}"#).await;
     eventually("the type's configuration applies", || {
         world.label("a").as_deref() == Some("v1.0")
     })
     .await;
-    say(r#"{"site":"hq"}"#).await;
+
+    set_attributes(r#"{"site":"hq"}"#).await;
     eventually("the site's configuration applies", || {
         world.label("a").as_deref() == Some("v2.0")
     })
@@ -164,14 +166,16 @@ async fn an_attribute_change_updates_the_configuration() {
         3,
         "both configurations are merged"
     );
-    say(r#"{"attributes":{"config-patch":"{\"mode\":null}"}}"#).await;
+
+    set_attributes(r#"{"attributes":{"config-patch":"{\"mode\":null}"}}"#).await;
     eventually("the device's patch applies", || {
         world.config_shadow("a").body().len() == 2
     })
     .await;
     let label = world.label("a").expect("a label");
     assert!(label.starts_with("v2.0+"), "{label} is ambiguous");
-    say(r#"{"attributes":{"config-pin":"v9.9"}}"#).await;
+
+    set_attributes(r#"{"attributes":{"config-pin":"v9.9"}}"#).await;
     eventually("the record shows the error", || {
         let view = world.view("a");
         let error = view.record.last_error.as_ref();
@@ -232,21 +236,33 @@ async fn updates_are_rate_limited_and_resume_after_a_restart() {
             .create_device(&format!("d{number}"), r#"{"type":"camera"}"#)
             .await;
     }
-    let told = |world: &Fixture| {
-        let all = (0..30).filter(|number| world.label(&format!("d{number}")).is_some());
-        all.count()
+    let count_configured = |world: &Fixture| {
+        let configured = (0..30).filter(|number| world.label(&format!("d{number}")).is_some());
+        configured.count()
     };
-    let began = tokio::time::Instant::now();
+
+    let started_at = tokio::time::Instant::now();
     let task = spawn_configuration_task(&world.router);
     world.set_configurations(1, &[("cameras", CAMERAS)]);
-    eventually("some devices are configured", || told(&world) > 3).await;
+    eventually("some devices are configured", || {
+        count_configured(&world) > 3
+    })
+    .await;
+
     drop(task);
     let world = world.crash_and_restart(slow).await;
-    assert!(told(&world) < 30, "30 take more than half a second");
+    assert!(
+        count_configured(&world) < 30,
+        "30 take more than half a second"
+    );
+
     let task = spawn_configuration_task(&world.router);
     world.set_configurations(1, &[("cameras", CAMERAS)]);
-    eventually("all devices are configured", || told(&world) == 30).await;
-    assert!(began.elapsed() > Duration::from_millis(450));
+    eventually("all devices are configured", || {
+        count_configured(&world) == 30
+    })
+    .await;
+    assert!(started_at.elapsed() > Duration::from_millis(450));
     drop(task);
 }
 

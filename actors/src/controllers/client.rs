@@ -51,12 +51,12 @@ impl ControllerStore {
     /// Calls the closure repeatedly, loading the records it reports as missing, until it succeeds.
     pub async fn read_with<T>(
         &self,
-        look: impl Fn(&Snapshot) -> Result<T, Vec<MissingKey>>,
+        lookup: impl Fn(&Snapshot) -> Result<T, Vec<MissingKey>>,
     ) -> Result<T, Refused> {
         let mut snapshot = Snapshot::default();
         loop {
-            let keys = match look(&snapshot) {
-                Ok(found) => return Ok(found),
+            let keys = match lookup(&snapshot) {
+                Ok(value) => return Ok(value),
                 Err(missing) => missing.into_iter().map(|MissingKey(key)| key).collect(),
             };
             self.read(&keys, &mut snapshot).await?;
@@ -93,19 +93,19 @@ impl ControllerStore {
     /// removed from the registry, but a controller is not.
     pub async fn delete(&self, table: Table, id: Id) -> Result<bool, Refused> {
         let decide = move |snapshot: &Snapshot| plan(snapshot, Edit::Delete(table, id));
-        let planned = self.edit(decide, false).await?;
+        let result = self.edit(decide, false).await?;
         if table == Table::Devices
-            && let Err(EditError::Refused(why)) =
+            && let Err(EditError::Refused(error)) =
                 self.0.delete_device(&sensor_device(id), None).await
         {
-            return Err(why);
+            return Err(error);
         }
-        Ok(planned.is_ok_and(|plan| plan.stages.iter().any(|stage| !stage.is_empty())))
+        Ok(result.is_ok_and(|plan| plan.stages.iter().any(|stage| !stage.is_empty())))
     }
 
     /// Scans the groups that hold the rows of a table, in ID order.
     pub fn scan(&self, table: Table, after: Option<Id>) -> GroupScan {
-        let lane = |shard| ShardCursor {
+        let new_cursor = |shard| ShardCursor {
             shard,
             after,
             groups: VecDeque::new(),
@@ -120,7 +120,7 @@ impl ControllerStore {
                 .fleet
                 .shards
                 .iter()
-                .map(|shard| lane(shard.id))
+                .map(|shard| new_cursor(shard.id))
                 .collect(),
         }
     }
@@ -133,24 +133,29 @@ impl ControllerStore {
         let decide = Arc::new(decide);
         // Concurrent edits on one node would only conflict, and each keeps everything it reads in
         // memory.
-        let _turn = self.0.0.metadata_edits.lock().await;
-        let (mut snapshot, mut first, mut attempts) = (Snapshot::default(), None, 0);
+        let _guard = self.0.0.metadata_edits.lock().await;
+
+        let mut snapshot = Snapshot::default();
+        let mut first_plan = None;
+        let mut attempts = 0;
         while attempts < ATTEMPTS_MAX {
             let decide = Arc::clone(&decide);
-            let planned = spawn_blocking(move || (decide(&snapshot), snapshot)).await;
-            let (planned, read) = planned.map_err(|_panic| Refused::Unknown)?;
-            snapshot = read;
-            match planned {
+            let result = spawn_blocking(move || (decide(&snapshot), snapshot)).await;
+            let (result, returned_snapshot) = result.map_err(|_panic| Refused::Unknown)?;
+            snapshot = returned_snapshot;
+
+            match result {
                 PlanResult::Missing(keys) => self.read(&keys, &mut snapshot).await?,
-                PlanResult::Invalid(faults) => return Ok(Err(faults)),
+                PlanResult::Invalid(errors) => return Ok(Err(errors)),
                 PlanResult::Ready(plan) => {
                     // Report the first plan: a retry sees the first attempt's writes as unchanged
                     // rows.
-                    let told = first.get_or_insert_with(|| Plan::clone(&plan));
+                    let reported_plan = first_plan.get_or_insert_with(|| Plan::clone(&plan));
                     if is_dry_run || Box::pin(self.apply_plan(*plan)).await? {
-                        return Ok(Ok(std::mem::take(told)));
+                        return Ok(Ok(std::mem::take(reported_plan)));
                     }
-                    (snapshot, attempts) = (Snapshot::default(), attempts + 1);
+                    snapshot = Snapshot::default();
+                    attempts = attempts + 1;
                 },
             }
         }
@@ -163,17 +168,18 @@ impl ControllerStore {
                 return Ok(false);
             }
         }
-        let registered = stream::iter(plan.registrations).map(|one| self.register(one));
-        registered
+        let registrations =
+            stream::iter(plan.registrations).map(|registration| self.register(registration));
+        registrations
             .buffer_unordered(EDIT_CONCURRENCY)
             .try_collect::<()>()
             .await?;
         Ok(true)
     }
 
-    async fn read(&self, keys: &BTreeSet<Key>, into: &mut Snapshot) -> Result<(), Refused> {
-        self.0.0.read_records(keys, into).await?;
-        let has_all = keys.iter().all(|key| into.0.contains_key(key));
+    async fn read(&self, keys: &BTreeSet<Key>, snapshot: &mut Snapshot) -> Result<(), Refused> {
+        self.0.0.read_records(keys, snapshot).await?;
+        let has_all = keys.iter().all(|key| snapshot.0.contains_key(key));
         has_all.then_some(()).ok_or(Refused::Unavailable)
     }
 
@@ -184,17 +190,17 @@ impl ControllerStore {
             by_shard.entry(shard).or_default().push(change);
         }
         let write = |(shard, changes)| self.write_to(shard, changes);
-        let written = stream::iter(by_shard)
+        let results = stream::iter(by_shard)
             .map(write)
             .buffer_unordered(EDIT_CONCURRENCY);
-        Ok(!written.try_collect::<Vec<_>>().await?.contains(&false))
+        Ok(!results.try_collect::<Vec<_>>().await?.contains(&false))
     }
 
     async fn write_to(&self, shard: ShardId, changes: Vec<Change>) -> Result<bool, Refused> {
-        for part in changes.chunks(WRITE_MAX) {
+        for batch in changes.chunks(WRITE_MAX) {
             let request = WriteRecords {
                 shard,
-                changes: part.to_vec(),
+                changes: batch.to_vec(),
             };
             if !self.0.0.call_with(request, FailoverWait::Long).await? {
                 return Ok(false);
@@ -204,24 +210,26 @@ impl ControllerStore {
     }
 
     /// Preserves a device type that a user has set.
-    async fn register(&self, wanted: Registration) -> Result<(), Refused> {
+    async fn register(&self, registration: Registration) -> Result<(), Refused> {
         let router = &self.0;
-        let known = router.device(&wanted.device).await?;
-        let record = known.as_ref().map(|view| &*view.record);
-        let Some(patch) = wanted.patch(record) else {
+        let existing = router.device(&registration.device).await?;
+        let record = existing.as_ref().map(|view| &*view.record);
+        let Some(patch) = registration.patch(record) else {
             return Ok(());
         };
-        let mut edited = Err(EditError::Exists);
+
+        let mut result = Err(EditError::Exists);
         if !record.is_some_and(|record| record.listed) {
-            edited = Box::pin(router.create_device(&wanted.device, patch.clone())).await;
+            result = Box::pin(router.create_device(&registration.device, patch.clone())).await;
         }
-        if matches!(edited, Err(EditError::Exists)) {
-            edited = Box::pin(router.set_attributes(&wanted.device, patch, None)).await;
+        if matches!(result, Err(EditError::Exists)) {
+            result = Box::pin(router.set_attributes(&registration.device, patch, None)).await;
         }
-        match edited {
-            Err(EditError::Refused(why)) => return Err(why),
+
+        match result {
+            Err(EditError::Refused(error)) => return Err(error),
             Err(error) => {
-                tracing::warn!(device = %wanted.device, %error, "the registry rejected the controller's metadata");
+                tracing::warn!(device = %registration.device, %error, "the registry rejected the controller's metadata");
             },
             Ok(_) => {},
         }
@@ -249,14 +257,17 @@ impl GroupScan {
         let empty = self
             .lanes
             .iter_mut()
-            .filter(|lane| lane.groups.is_empty() && !lane.is_over);
+            .filter(|cursor| cursor.groups.is_empty() && !cursor.is_over);
         let fills: Vec<_> = empty
-            .map(|lane| lane.fill(&self.store, self.table))
+            .map(|cursor| cursor.fill(&self.store, self.table))
             .collect();
         try_join_all(fills).await?;
-        let lanes = self.lanes.iter_mut().filter(|lane| !lane.groups.is_empty());
-        let first = lanes.min_by_key(|lane| lane.groups.front().map(|group| group.id));
-        Ok(first.and_then(|lane| lane.groups.pop_front()))
+        let cursors = self
+            .lanes
+            .iter_mut()
+            .filter(|cursor| !cursor.groups.is_empty());
+        let first = cursors.min_by_key(|cursor| cursor.groups.front().map(|group| group.id));
+        Ok(first.and_then(|cursor| cursor.groups.pop_front()))
     }
 }
 
@@ -281,20 +292,21 @@ impl Inner {
     pub(super) async fn read_records(
         self: &Arc<Self>,
         keys: &BTreeSet<Key>,
-        into: &mut Snapshot,
+        snapshot: &mut Snapshot,
     ) -> Result<(), Refused> {
-        let place = |key: &Key| (self.fleet.shard_of_key(&key.text()).id, *key);
-        let mut placed: Vec<_> = keys.iter().map(place).collect();
-        placed.sort_unstable();
-        for part in placed.chunks(READ_MAX) {
-            let mut shards: Vec<_> = part.iter().map(|(shard, _)| *shard).collect();
+        let with_shard = |key: &Key| (self.fleet.shard_of_key(&key.text()).id, *key);
+        let mut sharded_keys: Vec<_> = keys.iter().map(with_shard).collect();
+        sharded_keys.sort_unstable();
+
+        for batch in sharded_keys.chunks(READ_MAX) {
+            let mut shards: Vec<_> = batch.iter().map(|(shard, _)| *shard).collect();
             shards.dedup();
             let request = |shards: Vec<ShardId>| {
-                let keys = items_of(part, &shards);
+                let keys = items_of(batch, &shards);
                 ReadRecords { shards, keys }
             };
             for records in self.gather_from(shards, request).await?.0 {
-                into.0.extend(records);
+                snapshot.0.extend(records);
             }
         }
         Ok(())

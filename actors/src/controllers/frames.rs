@@ -72,20 +72,27 @@ impl FrameQueue {
 
 /// Decodes queued frames until stopped.
 pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
-    for what in MissingMetadata::LABELS {
-        counter!(CONTROLLER_UNKNOWN, "what" => what).increment(0);
+    for label in MissingMetadata::LABELS {
+        counter!(CONTROLLER_UNKNOWN, "what" => label).increment(0);
     }
+
     let decoding = async {
-        let mut held = Vec::new();
+        let mut deferred = Vec::new();
         loop {
-            if held.is_empty() {
+            if deferred.is_empty() {
                 inner.frames.has_work.notified().await;
             }
-            held.append(&mut inner.frames.waiting.lock());
-            held = inner.decode_all(held).await;
-            sleep(if held.is_empty() { LINGER } else { RETRY_DELAY }).await;
+            deferred.append(&mut inner.frames.waiting.lock());
+            deferred = inner.decode_all(deferred).await;
+            sleep(if deferred.is_empty() {
+                LINGER
+            } else {
+                RETRY_DELAY
+            })
+            .await;
         }
     };
+
     tokio::select! {
         () = decoding => {},
         _ = stopped.changed() => {},
@@ -110,27 +117,29 @@ impl Inner {
             running.meter.dropped(message, DropReason::QueueFull);
             return is_awaited.then(|| Arc::clone(self).reject_frame(topic, message.clone()));
         }
-        let (decoded, told) = oneshot::channel();
+
+        let (spool_sender, spool_receiver) = oneshot::channel();
         let mut message = message.clone();
         // Copy the payload, which may keep its connection's whole buffer alive.
         message.payload = message.payload.to_vec().into();
+
         self.frames.bytes.fetch_add(bytes, Relaxed);
         self.frames.waiting.lock().push(QueuedFrame {
             topic,
             message,
             bytes,
-            decoded: is_awaited.then_some(decoded),
+            decoded: is_awaited.then_some(spool_sender),
         });
         self.frames.has_work.notify_one();
-        is_awaited.then(|| wait_for_frame(told))
+        is_awaited.then(|| wait_for_frame(spool_receiver))
     }
 
     fn reject_frame(self: Arc<Self>, topic: SensorTopic, message: Message) -> SpoolFuture {
         Box::pin(ready(Err(SpoolRetry::new(move || {
             let running = self.fleet.common.streams.get(F2_SENSORS);
-            let stored =
+            let spool =
                 running.and_then(|running| self.queue_frame(&running, topic, &message, true));
-            stored.unwrap_or_else(lost_frame)
+            spool.unwrap_or_else(lost_frame)
         }))))
     }
 
@@ -153,79 +162,91 @@ impl Inner {
         let Some(running) = self.fleet.common.streams.get(F2_SENSORS) else {
             return frames;
         };
-        let (mut frames, mut held) = (frames.into_iter(), Vec::new());
+
+        let mut frames = frames.into_iter();
+        let mut deferred = Vec::new();
         // Do not retry failed keys in this round, so that no frame overtakes an earlier frame of
         // the same pin.
-        let mut unread = BTreeSet::new();
+        let mut failed_keys = BTreeSet::new();
+
         while frames.len() > 0 {
             let mut batch: Vec<_> = frames.by_ref().take(BATCH_MAX).collect();
             let mut snapshot = Snapshot::default();
             loop {
-                let mut wanted = BTreeSet::new();
+                let mut missing_keys = BTreeSet::new();
                 batch = batch
                     .into_iter()
-                    .filter_map(|one| {
-                        match decode(&snapshot, &running.stream, one.topic, &one.message) {
+                    .filter_map(|queued| {
+                        match decode(&snapshot, &running.stream, queued.topic, &queued.message) {
                             Ok(frame) => {
-                                self.finish_frame(&running, one, frame);
+                                self.finish_frame(&running, queued, frame);
                                 None
                             },
                             Err(MissingKey(key)) => {
-                                wanted.insert(key);
-                                Some(one)
+                                missing_keys.insert(key);
+                                Some(queued)
                             },
                         }
                     })
                     .collect();
-                let wanted = &wanted - &unread;
-                if wanted.is_empty() {
+
+                let missing_keys = &missing_keys - &failed_keys;
+                if missing_keys.is_empty() {
                     break;
                 }
-                if let Err(error) = self.read_records(&wanted, &mut snapshot).await {
+
+                if let Err(error) = self.read_records(&missing_keys, &mut snapshot).await {
                     tracing::debug!(%error, "the metadata of controllers cannot be read");
                 }
-                unread.extend(
-                    wanted
+                failed_keys.extend(
+                    missing_keys
                         .into_iter()
                         .filter(|key| !snapshot.0.contains_key(key)),
                 );
             }
-            held.append(&mut batch);
+            deferred.append(&mut batch);
         }
+
         let now = self.fleet.common.clock.shared();
-        for one in held.extract_if(.., |one| now.since(one.message.received_at) > AGE_MAX) {
-            running.meter.dropped(&one.message, DropReason::NoMetadata);
-            self.frames.bytes.fetch_sub(one.bytes, Relaxed);
+        for queued in
+            deferred.extract_if(.., |queued| now.since(queued.message.received_at) > AGE_MAX)
+        {
+            running
+                .meter
+                .dropped(&queued.message, DropReason::NoMetadata);
+            self.frames.bytes.fetch_sub(queued.bytes, Relaxed);
         }
-        held
+        deferred
     }
 
-    fn finish_frame(self: &Arc<Self>, running: &RunningStream, one: QueuedFrame, frame: Frame) {
+    fn finish_frame(self: &Arc<Self>, running: &RunningStream, queued: QueuedFrame, frame: Frame) {
         if let Some(DecodeError::Metadata { label, .. }) = &frame.decoded.error {
             counter!(CONTROLLER_UNKNOWN, "what" => *label).increment(1);
         }
-        let (ids, mut writes) = (frame.ids.as_ref(), Writes::new(one.decoded.is_some()));
+
+        let ids = frame.ids.as_ref();
+        let mut writes = Writes::new(queued.decoded.is_some());
         let reports = writes.is_awaited.then(|| frame.decoded.reports.clone());
-        self.dispatch_decoded(running, &one.message, frame.decoded, ids, &mut writes);
-        self.frames.bytes.fetch_sub(one.bytes, Relaxed);
+        self.dispatch_decoded(running, &queued.message, frame.decoded, ids, &mut writes);
+        self.frames.bytes.fetch_sub(queued.bytes, Relaxed);
 
         if let Some((receipt, reports)) = writes.history.zip(reports) {
             writes
                 .spooled
                 .push(Arc::clone(self).wait_for_history(receipt, reports));
         }
-        if let Some(decoded) = one.decoded {
-            drop(decoded.send(join_spools(writes.spooled)));
+        if let Some(spool_sender) = queued.decoded {
+            drop(spool_sender.send(join_spools(writes.spooled)));
         }
     }
 }
 
-fn wait_for_frame(mut decoded: oneshot::Receiver<SpoolFuture>) -> SpoolFuture {
+fn wait_for_frame(mut spool_receiver: oneshot::Receiver<SpoolFuture>) -> SpoolFuture {
     Box::pin(async move {
-        match timeout(DECODE_TIMEOUT, &mut decoded).await {
+        match timeout(DECODE_TIMEOUT, &mut spool_receiver).await {
             Ok(Ok(writes)) => writes.await,
             Ok(Err(_dropped)) => lost_frame().await,
-            Err(_elapsed) => Err(SpoolRetry::new(|| wait_for_frame(decoded))),
+            Err(_elapsed) => Err(SpoolRetry::new(|| wait_for_frame(spool_receiver))),
         }
     })
 }

@@ -24,19 +24,22 @@ pub(super) async fn read(
 ) -> Result<Vec<(Key, Option<Record>)>, Refused> {
     let owner = fleet.clone();
     let read = move |_: &[Arc<Shard>]| {
-        let one = |key: Key| Ok((key, get(owner.shard_of_key(&key.text()).rows(), key)?));
-        keys.into_iter().map(one).collect()
+        let read_key = |key: Key| Ok((key, get(owner.shard_of_key(&key.text()).rows(), key)?));
+        keys.into_iter().map(read_key).collect()
     };
     fleet.read_all(shards, read).await
 }
 
 pub(super) fn scan(shards: &[Arc<Shard>], request: &ScanGroups) -> Result<Vec<Group>, Refused> {
     let rows = shards.first().ok_or(Refused::NotOwner)?.rows();
-    let (table, limit) = (request.table, request.limit as usize);
+    let table = request.table;
+    let limit = request.limit as usize;
     let after = request
         .after
         .map(|id| Key::Row(table, id).text().into_bytes());
-    let (prefix, mut groups) = (Key::prefix(table), Vec::new());
+    let prefix = Key::prefix(table);
+    let mut groups = Vec::new();
+
     for (_, value) in rows.scan(
         Table::Controller,
         prefix.as_bytes(),
@@ -61,6 +64,7 @@ pub(super) async fn write(shard: &Shard, changes: &[Change]) -> Result<bool, Ref
         if stored != *before {
             return guard.ensure_term().map(|()| false);
         }
+
         writes.push(match after {
             Some(record) => {
                 let value = codec::encode(FORMAT, record).map_err(|_large| Refused::TooLarge)?;
@@ -69,6 +73,7 @@ pub(super) async fn write(shard: &Shard, changes: &[Change]) -> Result<bool, Ref
             None => Write::delete(Table::Controller, key.text()),
         });
     }
+
     guard.commit(writes).await?;
     Ok(true)
 }
@@ -79,5 +84,5 @@ fn get(rows: Rows<'_>, key: Key) -> Result<Option<Record>, Refused> {
 }
 
 fn decode(rows: Rows<'_>, value: &[u8]) -> Result<Record, Refused> {
-    codec::decode(FORMAT, value).map_err(|why| rows.unreadable(&why))
+    codec::decode(FORMAT, value).map_err(|error| rows.unreadable(&error))
 }

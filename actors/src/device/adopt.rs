@@ -40,6 +40,7 @@ pub(crate) fn record(
             observer.record_changed(slot.id(), before, after, now);
         }
     };
+
     match change {
         RecordChange::Keep => {},
         RecordChange::Put(next) => {
@@ -47,6 +48,7 @@ pub(crate) fn record(
             shard.set_volatile(slot.id(), (!is_stored).then(|| Arc::clone(next)));
             let is_flapping = next.is_flapping(now, &common.config.rules.flapping);
             index_record(shard, slot, next, is_flapping);
+
             if next.has_other_presence(before) {
                 let kind = FleetEventKind::Presence {
                     presence: next.presence.as_str(),
@@ -62,6 +64,7 @@ pub(crate) fn record(
                 };
                 events.push(kind);
             }
+
             if is_new_or_edited(before, next) {
                 common.configurations.changed(slot.id());
             }
@@ -78,12 +81,14 @@ pub(crate) fn record(
             observe(None);
             shard.set_volatile(slot.id(), None);
             shard.last_words.forget(slot.id());
+
             // The record may belong to an application with the same name. Such a record is removed
             // with its session.
             let was_device = before.is_some_and(|before| before.kind == Kind::Device);
             if let Some(device) = slot.id().as_device().filter(|_| was_device) {
                 shard.latest.write().forget(&device);
             }
+
             shard.untrack(slot);
             shard.executions.notice(slot.id(), Activity::Record);
             if before.is_some() {
@@ -91,20 +96,22 @@ pub(crate) fn record(
             }
         },
     }
+
     events
 }
 
 /// Updates the table, the search index and the counters from a committed record.
 pub(crate) fn index_record(shard: &Shard, slot: &Slot, record: &DeviceRecord, is_flapping: bool) {
-    let life = Incarnation::from_record(record)
-        .map_or(NO_INCARNATION, |life| shard.common.lives.intern(life));
-    let adopt = || slot.update_from(record, life);
-    let before = shard.headcount.update(|| slot.client_entry(), adopt);
+    let incarnation = Incarnation::from_record(record).map_or(NO_INCARNATION, |incarnation| {
+        shard.common.lives.intern(incarnation)
+    });
+    let update_slot = || slot.update_from(record, incarnation);
+    let before = shard.headcount.update(|| slot.client_entry(), update_slot);
     shard.common.census.moved(before, slot.census_bucket());
     shard.common.relays.set(slot.id(), record.relay_watch());
 
-    let longest = shard.common.config.rules.heartbeat_timeout(record);
-    let of_profile = || {
+    let timeout = shard.common.config.rules.heartbeat_timeout(record);
+    let profile_timeout = || {
         shard
             .common
             .profiles
@@ -112,13 +119,14 @@ pub(crate) fn index_record(shard: &Shard, slot: &Slot, record: &DeviceRecord, is
             .heartbeat_timeout(&record.attributes)
             .filter(|_| record.attributes.relayed.is_none())
     };
-    let longest = longest.map(|usual| of_profile().unwrap_or(usual));
-    if slot.set_heartbeat_timeout(longest)
-        && let Some(longest) = longest
+    let timeout = timeout.map(|default_timeout| profile_timeout().unwrap_or(default_timeout));
+    if slot.set_heartbeat_timeout(timeout)
+        && let Some(timeout) = timeout
     {
         let remaining = record.remaining_timeout(shard.common.clock.shared());
-        shard.set_alarm(slot.id(), remaining.unwrap_or(longest), Alarm::Silence);
+        shard.set_alarm(slot.id(), remaining.unwrap_or(timeout), Alarm::Silence);
     }
+
     let is_device = record.kind == Kind::Device;
     let device = is_device.then(|| slot.id().as_device()).flatten();
     let mut index = shard.index.write();
@@ -137,9 +145,9 @@ pub(crate) fn index_record(shard: &Shard, slot: &Slot, record: &DeviceRecord, is
 
 /// Returns `true` if the device is new or was edited, so another configuration may apply.
 fn is_new_or_edited(before: Option<&DeviceRecord>, next: &DeviceRecord) -> bool {
-    let is_other =
+    let differs =
         |before: &DeviceRecord| before.kind != next.kind || before.revision != next.revision;
-    next.kind == Kind::Device && before.is_none_or(is_other)
+    next.kind == Kind::Device && before.is_none_or(differs)
 }
 
 /// Classifies a record change for the executor.
@@ -160,8 +168,8 @@ fn track_new_session(
 ) {
     if next.is_connected() && before.is_none_or(|before| before.epoch != next.epoch) {
         shard.common.meters.sessions_opened.increment(1);
-        if let Some(life) = Incarnation::from_record(next) {
-            shard.rolls.connected(life, slot.id());
+        if let Some(incarnation) = Incarnation::from_record(next) {
+            shard.rolls.connected(incarnation, slot.id());
         }
     }
 }
@@ -177,6 +185,7 @@ pub(crate) fn shadow(
         // Only a tombstone was removed.
         return None;
     }
+
     if shard
         .common
         .config
@@ -187,6 +196,7 @@ pub(crate) fn shadow(
         shard.common.configurations.changed(slot.id());
     }
     shard.executions.notice(slot.id(), Activity::Shadow);
+
     Some(FleetEventKind::Shadow {
         name: kind.name().map(str::to_owned),
         version: shadow.version(),
@@ -213,7 +223,10 @@ pub(crate) fn apply_effect(shard: &Shard, slot: &Arc<Slot>, effect: &Effect) {
             };
             common.outbox.evict(slot.id(), epoch, gateway, reason);
         },
-        Effect::Schedule { after, what } => shard.set_alarm(slot.id(), after, Alarm::Timer(what)),
+        Effect::Schedule {
+            after: delay,
+            what: timer,
+        } => shard.set_alarm(slot.id(), delay, Alarm::Timer(timer)),
         Effect::Persist(_) | Effect::Reply(_) | Effect::Publish(_) | Effect::PublishWill { .. } => {
         },
     }

@@ -82,6 +82,7 @@ impl DeviceCache {
         if let Some(shadow) = self.shadows.get(kind) {
             return Ok(shadow.clone());
         }
+
         let shadow = shard.rows().shadow(slot.id(), kind)?;
         if shadow.exists() {
             self.keep_shadow(
@@ -93,8 +94,8 @@ impl DeviceCache {
         Ok(shadow)
     }
 
-    pub(super) fn keep_shadow(&mut self, kind: ShadowKind, shadow: Shadow, max: usize) {
-        if self.shadows.len() >= max.max(1) && !self.shadows.contains_key(&kind) {
+    pub(super) fn keep_shadow(&mut self, kind: ShadowKind, shadow: Shadow, limit: usize) {
+        if self.shadows.len() >= limit.max(1) && !self.shadows.contains_key(&kind) {
             self.shadows.pop_first();
         }
         self.shadows.insert(kind, shadow);

@@ -27,19 +27,21 @@ impl CommandContext<'_> {
                 .extend(registry_events.into_iter().map(Effect::Publish));
             return Ok(Vec::new());
         }
+
         let mut messages = Vec::new();
         for effect in &mut decision.effects {
             if let Effect::Publish(message) = effect {
                 messages.extend(self.divert_to_log(message));
             }
         }
+
         // Without a commit, the messages repeat those of an earlier record.
         let Some(Effect::Persist(writes)) = decision.effects.first() else {
             return Ok(Vec::new());
         };
 
         let common = &self.shard.common;
-        let at = common.clock.shared();
+        let now = common.clock.shared();
         let record = match &decision.record {
             RecordChange::Put(next) => Some(next.as_ref()),
             RecordChange::Keep | RecordChange::Remove => before,
@@ -52,9 +54,9 @@ impl CommandContext<'_> {
 
         let mut records = Vec::with_capacity(1);
         let flapping = &common.config.rules.flapping;
-        Change::for_each(before, writes, needs_record, at, flapping, |change| {
+        Change::for_each(before, writes, needs_record, now, flapping, |change| {
             records.push(ChangeRecord {
-                at,
+                at: now,
                 client: self.slot.id().clone(),
                 device_created_at: device.map(|device| device.created_at),
                 device_revision: device.map_or(0, |device| device.revision),
@@ -80,6 +82,7 @@ impl CommandContext<'_> {
             RecordChange::Put(next) => Some(next.as_ref()),
             RecordChange::Remove => None,
         };
+
         // The gateway retries until this node has started.
         let consumers = self
             .shard
@@ -101,6 +104,7 @@ impl CommandContext<'_> {
             return (is_starting && !is_imported && is_change_message(message))
                 .then(|| LoggedMessage::new(message, vec![Consumer::Rules]));
         };
+
         let mut matching =
             is_change_message(message).then(|| consumers.matching(&message.topic))?;
         message.is_logged = true;

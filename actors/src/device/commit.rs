@@ -26,8 +26,14 @@ impl CommandContext<'_> {
     /// Commits a change. If the outcome is unknown, the caller gets that error immediately, and the
     /// device is blocked until it is resolved. The effects run if the change turns out to be
     /// committed.
-    pub(super) async fn persist(&self, writes: Vec<Write>, is_asked: bool) -> Result<(), Refused> {
-        self.persist_logged(writes, &[], is_asked).await.map(drop)
+    pub(super) async fn persist(
+        &self,
+        writes: Vec<Write>,
+        resolve_unknown: bool,
+    ) -> Result<(), Refused> {
+        self.persist_logged(writes, &[], resolve_unknown)
+            .await
+            .map(drop)
     }
 
     /// Like [`Self::persist`], with records for the change log in the same commit.
@@ -35,16 +41,16 @@ impl CommandContext<'_> {
         &self,
         writes: Vec<Write>,
         records: &[ChangeRecord],
-        is_asked: bool,
+        resolve_unknown: bool,
     ) -> Result<Option<Append>, Refused> {
-        let mut single = writes.iter().rev();
-        let witness = single
+        let mut reversed = writes.iter().rev();
+        let witness = reversed
             .find(|write| write.operation != Operation::DeletePrefix)
             .cloned();
         let (receipt, append) = self.shard.propose_logged(self.term, writes, records)?;
 
         let outcome = self
-            .await_commit(receipt, witness.filter(|_| is_asked))
+            .await_commit(receipt, witness.filter(|_| resolve_unknown))
             .await;
         let may_be_committed = matches!(
             outcome,
@@ -71,7 +77,7 @@ impl CommandContext<'_> {
     /// Waits until the change is known to be committed or lost. If the shard moves first, the next
     /// owner takes over.
     async fn resolve_outcome(&self, witness: &Write) -> Result<(), Refused> {
-        let waiting = self.shard.unsettled.wait(self.slot.id());
+        let guard = self.shard.unsettled.wait(self.slot.id());
         for attempt in 0.. {
             tokio::time::sleep(SETTLE_BACKOFF.delay(attempt, 0)).await;
             if self.shard.common.is_stopping() || self.shard.loaded_term() != Some(self.term) {
@@ -79,16 +85,17 @@ impl CommandContext<'_> {
             }
             match self.commit_barrier().await {
                 Ok(()) => break,
-                Err(why) => waiting.set_cause(why),
+                Err(error) => guard.set_cause(error),
             }
         }
-        drop(waiting);
+        drop(guard);
+
         let stored = self.shard.rows().get(witness.table, &witness.key)?;
-        let is_there = match &witness.operation {
+        let is_committed = match &witness.operation {
             Operation::Put(value) => stored.as_ref() == Some(value),
             Operation::Delete | Operation::DeletePrefix => stored.is_none(),
         };
-        if is_there {
+        if is_committed {
             Ok(())
         } else {
             Err(Refused::Unavailable)

@@ -42,29 +42,31 @@ pub(crate) async fn decide(
     (shard, slot): (&Arc<Shard>, &Arc<Slot>),
     work: Work,
     call: Option<Call>,
-    asker: &Responder,
+    responder: &Responder,
     context: &RequestContext,
-    hot: &mut DeviceCache,
+    cache: &mut DeviceCache,
 ) -> CommandResult {
     if let Some(fail_point) = &shard.common.config.fail_point {
         fail_point(slot.id());
     }
-    let turn = CommandContext {
+
+    let command_context = CommandContext {
         shard,
         slot,
-        asker,
+        asker: responder,
         is_trusted: context.is_trusted,
         caller: context.author.as_ref(),
         registry_events: context.registry_events,
         term: shard.term_for(slot.id())?,
         received: None,
     };
-    hot.enter(turn.term);
-    let outcome = turn.work(work, call, hot).await;
-    if outcome.is_err() || !shard.is_recovered(turn.term) {
+
+    cache.enter(command_context.term);
+    let outcome = command_context.work(work, call, cache).await;
+    if outcome.is_err() || !shard.is_recovered(command_context.term) {
         // After any error, drop the cache and reload the stored state next time. A recovery that fails
         // is repeated in the same term, and may then change the record.
-        hot.clear();
+        cache.clear();
     }
     outcome
 }
@@ -85,8 +87,11 @@ impl DedupInfo {
         next: Option<&(ShadowKind, Shadow)>,
         now: Timestamp,
     ) -> Result<Option<Write>, Refused> {
-        let (verb, current) = self.shadow.unzip();
-        let versions = (current.unwrap_or_default(), next.map(|(_, next)| next));
+        let (verb, current_version) = self.shadow.unzip();
+        let versions = (
+            current_version.unwrap_or_default(),
+            next.map(|(_, next)| next),
+        );
         deduplication::outcome(effects, verb, versions, now)
             .map(|outcome| deduplication::row(&self.id, outcome))
             .transpose()
@@ -111,15 +116,16 @@ pub(super) struct CommandContext<'a> {
 
 impl CommandContext<'_> {
     /// Boxes the rare branches, because every connect allocates and copies this future.
-    async fn work(&self, work: Work, call: Option<Call>, hot: &mut DeviceCache) -> CommandResult {
-        self.ensure_loaded(hot).await?;
+    async fn work(&self, work: Work, call: Option<Call>, cache: &mut DeviceCache) -> CommandResult {
+        self.ensure_loaded(cache).await?;
         if let Some(call) = call
             && !Bug::NoDeduplication.is_planted()
             && let Some(outcome) = self.applied_before(&call)?
         {
-            return Box::pin(self.replay_response(&call.id, outcome, work, hot)).await;
+            return Box::pin(self.replay_response(&call.id, outcome, work, cache)).await;
         }
-        let mut memo = call.map(|call| DedupInfo {
+
+        let mut dedup = call.map(|call| DedupInfo {
             id: call.id,
             shadow: None,
             payload: None,
@@ -127,22 +133,27 @@ impl CommandContext<'_> {
         let input = match work {
             Work::Input(input) => *input,
             Work::Alarm(Alarm::WillPublished(epoch)) => {
-                return Box::pin(self.confirm_will(epoch, hot)).await.map(|()| None);
+                return Box::pin(self.confirm_will(epoch, cache))
+                    .await
+                    .map(|()| None);
             },
-            Work::Sync(order) => return Box::pin(self.sync(*order, hot)).await.map(|()| None),
+            Work::Sync(command) => {
+                return Box::pin(self.sync(*command, cache)).await.map(|()| None);
+            },
             Work::DeleteHistory(kind) => {
                 return Box::pin(self.delete_history(kind)).await.map(|()| None);
             },
             Work::Alarm(Alarm::Silence) => {
-                return Box::pin(self.handle_heartbeat_timeout(hot)).await;
+                return Box::pin(self.handle_heartbeat_timeout(cache)).await;
             },
             Work::Alarm(alarm) => alarm.input(),
-            Work::CheckConnection(roll) => match self.unconfirmed_epoch(&roll, hot) {
+            Work::CheckConnection(sweep) => match self.unconfirmed_epoch(&sweep, cache) {
                 Some(epoch) => Input::GatewayLost { epoch },
                 None => return Ok(None),
             },
             Work::Review(gateway) => {
-                let (client, record) = (self.slot.id(), hot.record());
+                let client = self.slot.id();
+                let record = cache.record();
                 match stale_connection::review(self.shard, client, record, gateway).await? {
                     Some(input) => input,
                     None => return Ok(None),
@@ -152,71 +163,76 @@ impl CommandContext<'_> {
                 has_shadows: self.shard.rows().has_shadows(self.slot.id())?,
             },
             Work::Expire(Expired::Shadow(kind)) => {
-                let current = hot.load_shadow(self.shard, self.slot, &kind)?;
+                let current = cache.load_shadow(self.shard, self.slot, &kind)?;
                 Input::ExpireShadow { kind, current }
             },
             Work::Shadow(request) => {
-                let current = hot.load_shadow(self.shard, self.slot, &request.shadow)?;
-                if let Some(rejected) = self.check_shadow_quota(&request, &current, hot).await? {
-                    return Ok(Some(rejected));
+                let current = cache.load_shadow(self.shard, self.slot, &request.shadow)?;
+                if let Some(rejection) = self.check_shadow_quota(&request, &current, cache).await? {
+                    return Ok(Some(rejection));
                 }
-                if let Some(memo) = &mut memo {
-                    memo.shadow = Some((request.verb, current.version()));
-                    memo.payload = request.origin.is_mqtt().then(|| request.payload.clone());
+                if let Some(dedup) = &mut dedup {
+                    dedup.shadow = Some((request.verb, current.version()));
+                    dedup.payload = request.origin.is_mqtt().then(|| request.payload.clone());
                 }
                 Input::Shadow { current, request }
             },
         };
+
         if matches!(input, Input::Connect(_)) {
-            let (client, record) = (self.slot.id(), hot.record());
-            if let Some(before) = stale_connection::before_connect(self.shard, client, record).await
+            let client = self.slot.id();
+            let record = cache.record();
+            if let Some(stale_input) =
+                stale_connection::before_connect(self.shard, client, record).await
             {
-                Box::pin(self.apply(before, None, hot)).await?;
+                Box::pin(self.apply(stale_input, None, cache)).await?;
                 // Reload, because a failed will confirmation clears the cache.
-                self.ensure_loaded(hot).await?;
+                self.ensure_loaded(cache).await?;
             }
         }
-        let answer = self.apply(input, memo.as_ref(), hot).await?;
-        if let Some(memo) = memo {
-            self.shard.applied.set_published(&memo.id);
+
+        let reply = self.apply(input, dedup.as_ref(), cache).await?;
+        if let Some(dedup) = dedup {
+            self.shard.applied.set_published(&dedup.id);
         }
-        Ok(answer)
+        Ok(reply)
     }
 
     /// Resolves any in-doubt write and loads the record if it is not cached.
-    async fn ensure_loaded(&self, hot: &mut DeviceCache) -> Result<(), Refused> {
+    async fn ensure_loaded(&self, cache: &mut DeviceCache) -> Result<(), Refused> {
         if self.slot.is_in_doubt() {
-            hot.clear();
-            hot.enter(self.term);
+            cache.clear();
+            cache.enter(self.term);
             self.commit_barrier().await?;
         }
-        hot.load_record(self.shard, self.slot)
+        cache.load_record(self.shard, self.slot)
     }
 
     /// Runs an input and commits the confirmation of the wills that it published.
     pub(super) async fn apply(
         &self,
         input: Input,
-        memo: Option<&DedupInfo>,
-        hot: &mut DeviceCache,
+        dedup: Option<&DedupInfo>,
+        cache: &mut DeviceCache,
     ) -> CommandResult {
         let mut wills = Vec::new();
-        let answer = self.run(input, memo, hot, &mut wills).await?;
+        let reply = self.run(input, dedup, cache, &mut wills).await?;
+
         for epoch in wills {
             self.shard.common.meters.wills.increment(1);
-            if let Err(why) = Box::pin(self.confirm_will(epoch, hot)).await {
+            if let Err(error) = Box::pin(self.confirm_will(epoch, cache)).await {
                 // The will is published, so retry only its confirmation. If the shard moves first,
                 // the next owner queries this node.
-                debug!(device = %self.slot.id(), error = %why, "could not record a published will");
+                debug!(device = %self.slot.id(), error = %error, "could not record a published will");
                 let common = &self.shard.common;
                 common.wills.unconfirmed((self.slot.id().clone(), epoch));
-                hot.clear();
-                hot.enter(self.term);
+                cache.clear();
+                cache.enter(self.term);
                 self.shard
                     .set_alarm(self.slot.id(), timers::RETRY, Alarm::WillPublished(epoch));
             }
         }
-        Ok(answer)
+        Ok(reply)
     }
 
     /// Publishes a will, unless this node is publishing it or has already published it.
@@ -224,14 +240,14 @@ impl CommandContext<'_> {
         &self,
         publications: &mut Vec<Publication>,
         (epoch, message): (SessionEpoch, Message),
-        telling: &mut PendingPublishes,
+        publishes: &mut PendingPublishes,
         wills: &mut Vec<SessionEpoch>,
     ) {
         let common = &self.shard.common;
-        let is_this = |publication: &mut Publication| publication.has_epoch(epoch);
-        let publication = publications.extract_if(.., is_this).next();
+        let has_epoch = |publication: &mut Publication| publication.has_epoch(epoch);
+        let publication = publications.extract_if(.., has_epoch).next();
         if let Some(publication) = publication {
-            telling.publish_will(common, (epoch, message), publication);
+            publishes.publish_will(common, (epoch, message), publication);
         } else if !common.wills.is_publishing(&(self.slot.id().clone(), epoch)) {
             wills.push(epoch);
         }
@@ -241,20 +257,21 @@ impl CommandContext<'_> {
     async fn confirm_will(
         &self,
         epoch: SessionEpoch,
-        hot: &mut DeviceCache,
+        cache: &mut DeviceCache,
     ) -> Result<(), Refused> {
-        let published = Input::WillPublished { epoch };
-        self.run(published, None, hot, &mut Vec::new()).await?;
+        let input = Input::WillPublished { epoch };
+        self.run(input, None, cache, &mut Vec::new()).await?;
         let common = &self.shard.common;
         common.wills.confirmed(&(self.slot.id().clone(), epoch));
         Ok(())
     }
 
     /// Returns the session's epoch if it belongs to the swept gateway and is unconfirmed.
-    fn unconfirmed_epoch(&self, roll: &GatewaySweep, hot: &DeviceCache) -> Option<SessionEpoch> {
-        let session = hot.record()?.session.as_ref()?;
-        let is_meant = Incarnation::from_session(session) == roll.life && session.link == Link::Up;
-        if !is_meant || roll.is_client_confirmed(self.slot.id()) {
+    fn unconfirmed_epoch(&self, sweep: &GatewaySweep, cache: &DeviceCache) -> Option<SessionEpoch> {
+        let session = cache.record()?.session.as_ref()?;
+        let is_covered =
+            Incarnation::from_session(session) == sweep.life && session.link == Link::Up;
+        if !is_covered || sweep.is_client_confirmed(self.slot.id()) {
             return None;
         }
         self.shard.common.meters.lost.increment(1);
@@ -277,21 +294,22 @@ impl CommandContext<'_> {
         id: &RequestId,
         outcome: Outcome,
         work: Work,
-        hot: &mut DeviceCache,
+        cache: &mut DeviceCache,
     ) -> CommandResult {
         let common = &self.shard.common;
         common.meters.repeats.increment(1);
+
         let mut is_logged = false;
-        let (answer, messages) = match (outcome, work) {
+        let (reply, messages) = match (outcome, work) {
             (Outcome::Opened(opened), Work::Input(_)) => {
-                let session = hot.record().and_then(|record| record.session.as_ref());
+                let session = cache.record().and_then(|record| record.session.as_ref());
                 if session.is_none_or(|session| session.epoch != opened.epoch) {
                     // The session was opened but has since ended.
                     return Err(Refused::Unavailable);
                 }
                 (Reply::Opened(opened), Vec::new())
             },
-            (Outcome::Edited, Work::Input(_)) => match &hot.record {
+            (Outcome::Edited, Work::Input(_)) => match &cache.record {
                 Loaded::Record(record) => (Reply::Record(Arc::clone(record)), Vec::new()),
                 Loaded::NotYet | Loaded::Missing => (Reply::NotFound, Vec::new()),
             },
@@ -299,12 +317,12 @@ impl CommandContext<'_> {
             (Outcome::Conflict, Work::Shadow(request)) => self.replay_conflict(&request)?,
             (Outcome::Shadow { version, at }, Work::Shadow(request)) => {
                 let device = self.slot.id().as_device().ok_or(Refused::Unknown)?;
-                let current = hot.load_shadow(self.shard, self.slot, &request.shadow)?;
+                let current = cache.load_shadow(self.shard, self.slot, &request.shadow)?;
                 let limits = &self.shard.shadow_limits(self.slot.id(), &request.shadow)?;
-                let again =
+                let replayed =
                     shadow::handle_retry(&device, &current, &request, (version, at), limits);
                 is_logged = self.shard.has_logged(self.term, self.slot.id(), at)?;
-                (Reply::Shadow(again.reply), again.messages)
+                (Reply::Shadow(replayed.reply), replayed.messages)
             },
             (
                 _,
@@ -320,20 +338,21 @@ impl CommandContext<'_> {
                 return Err(Refused::Unknown);
             },
         };
+
         self.shard.ensure_term_for(self.slot.id(), self.term)?;
         if !self.shard.applied.is_published(id) {
-            let mut telling = PendingPublishes::default();
+            let mut publishes = PendingPublishes::default();
             for mut message in messages {
                 if is_logged {
                     // The record of the first attempt already has the message.
                     self.divert_to_log(&mut message);
                 }
-                telling.publish(common, message);
+                publishes.publish(common, message);
             }
-            telling.wait_delivered(self.shard, self.slot.id()).await;
+            publishes.wait_delivered(self.shard, self.slot.id()).await;
             self.shard.applied.set_published(id);
         }
-        Ok(Some(answer))
+        Ok(Some(reply))
     }
 
     /// Runs the state machine. Gateways retry disconnects, so a duplicate republishes only what a
@@ -345,21 +364,23 @@ impl CommandContext<'_> {
         rules: &Rules,
         now: Timestamp,
     ) -> Change {
-        let is_end = matches!(input, Input::Disconnect(_));
+        let is_disconnect = matches!(input, Input::Disconnect(_));
         let mut change = device::handle(self.slot.id(), record, input, now, rules);
+
         if Bug::ReusedEpoch.is_planted()
-            && is_end
+            && is_disconnect
             && let RecordChange::Put(record) = &mut change.record
         {
             Arc::make_mut(record).epoch.0 -= 1;
         }
-        if is_end
+        if is_disconnect
             && matches!(change.record, RecordChange::Keep)
             && record.is_some_and(|record| self.shard.has_published(record.since))
         {
-            let is_word = |effect: &Effect| matches!(effect, Effect::Publish(_));
-            change.effects.retain(|effect| !is_word(effect));
+            let is_publish = |effect: &Effect| matches!(effect, Effect::Publish(_));
+            change.effects.retain(|effect| !is_publish(effect));
         }
+
         match self.shard.sites.local_site() {
             Some(site) => change.at_site(record, &site),
             None => change,
@@ -369,8 +390,8 @@ impl CommandContext<'_> {
     async fn run(
         &self,
         input: Input,
-        memo: Option<&DedupInfo>,
-        hot: &mut DeviceCache,
+        dedup: Option<&DedupInfo>,
+        cache: &mut DeviceCache,
         wills: &mut Vec<SessionEpoch>,
     ) -> CommandResult {
         let common = &self.shard.common;
@@ -381,61 +402,68 @@ impl CommandContext<'_> {
         } else {
             common.clock.shared()
         };
+
         // Will confirmations have their own retry.
-        let is_asked = !matches!(input, Input::WillPublished { .. });
-        let mut decision = self.decision(input, hot, now)?;
-        let logged = &decision.records;
+        let resolve_unknown = !matches!(input, Input::WillPublished { .. });
+        let mut decision = self.decision(input, cache, now)?;
+        let change_records = &decision.records;
         let effects = decision.change.effects;
-        let _publisher = register_will(common, self.slot.id(), hot.record(), &effects);
+        let _publisher = register_will(common, self.slot.id(), cache.record(), &effects);
         let mut next = Some((decision.change.record, decision.change.shadow));
 
         let is_commit = |effect: &Effect| matches!(effect, Effect::Persist(_));
         if !effects.iter().any(is_commit) {
-            self.persist_conflict(memo, &effects).await?;
+            self.persist_conflict(dedup, &effects).await?;
             // A read is valid only if this node is still the owner afterward. An in-memory change
             // must also get its timers.
             self.shard.ensure_term_for(self.slot.id(), self.term)?;
-            self.adopt(next.take(), false, None, hot, now);
+            self.adopt(next.take(), false, None, cache, now);
         }
-        let mut remembered = match (memo, &next) {
-            (Some(memo), Some((_, shadow))) => memo.row(&effects, shadow.as_ref(), now)?,
+
+        let mut dedup_row = match (dedup, &next) {
+            (Some(dedup), Some((_, shadow))) => dedup.row(&effects, shadow.as_ref(), now)?,
             (None, _) | (_, None) => None,
         };
         // Register before the commit, after which another owner may query these wills.
         let mut publications = common.wills.begin_all(self.slot.id(), &effects);
-        let mut answer = None;
-        let mut telling = PendingPublishes::default();
+
+        let mut response = None;
+        let mut publishes = PendingPublishes::default();
         for effect in effects {
             match effect {
                 Effect::Persist(writes) => {
-                    let oldest = common.oldest_release();
+                    let oldest_release = common.oldest_release();
                     let purge = rows::purge_marker(self.shard.rows(), self.slot.id(), &writes)?;
-                    let mut writes = records::writes(self.slot.id(), writes, oldest)?;
+                    let mut writes = records::writes(self.slot.id(), writes, oldest_release)?;
                     // Insert at the front, because the last write is used to detect the commit.
                     writes.splice(..0, purge);
                     writes.splice(..0, decision.history.take().map(|write| *write));
-                    writes.splice(..0, self.sync_writes(hot.record(), next.as_ref(), now)?);
-                    let is_remembered = remembered.is_some();
-                    writes.extend(remembered.take());
+                    writes.splice(..0, self.sync_writes(cache.record(), next.as_ref(), now)?);
+                    let has_dedup_row = dedup_row.is_some();
+                    writes.extend(dedup_row.take());
+
                     crash::point("actor.persist.before");
-                    let append = self.persist_logged(writes, logged, is_asked).await?;
+                    let append = self
+                        .persist_logged(writes, change_records, resolve_unknown)
+                        .await?;
                     crash::point("actor.persist.after");
-                    if let Some(memo) = memo.filter(|_| is_remembered) {
-                        self.shard.applied.insert(memo.id, common.clock.tick());
+
+                    if let Some(dedup) = dedup.filter(|_| has_dedup_row) {
+                        self.shard.applied.insert(dedup.id, common.clock.tick());
                     }
-                    self.adopt(next.take(), true, append, hot, now);
+                    self.adopt(next.take(), true, append, cache, now);
                     crash::point("actor.adopted");
                 },
                 Effect::Reply(Reply::Opened(opened)) => {
                     crash::point("epoch.granted");
-                    answer = Some(Reply::Opened(opened));
+                    response = Some(Reply::Opened(opened));
                 },
-                Effect::Reply(reply) => answer = Some(reply),
+                Effect::Reply(reply) => response = Some(reply),
                 Effect::PublishWill { epoch, message } => {
                     let will = (epoch, message);
-                    self.publish_will(&mut publications, will, &mut telling, wills);
+                    self.publish_will(&mut publications, will, &mut publishes, wills);
                 },
-                Effect::Publish(message) => telling.publish(common, message),
+                Effect::Publish(message) => publishes.publish(common, message),
                 Effect::Evict { .. } => {
                     crash::point("takeover.evict");
                     adopt::apply_effect(self.shard, self.slot, &effect);
@@ -445,8 +473,9 @@ impl CommandContext<'_> {
                 },
             }
         }
-        wills.extend(telling.wait_delivered(self.shard, self.slot.id()).await);
-        Ok(answer)
+
+        wills.extend(publishes.wait_delivered(self.shard, self.slot.id()).await);
+        Ok(response)
     }
 
     fn adopt(
@@ -454,31 +483,32 @@ impl CommandContext<'_> {
         next: Option<(RecordChange, Option<(ShadowKind, Shadow)>)>,
         is_stored: bool,
         append: Option<Append>,
-        hot: &mut DeviceCache,
+        cache: &mut DeviceCache,
         now: Timestamp,
     ) {
         let Some((record, shadow)) = next else { return };
         let mut events = adopt::record(
             self.shard,
             self.slot,
-            hot.record(),
+            cache.record(),
             (&record, is_stored),
             now,
         );
         match record {
             RecordChange::Keep => {},
-            RecordChange::Put(record) => hot.record = Loaded::Record(record),
-            RecordChange::Remove => hot.record = Loaded::Missing,
+            RecordChange::Put(record) => cache.record = Loaded::Record(record),
+            RecordChange::Remove => cache.record = Loaded::Missing,
         }
+
         if let Some((kind, shadow)) = shadow {
             events.extend(adopt::shadow(self.shard, self.slot, &kind, &shadow));
-            if let Some(named) = &mut hot.named {
+            if let Some(named) = &mut cache.named {
                 named.update(&kind, &shadow);
             }
             if shadow.version() > 0 {
-                hot.keep_shadow(kind, shadow, self.shard.common.config.hot_shadows_max);
+                cache.keep_shadow(kind, shadow, self.shard.common.config.hot_shadows_max);
             } else {
-                hot.shadows.remove(&kind);
+                cache.shadows.remove(&kind);
             }
         }
 

@@ -71,6 +71,7 @@ impl CommandContext<'_> {
             },
             _ => None,
         };
+
         Ok(Decision {
             change,
             records,
@@ -108,6 +109,7 @@ impl CommandContext<'_> {
 
             rules.shadow.omits_metadata = contract.omits_metadata;
             let mut change = self.run_machine(input, record, &rules, now);
+
             let (outcome, warning) = match contract.enforce(&write, &mut change) {
                 Verdict::Accepted => return (change, None),
                 Verdict::Warned(violation) => ("warned", Some(violation)),
@@ -119,6 +121,7 @@ impl CommandContext<'_> {
             counter!(CONTRACT_VIOLATIONS, "outcome" => outcome).increment(1);
             return (change, warning);
         }
+
         (self.run_machine(input, record, &rules, now), None)
     }
 
@@ -145,6 +148,7 @@ impl CommandContext<'_> {
         if self.shard.common.oldest_release() < Release::V0_4 {
             return Ok(None);
         }
+
         let client = self.slot.id();
         let entries_max = self.shard.common.config.changes.history_entries;
         let stored = history::get(self.shard.rows(), client, kind)?;
@@ -157,6 +161,7 @@ impl CommandContext<'_> {
         let Some(mut next) = next.filter(|_| entries_max > 0) else {
             return Ok(has_row.then(|| history::delete(client, kind)));
         };
+
         next.record(before, after, edit, device);
         next.trim(entries_max);
         history::put(client, kind, &next).map(Some)

@@ -96,11 +96,11 @@ pub(crate) struct Responder(Mutex<Option<oneshot::Sender<CommandResult>>>);
 
 impl Responder {
     /// Returns `false` if a response was already sent.
-    fn respond(&self, answer: CommandResult) -> bool {
+    fn respond(&self, result: CommandResult) -> bool {
         let Some(reply) = self.0.lock().take() else {
             return false;
         };
-        if reply.send(answer).is_err() {
+        if reply.send(result).is_err() {
             debug!("the caller no longer waits for the reply");
         }
         true
@@ -146,13 +146,13 @@ impl Actor for Device {
         &self,
         myself: ActorRef<Command>,
         command: Command,
-        hot: &mut DeviceCache,
+        cache: &mut DeviceCache,
     ) -> Result<(), ActorProcessingErr> {
-        let (permit, done) = work(&self.shard, &self.slot, command, hot).await;
+        let (permit, completion) = work(&self.shard, &self.slot, command, cache).await;
         // Release the permit before responding, because the caller may send its next request
         // immediately.
-        self.shard.finish(permit, myself.get_id(), hot.is_hot());
-        done.respond(&self.shard, &self.slot);
+        self.shard.finish(permit, myself.get_id(), cache.is_hot());
+        completion.respond(&self.shard, &self.slot);
         Ok(())
     }
 }
@@ -172,7 +172,7 @@ async fn work(
     shard: &Arc<Shard>,
     slot: &Arc<Slot>,
     command: Command,
-    hot: &mut DeviceCache,
+    cache: &mut DeviceCache,
 ) -> (Permit, Completion) {
     let Command {
         work,
@@ -180,14 +180,15 @@ async fn work(
         call,
         permit,
         reply,
-        asked,
+        asked: requested_at,
         start_deadline,
         context,
         span,
     } = command;
-    let (alarm, roll) = match &work {
+
+    let (alarm, sweep) = match &work {
         Work::Alarm(alarm) => (Some(*alarm), None),
-        Work::CheckConnection(roll) => (None, Some(Arc::clone(roll))),
+        Work::CheckConnection(sweep) => (None, Some(Arc::clone(sweep))),
         Work::Input(_)
         | Work::Shadow(_)
         | Work::Review(_)
@@ -195,34 +196,37 @@ async fn work(
         | Work::Sync(_)
         | Work::DeleteHistory(_) => (None, None),
     };
-    let asker = Responder(Mutex::new(Some(reply)));
-    let within = shard.common.config.connect_within;
+    let responder = Responder(Mutex::new(Some(reply)));
+
+    let connect_timeout = shard.common.config.connect_within;
     // Applying a connect after its gateway has timed out would show the client online without a
     // connection.
-    let is_late_connect = call.is_some() && is_connect(&work) && asked.elapsed() >= within;
+    let is_late_connect =
+        call.is_some() && is_connect(&work) && requested_at.elapsed() >= connect_timeout;
     let is_expired = start_deadline.is_some_and(|deadline| Instant::now() >= deadline)
         && !call.is_some_and(|call| shard.applied.contains(&call.id));
-    let answer = if is_late_connect || is_expired {
+
+    let result = if is_late_connect || is_expired {
         Err(Refused::Overloaded)
     } else {
-        decide((shard, slot), work, call, &asker, &context, hot)
+        decide((shard, slot), work, call, &responder, &context, cache)
             .instrument(span.clone())
             .await
     };
     span.in_scope(|| {
-        let error = answer.as_ref().err().map(display);
-        debug!(target: LOG_TARGET, error, elapsed = ?asked.elapsed(), "command completed");
+        let error = result.as_ref().err().map(display);
+        debug!(target: LOG_TARGET, error, elapsed = ?requested_at.elapsed(), "command completed");
     });
 
-    let done = Completion {
+    let completion = Completion {
         kind,
-        asked,
-        answer,
-        asker,
+        asked: requested_at,
+        answer: result,
+        asker: responder,
         alarm,
-        roll,
+        roll: sweep,
     };
-    (permit, done)
+    (permit, completion)
 }
 
 impl Completion {
@@ -230,15 +234,17 @@ impl Completion {
     fn respond(self, shard: &Arc<Shard>, slot: &Slot) {
         let meters = &shard.common.meters;
         meters.record_latency(self.kind, self.asked.elapsed());
-        if let Err(why) = &self.answer {
-            meters.refused(*why);
+
+        if let Err(error) = &self.answer {
+            meters.refused(*error);
             if let Some(alarm) = self.alarm {
-                shard.retry_alarm(slot.id(), alarm, *why);
+                shard.retry_alarm(slot.id(), alarm, *error);
             }
-            if let Some(roll) = self.roll.filter(|_| shard.may_retry(*why)) {
-                roll.retry(slot.id().clone());
+            if let Some(sweep) = self.roll.filter(|_| shard.may_retry(*error)) {
+                sweep.retry(slot.id().clone());
             }
         }
+
         self.asker.respond(self.answer);
     }
 }

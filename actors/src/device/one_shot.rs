@@ -13,17 +13,17 @@ use crate::shard::{Shard, slot::Slot, supervisor};
 
 /// Executes a command and any that arrive meanwhile.
 pub(crate) async fn run(shard: Arc<Shard>, slot: Arc<Slot>, first: Command) {
-    let mut hot = DeviceCache::default();
+    let mut cache = DeviceCache::default();
     let mut next = Some(first);
     while let Some(command) = next {
         // After a panic, the state is dropped with the task.
-        let working = AssertUnwindSafe(work(&shard, &slot, command, &mut hot));
-        match working.catch_unwind().await {
-            Ok((permit, done)) => {
+        let future = AssertUnwindSafe(work(&shard, &slot, command, &mut cache));
+        match future.catch_unwind().await {
+            Ok((permit, completion)) => {
                 // Release the permit before responding, because the caller may send its next
                 // request immediately.
                 next = shard.next_task_command(permit);
-                done.respond(&shard, &slot);
+                completion.respond(&shard, &slot);
             },
             Err(panic) => {
                 shard.common.meters.panics.increment(1);

@@ -47,9 +47,9 @@ pub(crate) struct PendingPublishes {
 impl PendingPublishes {
     /// Starts a publish. Publishes keep their call order.
     pub(crate) fn publish(&mut self, common: &Common, message: Message) {
-        let mut told = common.outbox.publish(Arc::new(message));
-        if (&mut told).now_or_never().is_none() {
-            self.under_way.push(Box::pin(told.map(|()| None)));
+        let mut delivery = common.outbox.publish(Arc::new(message));
+        if (&mut delivery).now_or_never().is_none() {
+            self.under_way.push(Box::pin(delivery.map(|()| None)));
         }
     }
 
@@ -61,16 +61,17 @@ impl PendingPublishes {
         publication: Publication,
     ) {
         crash::point("will.before");
-        let told = common.outbox.publish_will(epoch, Arc::new(message));
-        let mut told: BoxFuture<'static, _> = Box::pin(async move {
-            told.await;
+        let delivery = common.outbox.publish_will(epoch, Arc::new(message));
+        let mut delivery: BoxFuture<'static, _> = Box::pin(async move {
+            delivery.await;
             publication.done();
             crash::point("will.published");
             Some(epoch)
         });
-        match (&mut told).now_or_never() {
+
+        match (&mut delivery).now_or_never() {
             Some(epoch) => self.wills.extend(epoch),
-            None => self.under_way.push(told),
+            None => self.under_way.push(delivery),
         }
     }
 
@@ -82,30 +83,31 @@ impl PendingPublishes {
         client: &ClientId,
     ) -> Vec<SessionEpoch> {
         let Self {
-            mut under_way,
+            under_way: mut in_flight,
             mut wills,
         } = self;
-        if under_way.is_empty() {
+        if in_flight.is_empty() {
             return wills;
         }
-        let all = async {
-            while let Some(will) = under_way.next().await {
+
+        let drain = async {
+            while let Some(will) = in_flight.next().await {
                 wills.extend(will);
             }
         };
-        if timeout(DELIVERY_TIMEOUT, all).await.is_err() {
-            tokio::spawn(finish(under_way, Arc::clone(shard), client.clone()));
+        if timeout(DELIVERY_TIMEOUT, drain).await.is_err() {
+            tokio::spawn(finish(in_flight, Arc::clone(shard), client.clone()));
         }
         wills
     }
 }
 
 async fn finish(
-    mut under_way: FuturesUnordered<BoxFuture<'static, Option<SessionEpoch>>>,
+    mut in_flight: FuturesUnordered<BoxFuture<'static, Option<SessionEpoch>>>,
     shard: Arc<Shard>,
     client: ClientId,
 ) {
-    while let Some(will) = under_way.next().await {
+    while let Some(will) = in_flight.next().await {
         if let Some(epoch) = will {
             shard.common.meters.wills.increment(1);
             // If the shard moves before the confirmation, the next owner queries this node.

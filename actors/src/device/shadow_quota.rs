@@ -32,10 +32,10 @@ impl NamedShadows {
         }
     }
 
-    fn has_room_for(&self, kind: &ShadowKind, max: usize) -> bool {
+    fn has_room_for(&self, kind: &ShadowKind, limit: usize) -> bool {
         let existing = self.0.values().filter(|exists| **exists).count();
         let has_row = self.0.contains_key(kind);
-        existing < max && (has_row || self.0.len() < max.saturating_mul(ROWS_PER_SHADOW))
+        existing < limit && (has_row || self.0.len() < limit.saturating_mul(ROWS_PER_SHADOW))
     }
 }
 
@@ -46,9 +46,10 @@ impl CommandContext<'_> {
         &self,
         request: &Request,
         current: &Shadow,
-        hot: &mut DeviceCache,
+        cache: &mut DeviceCache,
     ) -> Result<Option<Reply>, Refused> {
-        let (common, kind) = (&self.shard.common, &request.shadow);
+        let common = &self.shard.common;
+        let kind = &request.shadow;
         let creates = request.verb == Verb::Update && kind.name().is_some() && !current.exists();
         if !creates || common.config.rules.configuration.is_config_shadow(kind) {
             return Ok(None);
@@ -63,7 +64,7 @@ impl CommandContext<'_> {
         } else {
             common.config.named_shadows_max
         };
-        let named = match &mut hot.named {
+        let named = match &mut cache.named {
             Some(named) => named,
             unread @ None => unread.insert(self.read_named(raised_max)?),
         };
@@ -71,15 +72,17 @@ impl CommandContext<'_> {
         let Some(device) = self.slot.id().as_device().filter(|_| !has_room) else {
             return Ok(None);
         };
+
         self.shard.ensure_term_for(self.slot.id(), self.term)?;
         quota_exceeded(Quota::NamedShadows);
         let error = ShadowError::too_many_shadows(max);
         let (reply, message) = shadow::reject(&device, request, error, common.clock.wall());
-        let mut telling = PendingPublishes::default();
+
+        let mut publishes = PendingPublishes::default();
         if let Some(message) = message {
-            telling.publish(common, message);
+            publishes.publish(common, message);
         }
-        telling.wait_delivered(self.shard, self.slot.id()).await;
+        publishes.wait_delivered(self.shard, self.slot.id()).await;
         Ok(Some(Reply::Shadow(reply)))
     }
 
@@ -92,9 +95,12 @@ impl CommandContext<'_> {
     }
 
     fn read_named(&self, max: usize) -> Result<NamedShadows, Refused> {
-        let (rows, prefix) = (self.shard.rows(), records::prefix(self.slot.id()));
+        let rows = self.shard.rows();
+        let prefix = records::prefix(self.slot.id());
         // The key of the classic shadow is the prefix itself.
-        let (mut named, mut after) = (NamedShadows::default(), prefix.clone());
+        let mut named = NamedShadows::default();
+        let mut after = prefix.clone();
+
         while named.0.len() < max.saturating_mul(ROWS_PER_SHADOW) {
             let page = rows.scan(Table::Shadow, &prefix, Some(&after), PAGE)?;
             let is_last = page.len() < PAGE;

@@ -84,19 +84,21 @@ fn open(record: Option<&DeviceRecord>) -> Option<&Session> {
 
 async fn check_connection(shard: &Shard, client: &ClientId, session: &Session) -> ConnectionCheck {
     let common = &shard.common;
-    let life = Incarnation::from_session(session);
-    if life.is_known() && incarnations::is_cut_off(life, common.nodes.as_ref()) {
+    let incarnation = Incarnation::from_session(session);
+    if incarnation.is_known() && incarnations::is_cut_off(incarnation, common.nodes.as_ref()) {
         return ConnectionCheck::Lost;
     }
+
     let Some(gateways) = common.gateways() else {
         return ConnectionCheck::Held;
     };
     let epoch = session.epoch;
-    match gateways.query_hold_status(life, client, epoch).await {
+    match gateways.query_hold_status(incarnation, client, epoch).await {
         Some(HoldStatus::Held) => ConnectionCheck::Held,
         // A restarted gateway does not know the connections that it accepted before.
         Some(HoldStatus::NeverAccepted)
-            if incarnations::check_liveness(life, common.nodes.as_ref()) == Liveness::Alive =>
+            if incarnations::check_liveness(incarnation, common.nodes.as_ref())
+                == Liveness::Alive =>
         {
             ConnectionCheck::Phantom(Box::new(Input::NeverAccepted { epoch }))
         },

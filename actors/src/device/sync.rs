@@ -44,31 +44,32 @@ pub(crate) struct Received {
 impl CommandContext<'_> {
     pub(super) async fn sync(
         &self,
-        SyncCommand(job, asker): SyncCommand,
-        hot: &mut DeviceCache,
+        SyncCommand(job, responder): SyncCommand,
+        cache: &mut DeviceCache,
     ) -> Result<(), Refused> {
         let device = self.slot.id().as_device().ok_or(Refused::NotListed)?;
-        let told = match job {
-            Job::Receive(party, incoming) => self.receive(&device, &party, *incoming, hot).await?,
-            Job::Review(party) => SiteResponse::Done(self.review(&device, &party, hot).await?),
-            Job::Show(party) => self
-                .mirror_presence(&device, &party, hot)
+        let response = match job {
+            Job::Receive(link, incoming) => self.receive(&device, &link, *incoming, cache).await?,
+            Job::Review(link) => SiteResponse::Done(self.review(&device, &link, cache).await?),
+            Job::Show(link) => self
+                .mirror_presence(&device, &link, cache)
                 .await
                 .map(|()| SiteResponse::Done(true))?,
             Job::Observe(item, content) => {
-                if let Some(party) = party_of(self.shard, &device, hot.record())? {
-                    self.store(observe_elsewhere(self.shard, &party, &item, &content)?)
+                if let Some(link) = party_of(self.shard, &device, cache.record())? {
+                    self.store(observe_elsewhere(self.shard, &link, &item, &content)?)
                         .await?;
                 }
                 SiteResponse::Done(true)
             },
-            Job::IsLeaving(party) => {
-                let changes = SiteWrites::new(self.shard.rows(), &party, self.now());
+            Job::IsLeaving(link) => {
+                let changes = SiteWrites::new(self.shard.rows(), &link, self.now());
                 SiteResponse::Done(changes.is_leaving(&device)?)
             },
         };
+
         self.shard.ensure_term(self.term)?;
-        drop(asker.send(told));
+        drop(responder.send(response));
         Ok(())
     }
 
@@ -82,18 +83,20 @@ impl CommandContext<'_> {
         let Some((record, shadow)) = next.filter(|_| !self.shard.sites.is_empty()) else {
             return Ok(Vec::new());
         };
-        let step = PendingChange {
+
+        let change = PendingChange {
             client: self.slot.id(),
             before,
             record,
             shadow: shadow.as_ref(),
             received: self.received.map(|received| &received.item),
         };
+
         let received = self
             .received
-            .map(|one| std::mem::take(&mut *one.writes.lock()));
+            .map(|received| std::mem::take(&mut *received.writes.lock()));
         let mut writes = received.unwrap_or_default();
-        writes.extend(change_tracking::writes(self.shard, &step, now)?);
+        writes.extend(change_tracking::writes(self.shard, &change, now)?);
         Ok(writes)
     }
 
@@ -112,18 +115,18 @@ impl CommandContext<'_> {
     fn held(
         &self,
         item: &SyncItem,
-        end: SyncSide,
-        hot: &mut DeviceCache,
+        side: SyncSide,
+        cache: &mut DeviceCache,
     ) -> Result<ItemLocation, Refused> {
         Ok(match item {
             SyncItem::Device(_) => {
-                ItemLocation::Here(filter_device_record(hot.record()).map(content::encode_record))
+                ItemLocation::Here(filter_device_record(cache.record()).map(content::encode_record))
             },
             SyncItem::Shadow(_, kind) => ItemLocation::Here(content::encode_shadow(
-                &hot.load_shadow(self.shard, self.slot, kind)?,
+                &cache.load_shadow(self.shard, self.slot, kind)?,
             )),
-            SyncItem::Presence(_) if end == SyncSide::Site => ItemLocation::Here(
-                filter_device_record(hot.record()).and_then(content::encode_presence),
+            SyncItem::Presence(_) if side == SyncSide::Site => ItemLocation::Here(
+                filter_device_record(cache.record()).and_then(content::encode_presence),
             ),
             SyncItem::Presence(_)
             | SyncItem::Certificate(..)
@@ -138,26 +141,28 @@ impl CommandContext<'_> {
     async fn review(
         &self,
         device: &DeviceId,
-        party: &LinkedSite,
-        hot: &mut DeviceCache,
+        link: &LinkedSite,
+        cache: &mut DeviceCache,
     ) -> Result<bool, Refused> {
-        let is_ours = party_of(self.shard, device, hot.record())?.as_ref() == Some(party);
-        if let Some(record) = filter_device_record(hot.record())
-            .filter(|one| is_ours && one.attributes.site.is_none())
+        let belongs_to_site = party_of(self.shard, device, cache.record())?.as_ref() == Some(link);
+        if let Some(record) = filter_device_record(cache.record())
+            .filter(|record| belongs_to_site && record.attributes.site.is_none())
         {
             // Any change assigns the device to the site.
-            let same = Mirror::Record(record.attributes.clone(), record.listed);
-            self.apply(Input::Mirror(Box::new(same)), None, hot).await?;
+            let unchanged = Mirror::Record(record.attributes.clone(), record.listed);
+            self.apply(Input::Mirror(Box::new(unchanged)), None, cache)
+                .await?;
         }
-        let mut changes = SiteWrites::new(self.shard.rows(), party, self.now());
-        for item in self.items(device, party, is_ours)? {
-            match (&item, is_ours) {
+
+        let mut changes = SiteWrites::new(self.shard.rows(), link, self.now());
+        for item in self.items(device, link, belongs_to_site)? {
+            match (&item, belongs_to_site) {
                 (SyncItem::Device(_), false) => changes.move_out(&item)?,
                 (SyncItem::Shadow(..), false) => changes.observe(&item, None)?,
                 (SyncItem::Presence(_), false) => changes.forget(&item),
                 (_, false) => {},
                 (_, true) => {
-                    if let ItemLocation::Here(content) = self.held(&item, party.end, hot)? {
+                    if let ItemLocation::Here(content) = self.held(&item, link.end, cache)? {
                         changes.observe(&item, content.as_ref())?;
                     }
                 },
@@ -166,31 +171,34 @@ impl CommandContext<'_> {
                 self.store(std::mem::take(&mut changes.writes)).await?;
             }
         }
+
         self.store(changes.writes).await?;
-        self.mirror_presence(device, party, hot).await?;
-        Ok(is_ours)
+        self.mirror_presence(device, link, cache).await?;
+        Ok(belongs_to_site)
     }
 
     /// Returns the device's items that have or need a replica, starting with the device record.
     fn items(
         &self,
         device: &DeviceId,
-        party: &LinkedSite,
-        is_ours: bool,
+        link: &LinkedSite,
+        belongs_to_site: bool,
     ) -> Result<BTreeSet<SyncItem>, Refused> {
-        let (stored, mut items) = (self.shard.rows(), BTreeSet::new());
-        let prefix = rows::replica_prefix(&party.site, Some(device));
-        rows::scan_while(stored, (Table::Replica, &prefix), None, |_, value| {
-            items.insert(rows::decode::<StoredReplica>(stored, value)?.item);
+        let shard_rows = self.shard.rows();
+        let mut items = BTreeSet::new();
+        let prefix = rows::replica_prefix(&link.site, Some(device));
+        rows::scan_while(shard_rows, (Table::Replica, &prefix), None, |_, value| {
+            items.insert(rows::decode::<StoredReplica>(shard_rows, value)?.item);
             Ok(true)
         })?;
-        if is_ours {
+
+        if belongs_to_site {
             items.extend([
                 SyncItem::Device(device.clone()),
                 SyncItem::Presence(device.clone()),
             ]);
             let prefix = format!("{device}\0");
-            rows::scan_while(stored, (Table::Shadow, &prefix), None, |name, _| {
+            rows::scan_while(shard_rows, (Table::Shadow, &prefix), None, |name, _| {
                 let shadow = records::parse_shadow_key(&[prefix.as_bytes(), name].concat());
                 items.extend(shadow.map(|(_, kind)| SyncItem::Shadow(device.clone(), kind)));
                 Ok(true)
@@ -203,22 +211,25 @@ impl CommandContext<'_> {
     async fn mirror_presence(
         &self,
         device: &DeviceId,
-        party: &LinkedSite,
-        hot: &mut DeviceCache,
+        link: &LinkedSite,
+        cache: &mut DeviceCache,
     ) -> Result<(), Refused> {
-        let site = hot.record().and_then(|one| one.attributes.site.as_ref());
-        if party.end == SyncSide::Site || site != Some(&party.site) {
+        let site = cache
+            .record()
+            .and_then(|record| record.attributes.site.as_ref());
+        if link.end == SyncSide::Site || site != Some(&link.site) {
             return Ok(());
         }
-        let mark = self.shard.sites.get(&party.site);
-        let stored = SiteWrites::new(self.shard.rows(), party, self.now())
+
+        let site_state = self.shard.sites.get(&link.site);
+        let stored = SiteWrites::new(self.shard.rows(), link, self.now())
             .load(&SyncItem::Presence(device.clone()))?;
-        let said = stored.replica.content().filter(|_| mark.is_some());
+        let mirrored = stored.replica.content().filter(|_| site_state.is_some());
         let presence = Mirror::Presence {
-            seen: said.as_ref().and_then(content::decode_value),
-            is_silent: mark.is_some_and(|mark| mark.is_silent),
+            seen: mirrored.as_ref().and_then(content::decode_value),
+            is_silent: site_state.is_some_and(|site_state| site_state.is_silent),
         };
-        self.apply(Input::Mirror(Box::new(presence)), None, hot)
+        self.apply(Input::Mirror(Box::new(presence)), None, cache)
             .await
             .map(drop)
     }
@@ -226,44 +237,49 @@ impl CommandContext<'_> {
     async fn receive(
         &self,
         device: &DeviceId,
-        party: &LinkedSite,
+        link: &LinkedSite,
         incoming: Incoming,
-        hot: &mut DeviceCache,
+        cache: &mut DeviceCache,
     ) -> Result<SiteResponse, Refused> {
-        let (item, theirs) = (&incoming.item, &incoming.replica);
+        let item = &incoming.item;
+        let remote = &incoming.replica;
         let is_record = matches!(item, SyncItem::Device(_));
-        if self.shard.sites.get(&party.site).is_none() {
+        if self.shard.sites.get(&link.site).is_none() {
             return Ok(SiteResponse::Received((Verdict::Later, None)));
         }
-        if !item.is_writable_by(party.end.other()) {
+        if !item.is_writable_by(link.end.other()) {
             if matches!(item, SyncItem::Presence(_)) {
-                self.store(self.corrected_presence(party, &incoming, hot)?)
+                self.store(self.corrected_presence(link, &incoming, cache)?)
                     .await?;
             }
             return Ok(SiteResponse::Received((Verdict::Settled, None)));
         }
+
         // A site must not claim the ID of a cloud app.
-        let is_app =
-            party.end == SyncSide::Cloud && hot.record().is_some_and(|one| one.kind == Kind::App);
-        let is_ours =
-            !is_app && party_of(self.shard, device, hot.record())?.as_ref() == Some(party);
+        let is_app = link.end == SyncSide::Cloud
+            && cache
+                .record()
+                .is_some_and(|record| record.kind == Kind::App);
+        let belongs_to_site =
+            !is_app && party_of(self.shard, device, cache.record())?.as_ref() == Some(link);
         // The cloud assigns devices to sites. A site may claim only IDs that are unused in the
         // cloud.
-        let is_given = party.end == SyncSide::Site && is_record && theirs.exists();
-        let is_free = !(is_ours || is_app)
-            && filter_device_record(hot.record()).is_none()
-            && (party.end == SyncSide::Site || !self.shard.rows().has_shadows(self.slot.id())?);
-        let verdict = if is_ours || is_given || (is_free && is_record) {
-            let content = self.merge(device, party, incoming, hot).await?;
+        let is_assigned = link.end == SyncSide::Site && is_record && remote.exists();
+        let is_unclaimed = !(belongs_to_site || is_app)
+            && filter_device_record(cache.record()).is_none()
+            && (link.end == SyncSide::Site || !self.shard.rows().has_shadows(self.slot.id())?);
+
+        let verdict = if belongs_to_site || is_assigned || (is_unclaimed && is_record) {
+            let content = self.merge(device, link, incoming, cache).await?;
             return Ok(SiteResponse::Received((Verdict::Settled, content)));
-        } else if is_free && theirs.exists() {
+        } else if is_unclaimed && remote.exists() {
             Verdict::Unknown
         } else {
-            if party.end == SyncSide::Cloud {
-                if let Some(revoked) = self.late_revocation(device, party, &incoming)? {
+            if link.end == SyncSide::Cloud {
+                if let Some(revoked) = self.late_revocation(device, link, &incoming)? {
                     return Ok(SiteResponse::Received((Verdict::Settled, Some(revoked))));
                 }
-                self.store(self.refusal(device, party, &incoming, hot)?)
+                self.store(self.refusal(device, link, &incoming, cache)?)
                     .await?;
             }
             Verdict::Settled
@@ -274,17 +290,21 @@ impl CommandContext<'_> {
     /// At the site: overrules presence that the cloud has from before a restore or from another machine.
     fn corrected_presence(
         &self,
-        party: &LinkedSite,
+        link: &LinkedSite,
         echo: &Incoming,
-        hot: &DeviceCache,
+        cache: &DeviceCache,
     ) -> Result<Vec<Write>, Refused> {
         let now = self.now();
-        let mut changes = SiteWrites::new(self.shard.rows(), party, now);
+        let mut changes = SiteWrites::new(self.shard.rows(), link, now);
         let mut stored = changes.load(&echo.item)?;
+
         if echo.replica.exists() && !stored.replica.has_seen(&echo.replica) {
-            stored.replica = reconcile_incoming(&stored.replica, echo, (party.end, now), 0).replica;
-            let own = filter_device_record(hot.record()).and_then(content::encode_presence);
-            stored.replica.observe(own.as_ref(), party.end, now);
+            stored.replica = reconcile_incoming(&stored.replica, echo, (link.end, now), 0).replica;
+            let local_presence =
+                filter_device_record(cache.record()).and_then(content::encode_presence);
+            stored
+                .replica
+                .observe(local_presence.as_ref(), link.end, now);
             changes.store(stored, true)?;
         }
         Ok(changes.writes)
@@ -295,22 +315,25 @@ impl CommandContext<'_> {
     async fn merge(
         &self,
         device: &DeviceId,
-        party: &LinkedSite,
+        link: &LinkedSite,
         incoming: Incoming,
-        hot: &mut DeviceCache,
+        cache: &mut DeviceCache,
     ) -> Result<Option<Content>, Refused> {
-        let (item, now) = (&incoming.item, self.now());
-        let held = self.held(item, party.end, hot)?;
-        let mut changes = SiteWrites::new(self.shard.rows(), party, now);
+        let item = &incoming.item;
+        let now = self.now();
+        let local = self.held(item, link.end, cache)?;
+        let mut changes = SiteWrites::new(self.shard.rows(), link, now);
         let mut stored = changes.load(item)?;
-        if let ItemLocation::Here(content) = &held {
-            stored.replica.observe(content.as_ref(), party.end, now);
+        if let ItemLocation::Here(content) = &local {
+            stored.replica.observe(content.as_ref(), link.end, now);
         }
+
         let bytes_max = self.shard.common.config.rules.shadow.document_bytes;
-        let merged = reconcile_incoming(&stored.replica, &incoming, (party.end, now), bytes_max);
-        let is_news = merged.replica != incoming.replica && item.is_writable_by(party.end);
+        let merged = reconcile_incoming(&stored.replica, &incoming, (link.end, now), bytes_max);
+        let must_send = merged.replica != incoming.replica && item.is_writable_by(link.end);
+
         if matches!(item, SyncItem::Device(_)) {
-            if is_news && stored.queued > 0 && !changes.is_queued(&stored)? {
+            if must_send && stored.queued > 0 && !changes.is_queued(&stored)? {
                 // The item was acknowledged but ignored, because the device did not belong to the
                 // site then.
                 changes.resend(Some(device))?;
@@ -319,39 +342,44 @@ impl CommandContext<'_> {
                 changes.writes.push(rows::put(
                     Table::Replica,
                     rows::home_key(device),
-                    &party.site,
+                    &link.site,
                 )?);
             }
         }
-        let wanted = merged.replica.content();
+
+        let merged_content = merged.replica.content();
         stored.replica = merged.replica;
         changes.log_conflicts(item, merged.clashes)?;
-        changes.store(stored, is_news)?;
+        changes.store(stored, must_send)?;
         let received = Received {
             item: item.clone(),
             writes: Mutex::new(changes.writes),
         };
-        let ItemLocation::Here(held) = held else {
+
+        let ItemLocation::Here(local) = local else {
             self.store(received.writes.into_inner()).await?;
-            self.mirror_presence(device, party, hot).await?;
-            return Ok(wanted.filter(|_| !matches!(item, SyncItem::Presence(_))));
+            self.mirror_presence(device, link, cache).await?;
+            return Ok(merged_content.filter(|_| !matches!(item, SyncItem::Presence(_))));
         };
-        let regroups = |path: &String| has(held.as_ref(), path) != has(wanted.as_ref(), path);
-        let has_new_rights = incoming.guarded.iter().any(regroups);
-        if let Some(input) = self.input(party, &incoming, (held, wanted), hot)? {
-            let turn = CommandContext {
+
+        let changes_group =
+            |path: &String| has(local.as_ref(), path) != has(merged_content.as_ref(), path);
+        let has_new_permissions = incoming.guarded.iter().any(changes_group);
+        if let Some(input) = self.input(link, &incoming, (local, merged_content), cache)? {
+            let context = CommandContext {
                 received: Some(&received),
                 ..*self
             };
-            let obsolete = replaced_deltas(device, &input).filter(|_| party.end == SyncSide::Site);
-            turn.apply(input, None, hot).await?;
+            let obsolete = replaced_deltas(device, &input).filter(|_| link.end == SyncSide::Site);
+            context.apply(input, None, cache).await?;
             if let Some(obsolete) = obsolete {
                 self.shard.common.outbox.drop_obsolete(vec![obsolete]).await;
             }
         }
         self.store(received.writes.into_inner()).await?;
-        let session = hot.record().and_then(|record| record.session.as_ref());
-        if let Some(session) = session.filter(|_| has_new_rights) {
+
+        let session = cache.record().and_then(|record| record.session.as_ref());
+        if let Some(session) = session.filter(|_| has_new_permissions) {
             // The policies of groups are read when a device connects.
             let outbox = &self.shard.common.outbox;
             outbox.evict(
@@ -368,18 +396,18 @@ impl CommandContext<'_> {
     /// already matches.
     fn input(
         &self,
-        party: &LinkedSite,
+        link: &LinkedSite,
         incoming: &Incoming,
-        (held, wanted): (Option<Content>, Option<Content>),
-        hot: &mut DeviceCache,
+        (local, merged): (Option<Content>, Option<Content>),
+        cache: &mut DeviceCache,
     ) -> Result<Option<Input>, Refused> {
-        let is_same = content::has_same_values(held.as_ref(), wanted.as_ref());
+        let is_same = content::has_same_values(local.as_ref(), merged.as_ref());
         if let SyncItem::Shadow(_, kind) = &incoming.item {
             if is_same {
                 return Ok(None);
             }
-            let current = hot.load_shadow(self.shard, self.slot, kind)?;
-            let contents = (held.unwrap_or_default(), wanted);
+            let current = cache.load_shadow(self.shard, self.slot, kind)?;
+            let contents = (local.unwrap_or_default(), merged);
             return shadow_input(
                 kind.clone(),
                 current,
@@ -388,16 +416,22 @@ impl CommandContext<'_> {
             )
             .map(Some);
         }
-        let site = filter_device_record(hot.record()).map(|record| record.attributes.site.as_ref());
-        if is_same && site.is_none_or(|site| site == Some(&party.site)) {
+
+        let site =
+            filter_device_record(cache.record()).map(|record| record.attributes.site.as_ref());
+        if is_same && site.is_none_or(|site| site == Some(&link.site)) {
             return Ok(None);
         }
-        let Some(wanted) = wanted else {
+
+        let Some(merged) = merged else {
             return Ok(Some(Input::Delete { if_match: None }));
         };
-        let (mut said, listed) = content::decode_record(&wanted).ok_or(Refused::Unreadable)?;
-        said.site = Some(party.site.clone());
-        Ok(Some(Input::Mirror(Box::new(Mirror::Record(said, listed)))))
+        let (mut attributes, listed) =
+            content::decode_record(&merged).ok_or(Refused::Unreadable)?;
+        attributes.site = Some(link.site.clone());
+        Ok(Some(Input::Mirror(Box::new(Mirror::Record(
+            attributes, listed,
+        )))))
     }
 }
 
@@ -422,6 +456,7 @@ fn replaced_deltas(device: &DeviceId, input: &Input) -> Option<Obsolete> {
     else {
         return None;
     };
+
     let desired = |shadow| configurations::ConfigShadow::from_shadow(shadow).desired;
     (desired(current) != desired(next))
         .then(|| Obsolete::deltas_before(device, kind.clone(), next.version()))
@@ -441,10 +476,10 @@ fn weight(write: &Write) -> usize {
 fn shadow_input(
     kind: ShadowKind,
     current: Shadow,
-    (held, wanted): (Content, Option<Content>),
+    (local, merged): (Content, Option<Content>),
     (version, now): (u64, Timestamp),
 ) -> Result<Input, Refused> {
-    let Some(wanted) = wanted else {
+    let Some(merged) = merged else {
         let request = Request {
             shadow: kind,
             verb: Verb::Delete,
@@ -453,7 +488,8 @@ fn shadow_input(
         };
         return Ok(Input::Shadow { current, request });
     };
-    let document = content::decode_document(&wanted, &held);
+
+    let document = content::decode_document(&merged, &local);
     let next = document.and_then(|document| current.replaced_with(document, version, now).ok());
     let next = next.ok_or(Refused::Unreadable)?;
     Ok(Input::Mirror(Box::new(Mirror::Shadow {
@@ -466,14 +502,14 @@ fn shadow_input(
 /// Builds the replica writes for an item that is stored elsewhere.
 pub(crate) fn observe_elsewhere(
     shard: &Shard,
-    party: &LinkedSite,
+    link: &LinkedSite,
     item: &SyncItem,
     content: &Content,
 ) -> Result<Vec<Write>, Refused> {
-    let mut changes = SiteWrites::new(shard.rows(), party, shard.common.clock.shared());
+    let mut changes = SiteWrites::new(shard.rows(), link, shard.common.clock.shared());
     // Concurrent certificate changes may be reported out of order.
-    let known = changes.load(item)?.replica.content();
-    if content::is_revoked(content) || !known.as_ref().is_some_and(content::is_revoked) {
+    let stored = changes.load(item)?.replica.content();
+    if content::is_revoked(content) || !stored.as_ref().is_some_and(content::is_revoked) {
         changes.observe(item, Some(content))?;
     }
     Ok(changes.writes)

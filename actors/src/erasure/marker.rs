@@ -30,7 +30,7 @@ impl Marker {
     }
 
     pub(crate) fn decode(rows: Rows<'_>, row: &[u8]) -> Result<Self, Refused> {
-        codec::decode(FORMAT, row).map_err(|why| rows.unreadable(&why))
+        codec::decode(FORMAT, row).map_err(|error| rows.unreadable(&error))
     }
 
     pub(super) fn put(self, device: &str) -> Result<Write, Refused> {

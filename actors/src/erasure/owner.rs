@@ -57,7 +57,7 @@ pub(super) fn read(rows: Rows<'_>, after: u64) -> Result<ErasurePage, Refused> {
     let start = entry_key(after);
     let mut erasures = Vec::<Erasure>::new();
     for (_, row) in rows.scan(Table::Erasure, ENTRY_PREFIX, Some(&start), PAGE)? {
-        erasures.push(codec::decode(FORMAT, &row).map_err(|why| rows.unreadable(&why))?);
+        erasures.push(codec::decode(FORMAT, &row).map_err(|error| rows.unreadable(&error))?);
     }
 
     if let Some(last) = erasures.last() {
@@ -85,7 +85,11 @@ pub(super) async fn advance(shard: &Shard, purged: u64, expired: u64) -> Result<
     progress.expired = progress.expired.max(expired);
 
     let mut writes = vec![put_progress(progress)?];
-    for erasure in oldest.erasures.iter().filter(|one| one.number <= expired) {
+    for erasure in oldest
+        .erasures
+        .iter()
+        .filter(|erasure| erasure.number <= expired)
+    {
         writes.push(Write::delete(Table::Erasure, entry_key(erasure.number)));
     }
     guard.commit(writes).await
@@ -121,7 +125,7 @@ pub(super) async fn clear(fleet: &LocalFleet, erasure: Erasure) -> Result<(), Re
 
 pub(super) fn read_progress(rows: Rows<'_>) -> Result<ErasureProgress, Refused> {
     match rows.get(Table::Erasure, PROGRESS_KEY)? {
-        Some(row) => codec::decode(FORMAT, &row).map_err(|why| rows.unreadable(&why)),
+        Some(row) => codec::decode(FORMAT, &row).map_err(|error| rows.unreadable(&error)),
         None => Ok(ErasureProgress::default()),
     }
 }

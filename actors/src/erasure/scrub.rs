@@ -25,7 +25,9 @@ impl LocalFleet {
         let stored = shard.rows().get(Table::Erasure, SCRUB_KEY)?;
         guard.ensure_term()?;
         match stored {
-            Some(row) => codec::decode(FORMAT, &row).map_err(|why| shard.rows().unreadable(&why)),
+            Some(row) => {
+                codec::decode(FORMAT, &row).map_err(|error| shard.rows().unreadable(&error))
+            },
             None => Ok(ScrubProgress {
                 target,
                 finished: BTreeSet::new(),

@@ -66,22 +66,26 @@ impl EventStore {
         device: &DeviceId,
         parts: Vec<EventPart>,
     ) -> Result<Option<Written>, Refused> {
-        let (mut all, mut parts) = (Written::default(), parts.into_iter().peekable());
+        let mut total = Written::default();
+        let mut parts = parts.into_iter().peekable();
         loop {
-            let (mut some, mut bytes) = (Vec::new(), 0);
+            let mut batch = Vec::new();
+            let mut bytes = 0;
             while let Some(part) = parts.next_if(|_| bytes < MESSAGE_BYTES_MAX) {
                 bytes += part.encoded_size_bound();
-                some.push(part);
+                batch.push(part);
             }
-            let request = EventOperation::Write(device.clone(), some);
+
+            let request = EventOperation::Write(device.clone(), batch);
             let written: Option<Written> = self.call(self.shard_of(device), request).await?;
             let Some(written) = written else {
                 return Ok(None);
             };
-            all.outcomes.extend(written.outcomes);
-            all.held.extend(written.held);
+
+            total.outcomes.extend(written.outcomes);
+            total.held.extend(written.held);
             if parts.peek().is_none() {
-                return Ok(Some(all));
+                return Ok(Some(total));
             }
         }
     }
@@ -118,6 +122,7 @@ impl EventStore {
             before,
             limit: wire_limit(limit),
         };
+
         let pages = if let Some(device) = &filter.device {
             // Query only the device's shard, so that the other shards need not be available.
             let shard = self.0.local().shard_of_key(device.as_str());
@@ -162,18 +167,18 @@ impl EventStore {
         devices: Vec<DeviceId>,
         since: Timestamp,
     ) -> Result<BTreeMap<DeviceId, u64>, Refused> {
-        let mut all = BTreeMap::new();
-        for some in devices.chunks(COUNT_BATCH_SIZE) {
+        let mut totals = BTreeMap::new();
+        for batch in devices.chunks(COUNT_BATCH_SIZE) {
             let request = |shards| CountEvents {
                 shards,
-                devices: some.to_vec(),
+                devices: batch.to_vec(),
                 since,
             };
             for counts in self.0.0.scatter(request).await? {
-                all.extend(counts);
+                totals.extend(counts);
             }
         }
-        Ok(all)
+        Ok(totals)
     }
 
     /// Deletes the events that match the filter and marks their files as garbage in the same
@@ -203,7 +208,8 @@ impl EventStore {
         is_wanted: impl Fn(&Event) -> bool + Send + Sync,
         is_dry_run: bool,
     ) -> Result<DeletionSummary, Refused> {
-        let (mut deleted, mut before) = (DeletionSummary::default(), None);
+        let mut summary = DeletionSummary::default();
+        let mut before = None;
         loop {
             let page = self.list(filter.clone(), before, DELETE_BATCH_SIZE).await?;
             let mut numbers: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
@@ -216,22 +222,25 @@ impl EventStore {
                 let clips = try_join_all(clips).await?;
                 events.extend(clips.into_iter().flatten());
             }
+
             for event in events {
                 let attachments = event.known.attachments.values();
-                deleted.events += 1;
-                deleted.files += attachments.len() as u64;
-                deleted.bytes += attachments.map(|one| one.size).sum::<u64>();
+                summary.events += 1;
+                summary.files += attachments.len() as u64;
+                summary.bytes += attachments.map(|attachment| attachment.size).sum::<u64>();
                 let shard = self.shard_of(&event.device);
                 numbers.entry(shard).or_default().push(event.number);
             }
+
             if !is_dry_run {
                 let delete =
                     |(shard, numbers)| self.call::<()>(shard, EventOperation::Delete(numbers));
                 try_join_all(numbers.into_iter().map(delete).collect::<Vec<_>>()).await?;
             }
+
             before = page.next;
             if before.is_none() {
-                return Ok(deleted);
+                return Ok(summary);
             }
         }
     }
@@ -265,16 +274,19 @@ impl EventStore {
     /// owner are left for a later call.
     pub async fn garbage(
         &self,
-        place: MediaLocation,
+        location: MediaLocation,
     ) -> Result<BTreeMap<ShardId, Vec<FileId>>, Refused> {
-        let request = |shards| ListGarbage { shards, place };
-        let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let request = |shards| ListGarbage {
+            shards,
+            place: location,
+        };
+        let mut by_shard: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for files in self.0.0.gather(request).await?.0 {
             for (shard, file) in files {
-                all.entry(shard).or_default().push(file);
+                by_shard.entry(shard).or_default().push(file);
             }
         }
-        Ok(all)
+        Ok(by_shard)
     }
 
     /// Confirms to a shard that its garbage files were deleted.

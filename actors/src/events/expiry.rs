@@ -33,34 +33,38 @@ impl LocalFleet {
     /// A shard that never had an event costs one read. A shard's error is returned only once the
     /// other shards have no more work.
     pub async fn expire_events(&self, events: Duration, files: Duration) -> Result<bool, Refused> {
-        let (mut has_more, mut error) = (false, None);
+        let mut has_more = false;
+        let mut last_error = None;
         for shard in self.shards.iter().filter(|shard| shard.term().is_ok()) {
             match Box::pin(expire(shard, Retention { events, files })).await {
-                Ok(more) => has_more |= more,
-                Err(why) => error = Some(why),
+                Ok(shard_has_more) => has_more |= shard_has_more,
+                Err(error) => last_error = Some(error),
             }
         }
-        error.filter(|_| !has_more).map_or(Ok(has_more), Err)
+        last_error.filter(|_| !has_more).map_or(Ok(has_more), Err)
     }
 }
 
-async fn expire(shard: &Shard, keep: Retention) -> Result<bool, Refused> {
+async fn expire(shard: &Shard, retention: Retention) -> Result<bool, Refused> {
     let rows = shard.rows();
     if rows.get(Table::Event, &[LAST])?.is_none() {
         return Ok(false);
     }
+
     let mut writer = Writer::acquire(shard).await?;
     let now = shard.common.clock.shared();
     let has_purged = purge_one(&mut writer).await?;
+
     let numbers = oldest(&writer.batch, Table::Event, EVENT, |batch, _, value| {
         let event: umbel_core::events::Event = batch.decode(value)?;
-        Ok((now.since(event.received_at) >= keep.events).then_some(event.number))
+        Ok((now.since(event.received_at) >= retention.events).then_some(event.number))
     })?;
     let expired = numbers.len();
     writer.delete(numbers).await?;
+
     let files = oldest(&writer.batch, Table::Media, HELD, |batch, key, value| {
         let (file, number): (_, u64) = (file_in(key)?, batch.decode(value)?);
-        Ok((now.since(file.at) >= keep.files).then_some((file, number)))
+        Ok((now.since(file.at) >= retention.files).then_some((file, number)))
     })?;
     for (file, number) in &files {
         let before = writer.batch.event(*number)?;
@@ -68,29 +72,33 @@ async fn expire(shard: &Shard, keep: Retention) -> Result<bool, Refused> {
         writer.batch.replace(before.as_ref(), after.as_ref())?;
         writer.commit_if_full().await?;
     }
-    let bucket = garbage_at(MediaLocation::Bucket);
+
+    let bucket_prefix = garbage_at(MediaLocation::Bucket);
     let unclaimed = oldest(&writer.batch, Table::Media, GARBAGE, |_, key, _| {
-        let is_over = now.since(file_in(key)?.at) >= keep.files.saturating_add(GARBAGE_RETENTION);
-        Ok((is_over && !key.starts_with(&bucket)).then(|| key.to_vec()))
+        let is_expired =
+            now.since(file_in(key)?.at) >= retention.files.saturating_add(GARBAGE_RETENTION);
+        Ok((is_expired && !key.starts_with(&bucket_prefix)).then(|| key.to_vec()))
     })?;
     for key in unclaimed {
         writer.batch.delete(Table::Media, key);
     }
+
     let last_hour = numbered(DELETED, (now.millis() / HOUR_MILLIS).saturating_sub(1));
-    let notes = oldest(&writer.batch, Table::Event, DELETED, |_, key, _| {
+    let tombstones = oldest(&writer.batch, Table::Event, DELETED, |_, key, _| {
         Ok((key < last_hour.as_slice()).then(|| key.to_vec()))
     })?;
-    for key in notes {
+    for key in tombstones {
         writer.batch.delete(Table::Event, key);
     }
+
     writer.commit().await?;
     Ok(has_purged || expired.max(files.len()) >= REMOVALS_MAX)
 }
 
 /// Purges events of one deleted device. Returns `false` if there is none.
 async fn purge_one(writer: &mut Writer<'_>) -> Result<bool, Refused> {
-    let marks = writer.batch.rows.scan(Table::Event, &[PURGE], None, 1)?;
-    let Some((key, _)) = marks.first() else {
+    let markers = writer.batch.rows.scan(Table::Event, &[PURGE], None, 1)?;
+    let Some((key, _)) = markers.first() else {
         return Ok(false);
     };
     let name = key
@@ -106,19 +114,21 @@ fn oldest<T>(
     batch: &Batch<'_>,
     table: Table,
     kind: u8,
-    if_over: impl Fn(&Batch<'_>, &[u8], &[u8]) -> Result<Option<T>, Refused>,
+    select_expired: impl Fn(&Batch<'_>, &[u8], &[u8]) -> Result<Option<T>, Refused>,
 ) -> Result<Vec<T>, Refused> {
-    let (mut over, mut after) = (Vec::new(), None::<Vec<u8>>);
-    while over.len() < REMOVALS_MAX {
+    let mut expired = Vec::new();
+    let mut after = None::<Vec<u8>>;
+    while expired.len() < REMOVALS_MAX {
         let mut next = batch.rows.scan(table, &[kind], after.as_deref(), 1)?;
         let Some((key, value)) = next.pop() else {
             break;
         };
-        let Some(one) = if_over(batch, &key, &value)? else {
+        let Some(item) = select_expired(batch, &key, &value)? else {
             break;
         };
-        over.push(one);
+
+        expired.push(item);
         after = Some(key);
     }
-    Ok(over)
+    Ok(expired)
 }

@@ -52,10 +52,10 @@ struct IndexCursor<'a> {
 
 impl<'a> IndexCursor<'a> {
     fn new(shard: &'a Shard, prefix: Vec<u8>, before: Option<Position>) -> Self {
-        let rest = before.map(Position::key).unwrap_or_default();
+        let suffix = before.map(Position::key).unwrap_or_default();
         Self {
             shard,
-            after: Some([prefix.clone(), rest].concat()),
+            after: Some([prefix.clone(), suffix].concat()),
             prefix,
             positions: VecDeque::new(),
             at_once: *KEYS.start(),
@@ -72,12 +72,14 @@ impl<'a> IndexCursor<'a> {
                 self.after = keys.last().map(|(key, _)| key.clone());
             }
             self.at_once = (self.at_once * 4).min(*KEYS.end());
+
             for (key, _) in keys {
                 let position = key.get(self.prefix.len()..).and_then(Position::from_key);
                 self.positions
                     .push_back(position.ok_or(Refused::Unreadable)?);
             }
         }
+
         Ok(self.positions.pop_front())
     }
 }
@@ -89,19 +91,22 @@ fn prefixes(shard: &Shard, filter: &Filter, devices: &model::Filter) -> Vec<Vec<
     {
         return Vec::new();
     }
+
     let id = filter.id.as_ref().map(|id| key(BY_ID, id, &[]));
     let person = filter.person.as_ref().map(|id| key(BY_PERSON, id, &[]));
     let device = filter.device.as_ref().map(|id| key(BY_DEVICE, id, &[]));
     if let Some(narrowest) = id.or(person).or(device) {
         return vec![narrowest];
     }
+
     if devices.query.is_some() {
         let index = shard.index.read();
-        let found = devices.find(shard, &index).page(None, DEVICES_MAX + 1);
-        if found.len() <= DEVICES_MAX {
-            return found.iter().map(|id| key(BY_DEVICE, id, &[])).collect();
+        let matching = devices.find(shard, &index).page(None, DEVICES_MAX + 1);
+        if matching.len() <= DEVICES_MAX {
+            return matching.iter().map(|id| key(BY_DEVICE, id, &[])).collect();
         }
     }
+
     let kind = filter.kind.as_ref().map(|kind| key(BY_KIND, kind, &[]));
     vec![kind.unwrap_or_else(|| key(BY_TIME, "", &[]))]
 }
@@ -118,16 +123,16 @@ struct DeviceMatchCache {
 
 impl DeviceMatchCache {
     fn has(&mut self, shard: &Shard, device: &DeviceId) -> Result<bool, Refused> {
-        if let Some(is_shown) = self.judged.get(device) {
-            return Ok(*is_shown);
+        if let Some(is_match) = self.judged.get(device) {
+            return Ok(*is_match);
         }
-        let mut is_shown = !Batch::new(shard.rows()).is_purged(device)?;
-        if is_shown && self.wanted.query.is_some() {
+        let mut is_match = !Batch::new(shard.rows()).is_purged(device)?;
+        if is_match && self.wanted.query.is_some() {
             let view = query::device(shard, &device.clone().into())?;
-            is_shown = view.is_some_and(|view| self.wanted.matches(shard, &view));
+            is_match = view.is_some_and(|view| self.wanted.matches(shard, &view));
         }
-        self.judged.insert(device.clone(), is_shown);
-        Ok(is_shown)
+        self.judged.insert(device.clone(), is_match);
+        Ok(is_match)
     }
 }
 
@@ -140,40 +145,46 @@ pub(super) fn page(
     let limit = limit.clamp(1, EVENTS_MAX);
     let until = filter.until.map(Position::start_of);
     let before = before.into_iter().chain(until).min();
-    let mut shown = DeviceMatchCache {
+    let mut match_cache = DeviceMatchCache {
         wanted: model::Filter {
             query: filter.devices.clone(),
             ..model::Filter::default()
         },
         judged: BTreeMap::new(),
     };
-    let (mut sources, mut heads) = (Vec::new(), BinaryHeap::new());
+
+    let mut sources = Vec::new();
+    let mut heads = BinaryHeap::new();
     for shard in shards {
-        for prefix in prefixes(shard, filter, &shown.wanted) {
+        for prefix in prefixes(shard, filter, &match_cache.wanted) {
             let mut source = IndexCursor::new(shard, prefix, before);
             heads.extend(source.next()?.map(|first| (first, sources.len())));
             sources.push(source);
         }
     }
-    let (mut page, mut bytes) = (EventPage::default(), 0);
+
+    let mut page = EventPage::default();
+    let mut bytes = 0;
     for _ in 0..SCAN_MAX {
         let head = heads.pop();
         let head = head.filter(|(next, _)| filter.since.is_none_or(|since| next.time >= since));
-        let Some((position, which)) = head else {
+        let Some((position, source_index)) = head else {
             page.next = None;
             break;
         };
         if page.events.len() >= limit || bytes > PAGE_BYTES_MAX {
             break;
         }
-        let source = sources.get_mut(which).ok_or(Refused::Unreadable)?;
-        heads.extend(source.next()?.map(|next| (next, which)));
+
+        let source = sources.get_mut(source_index).ok_or(Refused::Unreadable)?;
+        heads.extend(source.next()?.map(|next| (next, source_index)));
         page.next = Some(position);
+
         // The event may have been deleted or retimed since its key was read.
         if let Some(event) = Batch::new(source.shard.rows()).event(position.number)?
             && Position::from_event(&event) == position
             && filter.matches(&event)
-            && shown.has(source.shard, &event.device)?
+            && match_cache.has(source.shard, &event.device)?
         {
             bytes += event.known.encoded_size_bound();
             page.events.push(event);
@@ -204,8 +215,8 @@ pub(super) fn changes(batch: &Batch<'_>, after: u64, limit: u32) -> Result<Vec<E
             return Ok(None);
         };
         // An event that changed meanwhile appears later, at its new revision.
-        let is_due = event.revision == number_in(key)? && !batch.is_purged(&event.device)?;
-        Ok(is_due.then_some(event))
+        let is_current = event.revision == number_in(key)? && !batch.is_purged(&event.device)?;
+        Ok(is_current.then_some(event))
     })
 }
 
@@ -216,19 +227,21 @@ fn scan_index(
     prefix: &[u8],
     mut after: Vec<u8>,
     limit: u32,
-    event: impl Fn(&[u8], &[u8]) -> Result<Option<Event>, Refused>,
+    load_event: impl Fn(&[u8], &[u8]) -> Result<Option<Event>, Refused>,
 ) -> Result<Vec<Event>, Refused> {
     let limit = (limit as usize).clamp(1, EVENTS_MAX);
-    let (mut events, mut bytes) = (Vec::new(), 0);
+    let mut events = Vec::new();
+    let mut bytes = 0;
     loop {
         let keys = batch.rows.scan(Table::Event, prefix, Some(&after), limit)?;
         if keys.is_empty() {
             return Ok(events);
         }
+
         for (key, value) in keys {
-            if let Some(event) = event(&key, &value)? {
-                bytes += event.known.encoded_size_bound();
-                events.push(event);
+            if let Some(load_event) = load_event(&key, &value)? {
+                bytes += load_event.known.encoded_size_bound();
+                events.push(load_event);
             }
             if events.len() >= limit || bytes > PAGE_BYTES_MAX {
                 return Ok(events);
@@ -259,6 +272,7 @@ fn count(shard: &Shard, device: &DeviceId, since: Timestamp) -> Result<u64, Refu
     if batch.is_purged(device)? {
         return Ok(0);
     }
+
     let next_hour = (since.millis() / HOUR_MILLIS + 1).saturating_mul(HOUR_MILLIS);
     let before = Position::start_of(Timestamp::from_millis(next_hour));
     let mut first_hour = IndexCursor::new(shard, key(BY_DEVICE, device, &[]), Some(before));
@@ -266,9 +280,11 @@ fn count(shard: &Shard, device: &DeviceId, since: Timestamp) -> Result<u64, Refu
     while first_hour.next()?.is_some_and(|next| next.time >= since) {
         count += 1;
     }
-    let (all, mut after) = (key(HOUR_COUNT, device, &[]), hour_count_key(device, since));
+
+    let prefix = key(HOUR_COUNT, device, &[]);
+    let mut after = hour_count_key(device, since);
     loop {
-        let hours = batch.rows.scan(Table::Event, &all, Some(&after), 256)?;
+        let hours = batch.rows.scan(Table::Event, &prefix, Some(&after), 256)?;
         if hours.is_empty() {
             return Ok(count);
         }
@@ -281,11 +297,15 @@ fn count(shard: &Shard, device: &DeviceId, since: Timestamp) -> Result<u64, Refu
 
 pub(super) fn garbage(
     shards: &[Arc<Shard>],
-    place: MediaLocation,
+    location: MediaLocation,
 ) -> Result<Vec<(ShardId, FileId)>, Refused> {
-    let (mut files, all) = (Vec::new(), garbage_at(place));
+    let mut files = Vec::new();
+    let prefix = garbage_at(location);
     for shard in shards {
-        for (key, _) in shard.rows().scan(Table::Media, &all, None, GARBAGE_MAX)? {
+        for (key, _) in shard
+            .rows()
+            .scan(Table::Media, &prefix, None, GARBAGE_MAX)?
+        {
             files.push((shard.id, file_in(&key)?));
         }
     }

@@ -30,6 +30,7 @@ pub fn relocate_media(
         }
         codec::encode(FORMAT, &event).ok()
     };
+
     // An unreadable event stays as it is, and is reported when a request needs it.
     let relocated = (table == Table::Event && key.first() == Some(&EVENT)).then(relocate);
     Write::put(

@@ -52,8 +52,8 @@ pub(crate) const HELD: u8 = b'h';
 pub(super) const GARBAGE: u8 = b'g';
 
 /// Builds a key or key prefix. Names never contain a 0 byte.
-pub(crate) fn key(kind: u8, name: impl AsRef<str>, rest: &[u8]) -> Vec<u8> {
-    [&[kind], name.as_ref().as_bytes(), &[0], rest].concat()
+pub(crate) fn key(kind: u8, name: impl AsRef<str>, suffix: &[u8]) -> Vec<u8> {
+    [&[kind], name.as_ref().as_bytes(), &[0], suffix].concat()
 }
 
 pub(crate) fn numbered(kind: u8, number: u64) -> Vec<u8> {
@@ -77,8 +77,8 @@ pub(crate) fn held(file: FileId) -> Vec<u8> {
     [&[HELD][..], &file.to_bytes()].concat()
 }
 
-pub(super) fn garbage_at(place: MediaLocation) -> Vec<u8> {
-    let node = match place {
+pub(super) fn garbage_at(location: MediaLocation) -> Vec<u8> {
+    let node = match location {
         MediaLocation::Node(NodeId(node)) => node,
         MediaLocation::Bucket => u64::MAX,
     };
@@ -106,15 +106,16 @@ pub(crate) fn purge_marker(
 
 /// The valueless index keys of an event.
 fn indexes(event: &Event) -> BTreeSet<Vec<u8>> {
-    let (known, position) = (&event.known, Position::from_event(event).key());
+    let fields = &event.known;
+    let position = Position::from_event(event).key();
     let mut keys = BTreeSet::from([
         key(ARRIVAL, &event.device, &event.number.to_be_bytes()),
         key(BY_TIME, "", &position),
         key(BY_DEVICE, &event.device, &position),
-        key(BY_ID, &known.id, &position),
+        key(BY_ID, &fields.id, &position),
     ]);
-    keys.extend(known.person.iter().map(|id| key(BY_PERSON, id, &position)));
-    keys.extend(known.kind.iter().map(|kind| key(BY_KIND, kind, &position)));
+    keys.extend(fields.person.iter().map(|id| key(BY_PERSON, id, &position)));
+    keys.extend(fields.kind.iter().map(|kind| key(BY_KIND, kind, &position)));
     keys
 }
 
@@ -171,7 +172,7 @@ impl<'a> Batch<'a> {
     }
 
     pub(crate) fn decode<T: DeserializeOwned>(&self, value: &[u8]) -> Result<T, Refused> {
-        codec::decode(FORMAT, value).map_err(|why| self.rows.unreadable(&why))
+        codec::decode(FORMAT, value).map_err(|error| self.rows.unreadable(&error))
     }
 
     fn get<T: DeserializeOwned>(&self, key: Vec<u8>) -> Result<Option<T>, Refused> {
@@ -211,9 +212,9 @@ impl<'a> Batch<'a> {
         now: Timestamp,
     ) -> Result<Option<Timestamp>, Refused> {
         let hour = now.millis() / HOUR_MILLIS;
-        let lately: Option<Timestamp> = self.get(deleted(hour, device, id))?;
-        let earlier = self.get(deleted(hour.saturating_sub(1), device, id))?;
-        Ok(lately.or(earlier))
+        let this_hour: Option<Timestamp> = self.get(deleted(hour, device, id))?;
+        let previous_hour = self.get(deleted(hour.saturating_sub(1), device, id))?;
+        Ok(this_hour.or(previous_hour))
     }
 
     fn set(&mut self, table: Table, key: Vec<u8>, value: Option<Vec<u8>>) {
@@ -231,8 +232,8 @@ impl<'a> Batch<'a> {
         Ok(())
     }
 
-    fn add(&mut self, key: Vec<u8>, more: i64) -> Result<(), Refused> {
-        let count = self.count(key.clone())?.saturating_add_signed(more);
+    fn add(&mut self, key: Vec<u8>, delta: i64) -> Result<(), Refused> {
+        let count = self.count(key.clone())?.saturating_add_signed(delta);
         if count > 0 {
             return self.put(Table::Event, key, &count);
         }
@@ -256,12 +257,14 @@ impl<'a> Batch<'a> {
         after: Option<&Event>,
     ) -> Result<(), Refused> {
         self.replace_rows(before, after)?;
+
         let Some(Event { device, .. }) = before.or(after) else {
             return Ok(());
         };
         let Some(usage) = self.usage(device)? else {
             return Ok(());
         };
+
         if self.count(key(DEVICE_COUNT, device, &[]))? > 0 {
             return self.put_usage(device, usage.replacing(before, after));
         }
@@ -281,17 +284,20 @@ impl<'a> Batch<'a> {
         for key in new.difference(&old) {
             self.set(Table::Event, key.clone(), Some(Vec::new()));
         }
+
         let [old, new] = [before, after].map(|event| event.map(Event::files).unwrap_or_default());
         for file in old.difference(&new) {
             self.delete(Table::Media, held(file.id));
             self.set(Table::Media, garbage(*file), Some(Vec::new()));
         }
+
         if let Some(event) = before {
             self.delete(Table::Event, numbered(EVENT, event.number));
             self.delete(Table::Event, numbered(CHANGE, event.revision));
             self.delete(Table::Event, name_of(event));
             self.tally(event, -1)?;
         }
+
         let Some(event) = after else { return Ok(()) };
         for file in new.difference(&old) {
             self.put(Table::Media, held(file.id), &event.number)?;
@@ -303,15 +309,16 @@ impl<'a> Batch<'a> {
             &event.number,
         )?;
         self.put(Table::Event, name_of(event), &event.number)?;
+
         let last = self.count(vec![LAST])?.max(event.revision);
         self.put(Table::Event, vec![LAST], &last)?;
         self.tally(event, 1)
     }
 
-    fn tally(&mut self, event: &Event, more: i64) -> Result<(), Refused> {
-        self.add(vec![SHARD_COUNT], more)?;
-        self.add(key(DEVICE_COUNT, &event.device, &[]), more)?;
-        self.add(hour_count_key(&event.device, event.time()), more)
+    fn tally(&mut self, event: &Event, delta: i64) -> Result<(), Refused> {
+        self.add(vec![SHARD_COUNT], delta)?;
+        self.add(key(DEVICE_COUNT, &event.device, &[]), delta)?;
+        self.add(hour_count_key(&event.device, event.time()), delta)
     }
 }
 

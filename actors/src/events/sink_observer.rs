@@ -17,10 +17,12 @@ impl EventObserver for SinkForwarder {
         let Some(kind) = after.newly_set_kind(before) else {
             return;
         };
-        let (device, data) = (&after.device, after.anonymized_json());
+        let device = &after.device;
+        let data = after.anonymized_json();
         let topic = format!("umbel/devices/{device}/events");
         let payload = data.clone().into();
         let message = Message::from_cluster(topic, payload, Qos::AtLeastOnce, after.received_at);
+
         let kind = kind.to_owned();
         let report = Report {
             device: device.clone(),
@@ -30,6 +32,7 @@ impl EventObserver for SinkForwarder {
             readings: Readings::default(),
             event: Some(Box::new(streams::Event { kind, data })),
         };
+
         // No need to wait for the spool: the event itself is durable.
         drop(self.0.offer(StreamOutput {
             ids: None,

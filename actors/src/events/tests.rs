@@ -321,36 +321,32 @@ async fn events_are_deleted_with_their_device_despite_a_crash() {
 async fn row_and_rpc_encodings_are_stable() {
     let world = Fixture::with_devices(fast_config(), &["a"]).await;
     let (a, at, shard) = (device("a"), Timestamp::from_millis(5), ShardId(4));
-    let whole = EventPart {
+    let full_part = EventPart {
         ended_at: Some(at),
         confidence: Confidence::new(0.5),
         attachments: picture("e", at, 6).attachments,
         ..part("e", 1)
     };
-    let written = world.write("a", vec![whole.clone()]).await;
+    let written = world.write("a", vec![full_part.clone()]).await;
     let events = world.store().arrivals(&a, 0, 1).await.unwrap();
     let (file, next) = (
-        whole.attachments["i"].file,
+        full_part.attachments["i"].file,
         events.first().map(Position::from_event),
     );
-    let requests = [
-        EventOperation::Write(a.clone(), vec![whole.clone()]),
-        EventOperation::Get(a.clone(), whole.id),
+
+    let operations = [
+        EventOperation::Write(a.clone(), vec![full_part.clone()]),
+        EventOperation::Get(a.clone(), full_part.id),
         EventOperation::Arrivals(a.clone(), 1, 2),
         EventOperation::Changes(1, 2),
         EventOperation::Delete(vec![1]),
         EventOperation::Held(vec![file.id]),
         EventOperation::Collected(vec![file]),
     ];
-    let asks = requests
-        .map(|request| {
-            EventRequest::Shard(EventCall {
-                shard,
-                operation: request,
-            })
-        })
+    let requests = operations
+        .map(|operation| EventRequest::Shard(EventCall { shard, operation }))
         .into_iter();
-    let asks = asks.chain([
+    let requests = requests.chain([
         EventRequest::List(ListEvents {
             shards: vec![shard],
             filter: Filter::default(),
@@ -367,7 +363,8 @@ async fn row_and_rpc_encodings_are_stable() {
             place: MediaLocation::Bucket,
         }),
     ]);
-    let told = [
+
+    let responses = [
         EventResponse::Done(()),
         EventResponse::Written(Some(written)),
         EventResponse::Page(EventPage { events, next: None }),
@@ -375,13 +372,17 @@ async fn row_and_rpc_encodings_are_stable() {
         EventResponse::Held(vec![file.id]),
         EventResponse::Garbage(vec![(shard, file.id)]),
     ];
+
     let rows = [Table::Event, Table::Media]
         .map(|table| world.rows(table))
         .concat();
-    let all = rows.iter().map(hex).chain(asks.map(|ask| hex(&ask)));
-    let all: Vec<_> = all.chain(told.iter().map(hex)).collect();
+    let encoded = rows
+        .iter()
+        .map(hex)
+        .chain(requests.map(|request| hex(&request)));
+    let encoded: Vec<_> = encoded.chain(responses.iter().map(hex)).collect();
     assert_eq!(
-        all,
+        encoded,
         include_str!("events.golden").lines().collect::<Vec<_>>()
     );
 }

@@ -46,12 +46,15 @@ impl<'a> Writer<'a> {
 
     pub(super) async fn commit(&mut self) -> Result<(), Refused> {
         self.guard.commit(self.batch.take()).await?;
+
         let common = &self.shard.common;
         let observers = common.feed.event_observers.read();
         for (before, after) in self.merged.drain(..) {
             if let Some(name) = after.newly_set_kind(before.as_ref()) {
-                let (id, name) = (after.known.id.clone(), name.to_owned());
-                let (device, kind) = (after.device.clone(), FleetEventKind::Event { id, name });
+                let id = after.known.id.clone();
+                let name = name.to_owned();
+                let device = after.device.clone();
+                let kind = FleetEventKind::Event { id, name };
                 common
                     .feed
                     .publish(common.clock.shared(), device.into(), kind);
@@ -78,37 +81,45 @@ impl<'a> Writer<'a> {
     ) -> Result<Option<Written>, Refused> {
         let record = self.batch.rows.device(&device.clone().into())?;
         let record = record.filter(|record| record.kind == Kind::Device);
-        let Some(made_at) = record.map(|record| record.created_at) else {
+        let Some(created_at) = record.map(|record| record.created_at) else {
             return self.guard.ensure_term().map(|()| None);
         };
+
         // A new device does not inherit the events of one that had its name.
         if self.batch.is_purged(device)? && self.purge(device).await? {
             return Err(Refused::Overloaded);
         }
+
         let files = parts.iter().flat_map(EventPart::files);
         let files = files.map(|file| file.id).collect();
         let mut outcomes = Vec::with_capacity(parts.len());
         for part in parts {
-            outcomes.push(self.merge(device, made_at, part)?);
+            outcomes.push(self.merge(device, created_at, part)?);
             self.commit_if_full().await?;
         }
         self.commit().await?;
+
         for outcome in &outcomes {
             counter!(DEVICE_EVENTS, "outcome" => label(*outcome)).increment(1);
         }
-        let held = self.held(files)?;
-        Ok(Some(Written { outcomes, held }))
+        let referenced = self.held(files)?;
+        Ok(Some(Written {
+            outcomes,
+            held: referenced,
+        }))
     }
 
     fn merge(
         &mut self,
         device: &DeviceId,
-        made_at: Timestamp,
+        created_at: Timestamp,
         part: EventPart,
     ) -> Result<Outcome, Refused> {
-        let (common, batch) = (&self.shard.common, &mut self.batch);
+        let common = &self.shard.common;
+        let batch = &mut self.batch;
         let before = batch.named(device, &part.id)?;
         let now = common.clock.shared();
+
         if before.is_none() {
             // A late clip or a retry must not restore a deleted person's event. Tombstones from
             // before the device was created do not apply.
@@ -116,32 +127,41 @@ impl<'a> Writer<'a> {
             if let Some(event) = event_of_clip(device, &part) {
                 deleted_at = deleted_at.max(batch.deleted_at(device, &event, now)?);
             }
-            if deleted_at.is_some_and(|at| at >= made_at) {
+            if deleted_at.is_some_and(|at| at >= created_at) {
                 return Ok(Outcome::Unchanged);
             }
-            let of_device = batch.count(key(DEVICE_COUNT, device, &[]))?;
-            let of_shard = batch.count(vec![SHARD_COUNT])?;
-            if let Err(full) = common.config.events.check_capacity(of_device, of_shard) {
-                return Ok(Outcome::Rejected(full));
+
+            let device_events = batch.count(key(DEVICE_COUNT, device, &[]))?;
+            let shard_events = batch.count(vec![SHARD_COUNT])?;
+            if let Err(error) = common
+                .config
+                .events
+                .check_capacity(device_events, shard_events)
+            {
+                return Ok(Outcome::Rejected(error));
             }
         }
+
         let number = events::next_number(batch.count(vec![LAST])?, now);
         let after = match events::merge(before.as_ref(), part, device, (number, now)) {
             Ok(Some(after)) => after,
             Ok(None) => return Ok(Outcome::Unchanged),
-            Err(why) => return Ok(Outcome::Rejected(why)),
+            Err(error) => return Ok(Outcome::Rejected(error)),
         };
+
         if common.oldest_release() >= Release::V0_3 {
             let usage = batch.usage(device)?.unwrap_or_else(|| Usage::since(number));
             // Only the number of events and the size of the media store limit a trusted caller.
             if !caller::is_trusted()
-                && let Err(full) = usage.check_quotas(before.as_ref(), &after, common.config.events)
+                && let Err(error) =
+                    usage.check_quotas(before.as_ref(), &after, common.config.events)
             {
-                full.quota().into_iter().for_each(quota_exceeded);
-                return Ok(Outcome::Rejected(full));
+                error.quota().into_iter().for_each(quota_exceeded);
+                return Ok(Outcome::Rejected(error));
             }
             batch.put_usage(device, usage)?;
         }
+
         batch.replace(before.as_ref(), Some(&after))?;
         let outcome = before
             .as_ref()
@@ -152,13 +172,23 @@ impl<'a> Writer<'a> {
 
     /// Returns the new files that an event references afterwards. A replacement that would exceed
     /// the device's quota is skipped.
-    pub(super) async fn replace(mut self, all: Vec<Replacement>) -> Result<Vec<FileId>, Refused> {
-        let (limits, mut files) = (self.shard.common.config.events, Vec::new());
-        for replacement in all {
-            files.extend(replacement.attachments.values().map(|one| one.file.id));
+    pub(super) async fn replace(
+        mut self,
+        replacements: Vec<Replacement>,
+    ) -> Result<Vec<FileId>, Refused> {
+        let limits = self.shard.common.config.events;
+        let mut files = Vec::new();
+        for replacement in replacements {
+            files.extend(
+                replacement
+                    .attachments
+                    .values()
+                    .map(|attachment| attachment.file.id),
+            );
             let Some(before) = self.batch.event(replacement.event)? else {
                 continue;
             };
+
             let after = replacement.apply(before.clone());
             let usage = self.batch.usage(&before.device)?;
             let fits = |usage: Usage| usage.check_quotas(Some(&before), &after, limits).is_ok();
@@ -167,6 +197,7 @@ impl<'a> Writer<'a> {
                 self.commit_if_full().await?;
             }
         }
+
         self.commit().await?;
         files.dedup();
         self.held(files)
@@ -196,12 +227,13 @@ impl<'a> Writer<'a> {
 
     /// Deletes a batch of a deleted device's events. Returns `true` if more may remain.
     pub(super) async fn purge(&mut self, device: &DeviceId) -> Result<bool, Refused> {
-        let (rows, all) = (self.batch.rows, key(ARRIVAL, device, &[]));
-        let some = rows.scan(Table::Event, &all, None, REMOVALS_MAX)?;
-        let numbers = some.iter().map(|(key, _)| number_in(key));
+        let rows = self.batch.rows;
+        let prefix = key(ARRIVAL, device, &[]);
+        let arrivals = rows.scan(Table::Event, &prefix, None, REMOVALS_MAX)?;
+        let numbers = arrivals.iter().map(|(key, _)| number_in(key));
         let numbers = numbers.collect::<Result<_, _>>()?;
         self.delete(numbers).await?;
-        if some.len() == REMOVALS_MAX {
+        if arrivals.len() == REMOVALS_MAX {
             return Ok(true);
         }
         self.batch.delete(Table::Event, key(PURGE, device, &[]));
@@ -209,13 +241,13 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) fn held(&self, files: Vec<FileId>) -> Result<Vec<FileId>, Refused> {
-        let mut held = Vec::new();
+        let mut referenced = Vec::new();
         for file in files {
             if self.batch.has(Table::Media, rows::held(file))? {
-                held.push(file);
+                referenced.push(file);
             }
         }
-        self.guard.ensure_term().map(|()| held)
+        self.guard.ensure_term().map(|()| referenced)
     }
 
     pub(super) async fn collected(mut self, files: Vec<MediaFile>) -> Result<(), Refused> {
@@ -238,7 +270,7 @@ const fn label(outcome: Outcome) -> &'static str {
         Outcome::Created => "created",
         Outcome::Merged => "merged",
         Outcome::Unchanged => "unchanged",
-        Outcome::Rejected(why) if why.is_full() => "full",
+        Outcome::Rejected(error) if error.is_full() => "full",
         Outcome::Rejected(_) => "invalid",
     }
 }

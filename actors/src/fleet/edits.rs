@@ -24,8 +24,8 @@ impl LocalFleet {
     ) -> Result<(), EditError> {
         let client = ClientId::from(device.clone());
         let work = Work::Input(Box::new(Input::Delete { if_match }));
-        let asked = self.call_actor(&client, CommandKind::Registry, work, call);
-        match asked.await? {
+        let reply = self.call_actor(&client, CommandKind::Registry, work, call);
+        match reply.await? {
             Some(Reply::Done) => Ok(()),
             other => Err(edit_error(&client, other)),
         }
@@ -40,8 +40,8 @@ impl LocalFleet {
     ) -> Result<DeviceView, EditError> {
         let client = ClientId::from(device.clone());
         let work = Work::Input(Box::new(input));
-        let asked = self.call_actor(&client, CommandKind::Registry, work, call);
-        match asked.await? {
+        let reply = self.call_actor(&client, CommandKind::Registry, work, call);
+        match reply.await? {
             Some(Reply::Record(_)) => {
                 query::device(self.shard(&client), &client)?.ok_or(EditError::NotFound)
             },
@@ -55,7 +55,7 @@ fn edit_error(client: &ClientId, reply: Option<Reply>) -> EditError {
         Some(Reply::NotFound) => EditError::NotFound,
         Some(Reply::Exists) => EditError::Exists,
         Some(Reply::PreconditionFailed { revision }) => EditError::PreconditionFailed { revision },
-        Some(Reply::Invalid(why)) => EditError::Invalid(why.to_string()),
+        Some(Reply::Invalid(error)) => EditError::Invalid(error.to_string()),
         other => EditError::Refused(unexpected(client, other.as_ref())),
     }
 }

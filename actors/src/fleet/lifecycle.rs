@@ -47,12 +47,14 @@ impl LocalFleet {
             let shards: Arc<[Arc<Shard>]> = (0..count)
                 .map(|number| Shard::new(ShardId(number), &common))
                 .collect();
+
             let (root, _task) = Actor::spawn(None, RootSupervisor, shards.to_vec()).await?;
-            let clockwork = TimerTask::start(Arc::clone(&common), Arc::clone(&shards));
+            let timer_task = TimerTask::start(Arc::clone(&common), Arc::clone(&shards));
+
             let fleet = Self { common, shards };
             let running = Running {
                 fleet: fleet.clone(),
-                clockwork,
+                clockwork: timer_task,
                 root,
             };
             Ok((fleet, running))
@@ -70,23 +72,25 @@ impl LocalFleet {
 impl Running {
     /// Rejects new commands, waits for those in flight, and stops the fleet. Commands that do not
     /// finish in time have an unknown outcome, as after a crash.
-    pub async fn shutdown(self, patience: Duration) {
+    pub async fn shutdown(self, timeout: Duration) {
         let Self {
             fleet,
-            clockwork,
+            clockwork: timer_task,
             root,
         } = self;
         fleet.common.stop();
-        clockwork.stop().await;
-        let until = tokio::time::Instant::now() + patience;
-        while fleet.common.in_flight.taken() > 0 && tokio::time::Instant::now() < until {
+        timer_task.stop().await;
+
+        let deadline = tokio::time::Instant::now() + timeout;
+        while fleet.common.in_flight.taken() > 0 && tokio::time::Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let left = fleet.common.in_flight.taken();
-        if left > 0 {
-            warn!(commands = left, "stopping with commands in flight");
+        let in_flight = fleet.common.in_flight.taken();
+        if in_flight > 0 {
+            warn!(commands = in_flight, "stopping with commands in flight");
         }
-        if root.stop_and_wait(None, Some(patience)).await.is_err() {
+
+        if root.stop_and_wait(None, Some(timeout)).await.is_err() {
             warn!("timed out waiting for the actors to stop");
         }
         fleet.common.clear_idle();

@@ -52,6 +52,7 @@ impl LocalFleet {
             total += recovery::shard(shard, &Semaphore::new(1)).await;
         }
         self.common.serve();
+
         let RecoveryStats {
             clients,
             changed,
@@ -76,24 +77,26 @@ impl LocalFleet {
         connect: Connect,
         call: Option<Call>,
     ) -> Result<device::Opened, Refused> {
-        let is_again = call.is_some_and(|call| call.again);
-        if !is_again && self.exceeds_takeover_limit(client, &connect) {
+        let is_retry = call.is_some_and(|call| call.again);
+        if !is_retry && self.exceeds_takeover_limit(client, &connect) {
             self.common.meters.refused(Refused::Overloaded);
             return Err(Refused::Overloaded);
         }
+
         // Local connects wait longer: another node retries cheaply, but a local client would have
         // to reconnect.
-        let patience = match call {
+        let timeout = match call {
             Some(_) => self.common.config.connect_within / 3,
             None => QUEUE_TIMEOUT,
         };
-        let Some(_turn) = self.common.connects.acquire(patience).await else {
+        let Some(_permit) = self.common.connects.acquire(timeout).await else {
             return Err(self.common.reject_connect());
         };
         self.check_session_limit(client, &connect)?;
+
         let work = Work::Input(Box::new(Input::Connect(Box::new(connect))));
-        let asked = self.call_actor(client, CommandKind::Connect, work, call);
-        match asked.await? {
+        let reply = self.call_actor(client, CommandKind::Connect, work, call);
+        match reply.await? {
             Some(Reply::Opened(opened)) => Ok(opened),
             Some(Reply::NotListed) => {
                 self.common.meters.refused(Refused::NotListed);
@@ -109,6 +112,7 @@ impl LocalFleet {
         if connect.expiry == 0 || self.common.outbox.has_room_for_session() {
             return Ok(());
         }
+
         let view = self.client(client)?;
         let session = view.as_ref().and_then(|view| view.record.session.as_ref());
         if session.is_some_and(|session| session.durable) {
@@ -128,12 +132,13 @@ impl LocalFleet {
         let Some(slot) = self.shard(client).find(client) else {
             return false;
         };
-        let held = self
+        let current_gateway = self
             .common
             .lives
             .resolve(slot.incarnation_id())
-            .map(|life| life.node);
-        let is_elsewhere = held.is_some_and(|node| node != connect.gateway);
+            .map(|incarnation| incarnation.node);
+        let is_elsewhere = current_gateway.is_some_and(|node| node != connect.gateway);
+
         is_elsewhere
             && slot.presence() == Presence::Online
             && !self
@@ -151,20 +156,22 @@ impl LocalFleet {
     ) -> Result<shadow::Reply, Refused> {
         let client = ClientId::from(device.clone());
         let verb = request.verb;
-        let read = (verb == shadow::Verb::Get).then(|| request.clone());
-        if let Some(read) = &read
+        let get_request = (verb == shadow::Verb::Get).then(|| request.clone());
+        if let Some(get_request) = &get_request
             && self.shard(&client).unsettled.has(&client)
         {
-            return self.stored_shadow(device, read).await;
+            return self.stored_shadow(device, get_request).await;
         }
+
         let work = Work::Shadow(request);
-        let asked = self.call_actor(&client, CommandKind::Shadow, work, call);
-        let answer = asked.await;
-        if let (Some(read), Err(Refused::StorageFull)) = (&read, &answer) {
+        let pending = self.call_actor(&client, CommandKind::Shadow, work, call);
+        let result = pending.await;
+        if let (Some(get_request), Err(Refused::StorageFull)) = (&get_request, &result) {
             // The actor needed a write first, to resolve an in-doubt change or remove expired data.
-            return self.stored_shadow(device, read).await;
+            return self.stored_shadow(device, get_request).await;
         }
-        match answer? {
+
+        match result? {
             Some(Reply::Shadow(reply)) => {
                 metrics::count_shadow(verb, &reply);
                 Ok(reply)
@@ -178,8 +185,8 @@ impl LocalFleet {
     }
 
     /// Publishes a rejection to the MQTT client.
-    pub(crate) async fn reject(&self, device: &DeviceId, request: &Request, why: Refused) {
-        let error = match why {
+    pub(crate) async fn reject(&self, device: &DeviceId, request: &Request, cause: Refused) {
+        let error = match cause {
             Refused::TooManyInFlight => ShadowError::too_many_requests(),
             Refused::TooLarge => ShadowError::too_large(),
             // Status 503 guarantees that the request had no effect. Status 500 does not.
@@ -197,14 +204,16 @@ impl LocalFleet {
             // The client's current connection did not send this request.
             Refused::Superseded => return,
         };
+
         let now = self.common.clock.wall();
         let (reply, message) = shadow::reject(device, request, error, now);
         metrics::count_shadow(request.verb, &reply);
+
         if let Some(message) = message {
             let client = ClientId::from(device.clone());
-            let mut telling = PendingPublishes::default();
-            telling.publish(&self.common, message);
-            telling.wait_delivered(self.shard(&client), &client).await;
+            let mut publishes = PendingPublishes::default();
+            publishes.publish(&self.common, message);
+            publishes.wait_delivered(self.shard(&client), &client).await;
         }
     }
 
@@ -230,6 +239,7 @@ impl LocalFleet {
         if !shard.troubles.lock().release(client) {
             return false;
         }
+
         let slot = shard.slot(client);
         {
             let mut gate = slot.gate.lock();
@@ -237,6 +247,7 @@ impl LocalFleet {
                 gate.mode = GateMode::Open;
             }
         }
+
         info!(device = %client, "device released from quarantine");
         self.common.feed.publish(
             self.common.clock.wall(),
@@ -292,8 +303,8 @@ impl LocalFleet {
         call: Option<Call>,
     ) -> CommandResult {
         let sent = self.shard(client).send_call(client, kind, work, call);
-        let answer: oneshot::Receiver<CommandResult> = sent?;
-        answer.await.unwrap_or_else(|_crashed| {
+        let receiver: oneshot::Receiver<CommandResult> = sent?;
+        receiver.await.unwrap_or_else(|_crashed| {
             self.common.meters.refused(Refused::Restarting);
             Err(Refused::Restarting)
         })

@@ -25,24 +25,24 @@ impl LocalFleet {
     pub(crate) async fn record_disconnect(
         &self,
         client: &ClientId,
-        end: Disconnect,
+        disconnect: Disconnect,
     ) -> Result<(), Refused> {
-        let work = Work::Input(Box::new(Input::Disconnect(end)));
-        let asked = self.call_actor(client, CommandKind::Disconnect, work, None);
-        asked.await.map(|_reply| ())
+        let work = Work::Input(Box::new(Input::Disconnect(disconnect)));
+        let reply = self.call_actor(client, CommandKind::Disconnect, work, None);
+        reply.await.map(|_reply| ())
     }
 
     /// Records many disconnects in shared log entries. Returns the clients that succeeded.
     pub(crate) async fn record_disconnects(
         &self,
         shard: ShardId,
-        ends: Vec<(ClientId, Disconnect)>,
+        disconnects: Vec<(ClientId, Disconnect)>,
     ) -> Vec<ClientId> {
-        let works = ends.into_iter().map(|(client, end)| {
-            let work = Work::Input(Box::new(Input::Disconnect(end)));
+        let commands = disconnects.into_iter().map(|(client, disconnect)| {
+            let work = Work::Input(Box::new(Input::Disconnect(disconnect)));
             (client, work)
         });
-        self.send_all(shard, works).await
+        self.send_all(shard, commands).await
     }
 
     /// Checks connects that a gateway abandoned. Returns the clients that are resolved.
@@ -52,31 +52,32 @@ impl LocalFleet {
         gateway: NodeId,
         clients: Vec<ClientId>,
     ) -> Vec<ClientId> {
-        let works = clients
+        let commands = clients
             .into_iter()
             .map(|client| (client, Work::Review(gateway)));
-        self.send_all(shard, works).await
+        self.send_all(shard, commands).await
     }
 
     /// Sends work to many clients of one shard in batches. Returns the clients that succeeded.
     async fn send_all(
         &self,
         shard: ShardId,
-        mut works: impl ExactSizeIterator<Item = (ClientId, Work)>,
+        mut commands: impl ExactSizeIterator<Item = (ClientId, Work)>,
     ) -> Vec<ClientId> {
-        let mut recorded = Vec::with_capacity(works.len());
-        let mut sent = Vec::with_capacity(BULK_CONCURRENCY.min(works.len()));
-        while works.len() > 0 {
-            for (client, work) in works.by_ref().take(BULK_CONCURRENCY) {
-                let of = self.shard(&client);
-                if of.id == shard
-                    && let Ok(answer) = of.send(&client, CommandKind::Disconnect, work)
+        let mut recorded = Vec::with_capacity(commands.len());
+        let mut pending = Vec::with_capacity(BULK_CONCURRENCY.min(commands.len()));
+        while commands.len() > 0 {
+            for (client, work) in commands.by_ref().take(BULK_CONCURRENCY) {
+                let client_shard = self.shard(&client);
+                if client_shard.id == shard
+                    && let Ok(reply) = client_shard.send(&client, CommandKind::Disconnect, work)
                 {
-                    sent.push((client, answer));
+                    pending.push((client, reply));
                 }
             }
-            for (client, answer) in sent.drain(..) {
-                if answer.await.is_ok_and(|answer| answer.is_ok()) {
+
+            for (client, reply) in pending.drain(..) {
+                if reply.await.is_ok_and(|reply| reply.is_ok()) {
                     recorded.push(client);
                 }
             }
@@ -88,8 +89,8 @@ impl LocalFleet {
     /// ends.
     pub(crate) async fn lost(&self, client: &ClientId, epoch: SessionEpoch) -> Result<(), Refused> {
         let work = Work::Input(Box::new(Input::GatewayLost { epoch }));
-        let asked = self.call_actor(client, CommandKind::Disconnect, work, None);
-        asked.await.map(|_reply| ())
+        let reply = self.call_actor(client, CommandKind::Disconnect, work, None);
+        reply.await.map(|_reply| ())
     }
 
     /// Stores an error message in a client's record. Best effort.
@@ -101,10 +102,10 @@ impl LocalFleet {
     /// Updates last-seen times from a gateway's report, given as milliseconds ago.
     pub(crate) fn touched(&self, clients: Vec<(ClientId, u32)>) {
         let now = self.common.clock.tick();
-        for (client, ago) in clients {
+        for (client, age_millis) in clients {
             if let Some(slot) = self.shard(&client).find(&client) {
-                let at = now.millis().saturating_sub(ago.into());
-                slot.merge_activity(umbel_core::time::Tick::from_millis(at));
+                let active_at = now.millis().saturating_sub(age_millis.into());
+                slot.merge_activity(umbel_core::time::Tick::from_millis(active_at));
             }
         }
     }
@@ -118,18 +119,21 @@ impl LocalFleet {
         let client = ClientId::from(device.clone());
         let shard = self.shard(&client);
         let term = shard.term_for(&client)?;
+
         let current = shard.rows().shadow(&client, &request.shadow)?;
-        let (common, now) = (&self.common, self.common.clock.wall());
+        let common = &self.common;
+        let now = self.common.clock.wall();
         let limits = shard.shadow_limits(&client, &request.shadow)?;
-        let read = shadow::handle(device, &current, request, now, &limits);
+        let outcome = shadow::handle(device, &current, request, now, &limits);
         shard.ensure_term_for(&client, term)?;
-        metrics::count_shadow(request.verb, &read.reply);
-        let mut telling = PendingPublishes::default();
-        for message in read.messages {
-            telling.publish(common, message);
+
+        metrics::count_shadow(request.verb, &outcome.reply);
+        let mut publishes = PendingPublishes::default();
+        for message in outcome.messages {
+            publishes.publish(common, message);
         }
-        telling.wait_delivered(shard, &client).await;
-        Ok(read.reply)
+        publishes.wait_delivered(shard, &client).await;
+        Ok(outcome.reply)
     }
 
     /// Reads a shadow from the local replica. The result may be stale.
@@ -143,6 +147,7 @@ impl LocalFleet {
         if !self.common.ledger.hosts(shard.id) || request.verb != shadow::Verb::Get {
             return Err(Refused::NotOwner);
         }
+
         let current = shard.rows().shadow(&client, &request.shadow)?;
         let now = self.common.clock.wall();
         let limits = &self.common.config.rules.shadow;
@@ -196,12 +201,13 @@ impl LocalFleet {
         let shards = self.owned(shards)?;
         let read = move || {
             let terms: Vec<_> = shards.iter().map(|shard| shard.term()).collect();
-            let found = read(&shards)?;
+            let value = read(&shards)?;
             for (shard, term) in shards.iter().zip(terms) {
                 shard.ensure_term(term?)?;
             }
-            Ok(found)
+            Ok(value)
         };
+
         let read = umbel_storage::spawn_blocking(read).await;
         read.unwrap_or(Err(Refused::Stopping))
     }

@@ -96,15 +96,15 @@ impl Variant<FleetResponse> for EditReply {
         match self {
             Ok(Some(view)) => FleetResponse::Edited(Box::new(view)),
             Ok(None) => FleetResponse::Done(()),
-            Err(why) => FleetResponse::NotEdited(why),
+            Err(error) => FleetResponse::NotEdited(error),
         }
     }
 
     fn from_enum(response: FleetResponse) -> Option<Self> {
         if let FleetResponse::Edited(view) = response {
             Some(Ok(Some(*view)))
-        } else if let FleetResponse::NotEdited(why) = response {
-            Some(Err(why))
+        } else if let FleetResponse::NotEdited(error) = response {
+            Some(Err(error))
         } else {
             matches!(response, FleetResponse::Done(())).then_some(Ok(None))
         }
@@ -127,8 +127,9 @@ impl Rpc for EditDevice {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        let (device, call) = (&self.device, Some(self.call));
-        let edited = match self.edit {
+        let device = &self.device;
+        let call = Some(self.call);
+        let result = match self.edit {
             Edit::Create { patch } => fleet
                 .edit(device, Input::Create { patch }, call)
                 .await
@@ -139,8 +140,9 @@ impl Rpc for EditDevice {
             },
             Edit::Delete { if_match } => fleet.delete(device, if_match, call).await.map(|()| None),
         };
-        match edited {
-            Err(EditError::Refused(why)) => Err(why),
+
+        match result {
+            Err(EditError::Refused(error)) => Err(error),
             reply => Ok(reply),
         }
     }

@@ -46,19 +46,22 @@ pub struct ActivityHandle {
 }
 
 impl OpenedSession {
-    pub(crate) const fn new(opened: device::Opened, pulse: ActivityHandle) -> Self {
+    pub(crate) const fn new(opened: device::Opened, activity: ActivityHandle) -> Self {
         Self {
             epoch: opened.epoch,
             session_present: opened.session_present,
             taken_over: opened.taken_over,
-            pulse,
+            pulse: activity,
         }
     }
 }
 
 impl ActivityHandle {
-    pub(crate) const fn new(slot: Option<Arc<Slot>>, beat: Arc<LastActivity>) -> Self {
-        Self { slot, beat }
+    pub(crate) const fn new(slot: Option<Arc<Slot>>, last_activity: Arc<LastActivity>) -> Self {
+        Self {
+            slot,
+            beat: last_activity,
+        }
     }
 
     /// Records activity with an atomic store, without waking the actor.
@@ -85,12 +88,12 @@ impl LastActivity {
 
     /// Returns the time of the last activity, unless an earlier call already returned it.
     pub(crate) fn take(&self) -> Option<Tick> {
-        let heard = self.heard.load(Ordering::Relaxed);
+        let last_seen = self.heard.load(Ordering::Relaxed);
         // A single reader scans all connections in sequence. An atomic swap would stall on each
         // memory access before the next could start.
-        (heard > self.told.load(Ordering::Relaxed)).then(|| {
-            self.told.store(heard, Ordering::Relaxed);
-            Tick::from_millis(heard)
+        (last_seen > self.told.load(Ordering::Relaxed)).then(|| {
+            self.told.store(last_seen, Ordering::Relaxed);
+            Tick::from_millis(last_seen)
         })
     }
 }
@@ -125,6 +128,7 @@ async fn report(inner: &Inner) {
                 .extend(take_activity()),
             Route::Local | Route::Unavailable => {},
         }
+
         if connections > CHUNK_SIZE {
             send(inner, std::mem::take(&mut unsent));
             yield_now().await;

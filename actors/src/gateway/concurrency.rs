@@ -37,13 +37,13 @@ pub(crate) struct ShardLimiter {
 
 impl ShardLimiter {
     pub(crate) fn for_connects(shards: usize, scale: TimeoutScale) -> Self {
-        let each = permits_per_shard(CONNECTS_MAX, shards, SHARD_CONNECTS_MIN);
-        let sizes = WindowLimits {
+        let permits = permits_per_shard(CONNECTS_MAX, shards, SHARD_CONNECTS_MIN);
+        let limits = WindowLimits {
             min: 1,
             quick: scale.apply(TARGET_LATENCY),
-            ..WindowLimits::fixed(each, QueueOrder::AdaptiveLifo)
+            ..WindowLimits::fixed(permits, QueueOrder::AdaptiveLifo)
         };
-        Self::new(shards, sizes)
+        Self::new(shards, limits)
     }
 
     pub(crate) fn for_disconnects(shards: usize) -> Self {
@@ -56,19 +56,19 @@ impl ShardLimiter {
         )
     }
 
-    fn new(shards: usize, sizes: WindowLimits) -> Self {
+    fn new(shards: usize, limits: WindowLimits) -> Self {
         Self {
-            shards: (0..shards).map(|_| CongestionWindow::new(sizes)).collect(),
+            shards: (0..shards).map(|_| CongestionWindow::new(limits)).collect(),
             patience: QUEUE_TIMEOUT,
         }
     }
 
     pub(crate) async fn acquire(&self, shard: ShardId) -> Result<Option<WindowPermit>, Refused> {
-        let Some(turns) = self.shards.get(usize::from(shard.0)) else {
+        let Some(window) = self.shards.get(usize::from(shard.0)) else {
             return Ok(None);
         };
-        let turn = turns.acquire(self.patience).await;
-        turn.map(Some).ok_or(Refused::Overloaded)
+        let permit = window.acquire(self.patience).await;
+        permit.map(Some).ok_or(Refused::Overloaded)
     }
 
     /// Whether requests wait for most shards. A few stalled shards are no reason to turn away the
@@ -89,9 +89,9 @@ impl ShardLimiter {
 }
 
 /// Divides `all` permits among the shards, with at least `min` each.
-pub(super) fn permits_per_shard(all: usize, shards: usize, min: usize) -> u16 {
-    let each = (all / shards.max(1)).max(min);
-    u16::try_from(each).unwrap_or(u16::MAX)
+pub(super) fn permits_per_shard(total: usize, shards: usize, min: usize) -> u16 {
+    let permits = (total / shards.max(1)).max(min);
+    u16::try_from(permits).unwrap_or(u16::MAX)
 }
 
 #[cfg(test)]

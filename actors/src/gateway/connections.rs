@@ -82,7 +82,11 @@ impl Clients {
 
     /// Removes the client's unrecorded disconnect, unless it is newer than `epoch`.
     fn clear_disconnect(&mut self, client: &ClientId, epoch: SessionEpoch) {
-        if self.ended.get(client).is_some_and(|end| end.epoch <= epoch) {
+        if self
+            .ended
+            .get(client)
+            .is_some_and(|disconnect| disconnect.epoch <= epoch)
+        {
             self.ended.remove(client);
             shrink(&mut self.ended);
             shrink(&mut self.open);
@@ -153,15 +157,15 @@ impl Gateway {
         &self,
         shard: ShardId,
         client: &ClientId,
-        end: Disconnect,
+        disconnect: Disconnect,
     ) -> bool {
         let mut clients = self.clients(shard).lock();
-        let ended = clients.ended.get(client).map(|end| end.epoch);
-        if clients.epoch(client).max(ended) > Some(end.epoch) {
+        let ended_epoch = clients.ended.get(client).map(|disconnect| disconnect.epoch);
+        if clients.epoch(client).max(ended_epoch) > Some(disconnect.epoch) {
             return false;
         }
         clients.open.remove(client);
-        clients.ended.insert(client.clone(), end);
+        clients.ended.insert(client.clone(), disconnect);
         true
     }
 
@@ -173,7 +177,10 @@ impl Gateway {
     /// Removes a connection without queuing a disconnect.
     pub(crate) fn remove_connection(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) {
         let mut clients = self.clients(shard).lock();
-        if clients.epoch(client).is_some_and(|open| open <= epoch) {
+        if clients
+            .epoch(client)
+            .is_some_and(|open_epoch| open_epoch <= epoch)
+        {
             clients.open.remove(client);
         }
     }
@@ -215,9 +222,14 @@ impl Gateway {
         if clients.epoch(client) == Some(epoch) {
             return HoldStatus::Held;
         }
-        if let Some(end) = clients.ended.get(client).filter(|end| end.epoch == epoch) {
-            return HoldStatus::Ended(*end);
+        if let Some(disconnect) = clients
+            .ended
+            .get(client)
+            .filter(|disconnect| disconnect.epoch == epoch)
+        {
+            return HoldStatus::Ended(*disconnect);
         }
+
         if let Some(entry) = clients.others.get_mut(client)
             && entry.opening > 0
         {
@@ -231,17 +243,18 @@ impl Gateway {
     pub(crate) fn due_for_review(
         &self,
         shard: ShardId,
-        (now, sure_after): (Instant, Duration),
-        max: usize,
+        (now, abandon_expiry): (Instant, Duration),
+        limit: usize,
     ) -> Vec<ClientId> {
         let clients = self.clients(shard).lock();
         let due = clients.others.iter().filter(|(_, entry)| {
-            let is_due =
-                |doubt: &AbandonedConnect| !doubt.is_told || doubt.has_expired(now, sure_after);
+            let is_due = |abandoned: &AbandonedConnect| {
+                !abandoned.is_told || abandoned.has_expired(now, abandon_expiry)
+            };
             // A pending connect resolves it on success.
             entry.opening == 0 && entry.doubt.as_ref().is_some_and(is_due)
         });
-        due.map(|(client, _)| client.clone()).take(max).collect()
+        due.map(|(client, _)| client.clone()).take(limit).collect()
     }
 
     /// Records that an owner has reviewed an abandoned connect. `asked` is when the request was
@@ -250,12 +263,16 @@ impl Gateway {
         &self,
         shard: ShardId,
         client: &ClientId,
-        (asked, sure_after): (Instant, Duration),
+        (requested_at, abandon_expiry): (Instant, Duration),
     ) {
         self.clients(shard).lock().change(client, |entry| {
-            if let Some(doubt) = entry.doubt.as_mut().filter(|doubt| doubt.since <= asked) {
-                doubt.is_told = true;
-                if doubt.has_expired(asked, sure_after) {
+            if let Some(abandoned) = entry
+                .doubt
+                .as_mut()
+                .filter(|abandoned| abandoned.since <= requested_at)
+            {
+                abandoned.is_told = true;
+                if abandoned.has_expired(requested_at, abandon_expiry) {
                     entry.doubt = None;
                 }
             }
@@ -286,30 +303,33 @@ impl Gateway {
     pub(crate) fn connections(&self, shard: ShardId) -> ShardConnections {
         let clients = self.clients(shard).lock();
         let open = clients.open.iter();
-        let mut held = ShardConnections {
+        let mut connections = ShardConnections {
             connected: open
                 .map(|(client, (epoch, _))| (client.clone(), *epoch))
                 .collect(),
             ..ShardConnections::default()
         };
+
         for (client, entry) in &clients.others {
             if entry.opening > 0 {
-                held.opening.push(client.clone());
+                connections.opening.push(client.clone());
             }
         }
-        held.ended.extend(clients.ended.clone());
-        held
+        connections.ended.extend(clients.ended.clone());
+        connections
     }
 
     /// Returns disconnects that no owner has recorded yet.
     pub(crate) fn pending_disconnects(
         &self,
         shard: ShardId,
-        max: usize,
+        limit: usize,
     ) -> Vec<(ClientId, Disconnect)> {
         let clients = self.clients(shard).lock();
-        let ends = clients.ended.iter().take(max);
-        ends.map(|(client, end)| (client.clone(), *end)).collect()
+        let disconnects = clients.ended.iter().take(limit);
+        disconnects
+            .map(|(client, disconnect)| (client.clone(), *disconnect))
+            .collect()
     }
 
     pub(crate) fn has_disconnect_backlog(&self, shard: ShardId) -> bool {
@@ -324,12 +344,18 @@ impl Gateway {
     /// its last activity.
     pub(crate) fn take_activity(&self, shard: ShardId, now: Tick) -> Vec<(ClientId, u32)> {
         let clients = self.clients(shard).lock();
-        let touched = clients.open.iter().filter_map(|(client, (_, beat))| {
-            let heard = beat.take()?;
-            let ago = (now - heard).as_millis();
-            Some((client.clone(), u32::try_from(ago).unwrap_or(u32::MAX)))
-        });
-        touched.collect()
+        let activity = clients
+            .open
+            .iter()
+            .filter_map(|(client, (_, last_activity))| {
+                let last_seen = last_activity.take()?;
+                let age_millis = (now - last_seen).as_millis();
+                Some((
+                    client.clone(),
+                    u32::try_from(age_millis).unwrap_or(u32::MAX),
+                ))
+            });
+        activity.collect()
     }
 
     pub(crate) fn totals(&self) -> Totals {
@@ -364,17 +390,19 @@ impl ConnectGuard<'_> {
         if epoch <= entry.disclaimed {
             return Err(ConnectionNotHeld);
         }
-        let beat = Arc::new(LastActivity::default());
+
+        let last_activity = Arc::new(LastActivity::default());
         // The connect already counts as activity at the owner.
-        beat.touch(now);
-        beat.take();
+        last_activity.touch(now);
+        last_activity.take();
+
         entry.doubt = None;
         clients.clear_disconnect(self.client, SessionEpoch(epoch.0.saturating_sub(1)));
         if clients.epoch(self.client) < Some(epoch) {
-            let open = (epoch, Arc::clone(&beat));
-            clients.open.insert(self.client.clone(), open);
+            let connection = (epoch, Arc::clone(&last_activity));
+            clients.open.insert(self.client.clone(), connection);
         }
-        Ok(beat)
+        Ok(last_activity)
     }
 
     /// Tracks the connect as abandoned, since the owner may have recorded it. Returns `false` if
@@ -388,6 +416,7 @@ impl ConnectGuard<'_> {
                 .filter(|entry| entry.doubt.is_some())
                 .count()
                 < ABANDONED_MAX;
+
         if has_room {
             clients.entry(self.client).doubt = Some(AbandonedConnect {
                 since: now,
@@ -400,8 +429,8 @@ impl ConnectGuard<'_> {
 
 impl AbandonedConnect {
     /// Whether the connect can no longer be in flight.
-    fn has_expired(&self, now: Instant, sure_after: Duration) -> bool {
-        now.duration_since(self.since) >= sure_after
+    fn has_expired(&self, now: Instant, abandon_expiry: Duration) -> bool {
+        now.duration_since(self.since) >= abandon_expiry
     }
 }
 

@@ -40,16 +40,17 @@ impl Gateways for Inner {
     ) -> BoxFuture<'a, HoldStatus> {
         Box::pin(async move {
             let shard = self.fleet.shard(client).id;
-            let hold = self.gateway.hold_status(shard, client, epoch);
-            if hold == HoldStatus::Not
+            let status = self.gateway.hold_status(shard, client, epoch);
+            if status == HoldStatus::Not
                 && self.gateway.is_abandoned(shard, client)
                 && self.nodes.oldest_release() >= Release::V0_4
             {
                 return HoldStatus::NeverAccepted;
             }
-            if hold != HoldStatus::Held {
-                return hold;
+            if status != HoldStatus::Held {
+                return status;
             }
+
             // A client that disconnects and reconnects at once is not a takeover, but its
             // DISCONNECT may still be unread.
             self.fleet.common.outbox.catch_up(client, epoch).await;
@@ -59,30 +60,31 @@ impl Gateways for Inner {
 
     fn query_hold_status<'a>(
         &'a self,
-        life: Incarnation,
+        incarnation: Incarnation,
         client: &'a ClientId,
         epoch: SessionEpoch,
     ) -> BoxFuture<'a, Option<HoldStatus>> {
         Box::pin(async move {
-            if life.node == self.me {
+            if incarnation.node == self.me {
                 return Some(self.local_hold_status(client, epoch).await);
             }
-            if !life.is_known() {
+            if !incarnation.is_known() {
                 return Some(HoldStatus::Held);
             }
+
             let request = GetConnectionState {
                 client: client.clone(),
                 epoch,
             };
-            let within = self.fleet.common.config.timeout_scale.apply(QUERY_TIMEOUT);
-            match self.call_node(life.node, request, within).await {
-                Ok(Ok(hold)) => Some(hold),
-                Ok(Err(why)) => {
-                    debug!(%client, error = %why, "a gateway rejected a connection query");
+            let timeout = self.fleet.common.config.timeout_scale.apply(QUERY_TIMEOUT);
+            match self.call_node(incarnation.node, request, timeout).await {
+                Ok(Ok(status)) => Some(status),
+                Ok(Err(error)) => {
+                    debug!(%client, error = %error, "a gateway rejected a connection query");
                     None
                 },
-                Err(why) => {
-                    debug!(%client, error = %why, "cannot query a gateway's connection");
+                Err(error) => {
+                    debug!(%client, error = %error, "cannot query a gateway's connection");
                     None
                 },
             }
@@ -112,11 +114,11 @@ impl FleetRouter {
 
 /// Asks the owner to review connects that this node abandoned.
 pub(crate) async fn review(inner: &Inner, shard: ShardId, clients: Vec<ClientId>) {
-    let asked = (Instant::now(), inner.timing.sure_after);
+    let review_timing = (Instant::now(), inner.timing.sure_after);
     let request = ReviewConnects { shard, clients };
-    if let Ok(settled) = inner.call(request).await {
-        for client in settled {
-            inner.gateway.mark_reviewed(shard, &client, asked);
+    if let Ok(reviewed) = inner.call(request).await {
+        for client in reviewed {
+            inner.gateway.mark_reviewed(shard, &client, review_timing);
         }
     }
 }

@@ -90,6 +90,7 @@ impl GatewayTasks {
             "gateway_reconciler",
             run_reconciler(Arc::clone(&inner), stopped),
         ));
+
         Self {
             _checkpoints: checkpoint::spawn(Arc::clone(&inner)),
             _activity: activity::spawn_reports(Arc::clone(&inner)),
@@ -103,7 +104,7 @@ impl GatewayTasks {
     /// Stops the tasks once the owners have all reports and disconnects. Anything left after the
     /// timeout is dropped, and the owners recover as they do after a crash.
     pub async fn shutdown(self) {
-        let all_told = async {
+        let drained = async {
             while self.inner.gateway.totals().ends > 0
                 || !self.inner.frames.is_empty()
                 || !self.inner.reports.is_empty()
@@ -111,12 +112,13 @@ impl GatewayTasks {
                 sleep(DRAIN_POLL_INTERVAL).await;
             }
         };
-        if timeout(DRAIN_TIMEOUT, all_told).await.is_err() {
+        if timeout(DRAIN_TIMEOUT, drained).await.is_err() {
             debug!("timed out reporting the last disconnects");
         }
+
         self.stop.send_replace(true);
-        if let Err(why) = self.task.await {
-            error!(error = %why, "the gateway's reconciliation loop failed");
+        if let Err(error) = self.task.await {
+            error!(error = %error, "the gateway's reconciliation loop failed");
         }
     }
 }
@@ -188,8 +190,8 @@ struct Reconciler {
 async fn run_reconciler(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
     let now = Instant::now();
     let mut changes = inner.nodes.changes();
-    let mut moves = inner.fleet.common.moves.subscribe();
-    let mut round = Reconciler {
+    let mut owner_changes = inner.fleet.common.moves.subscribe();
+    let mut reconciler = Reconciler {
         errands: JoinSet::new(),
         comparing: BTreeSet::new(),
         telling: BTreeSet::new(),
@@ -205,14 +207,15 @@ async fn run_reconciler(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
         any: 0,
         inner: Arc::clone(&inner),
     };
+
     while !*stopped.borrow() {
-        let next_poll = round.tick();
+        let next_poll = reconciler.tick();
         tokio::select! {
             () = sleep_until(next_poll) => {},
             Ok(()) = changes.changed() => {},
-            Ok(()) = moves.changed() => {},
+            Ok(()) = owner_changes.changed() => {},
             () = inner.prompt.notified() => {},
-            Some(done) = round.errands.join_next() => round.on_task_done(done),
+            Some(done) = reconciler.errands.join_next() => reconciler.on_task_done(done),
             told = stopped.changed() => if told.is_err() { return },
         }
     }
@@ -226,20 +229,22 @@ impl Reconciler {
         let now = Instant::now();
         self.doubted.append(&mut inner.dirty.lock());
         self.schedule_anti_entropy(now);
+
         let mut is_settled =
             self.failed.is_empty() && self.links.values().all(|link| link.settles_at.is_none());
         for shard in inner.fleet.shards.iter() {
-            if let Some(with) = self.target_for(shard) {
+            if let Some(target) = self.target_for(shard) {
                 inner.orphans.mark_owned(shard.id);
-                self.start_reconciliation(shard.id, with, now);
+                self.start_reconciliation(shard.id, target, now);
             } else {
                 inner.orphans.mark_ownerless(shard.id, now);
                 is_settled = false;
             }
         }
+
         // A burst of disconnects is sent in consecutive chunks.
-        let is_free = self.errands.len() < TASKS_MAX;
-        if now >= self.next_tell || (is_free && inner.has_left.swap(false, Ordering::AcqRel)) {
+        let has_capacity = self.errands.len() < TASKS_MAX;
+        if now >= self.next_tell || (has_capacity && inner.has_left.swap(false, Ordering::AcqRel)) {
             self.next_tell = polling::deadline(inner.timing.retry_every);
             self.report_disconnects();
             self.review_abandoned();
@@ -258,26 +263,34 @@ impl Reconciler {
     fn track_links(&mut self) {
         let now = Instant::now();
         for peer in self.inner.nodes.peers() {
-            let calls = self.inner.nodes.inbound_connects(peer.node);
+            let inbound_connects = self.inner.nodes.inbound_connects(peer.node);
             let link = self.links.entry(peer.node).or_insert(PeerLinkState {
                 reach: peer.reach,
                 boot: peer.boot,
-                calls,
+                calls: inbound_connects,
                 settles_at: None,
                 number: 0,
             });
-            let is_back =
+
+            let has_reconnected =
                 peer.reach == Reachability::Connected && link.reach != Reachability::Connected;
             let is_settled = link.settles_at.is_some_and(|at| at <= now);
-            if is_back || is_settled || link.boot != peer.boot || link.calls != calls {
+            if has_reconnected
+                || is_settled
+                || link.boot != peer.boot
+                || link.calls != inbound_connects
+            {
                 link.number += 1;
             }
-            if link.calls != calls {
+
+            if link.calls != inbound_connects {
                 link.settles_at = Some(now + LINK_SETTLE_DELAY);
             } else if is_settled {
                 link.settles_at = None;
             }
-            (link.reach, link.boot, link.calls) = (peer.reach, peer.boot, calls);
+            link.reach = peer.reach;
+            link.boot = peer.boot;
+            link.calls = inbound_connects;
         }
     }
 
@@ -305,62 +318,62 @@ impl Reconciler {
         if now < self.next_any || shards == 0 {
             return;
         }
-        let every = self.inner.timing.compare_all_every;
-        self.next_any = now + every / u32::try_from(shards).unwrap_or(u32::MAX);
+        let interval = self.inner.timing.compare_all_every;
+        self.next_any = now + interval / u32::try_from(shards).unwrap_or(u32::MAX);
         self.any = (self.any + 1) % shards;
         let shard = ShardId(u16::try_from(self.any).unwrap_or_default());
         self.doubted.insert(shard);
     }
 
-    fn start_reconciliation(&mut self, shard: ShardId, with: ReconcileTarget, now: Instant) {
-        let failed = self.failed.get(&shard);
+    fn start_reconciliation(&mut self, shard: ShardId, target: ReconcileTarget, now: Instant) {
+        let retry = self.failed.get(&shard);
         let is_list_due = self.doubted.contains(&shard)
-            && (failed.is_some() || self.next_list.get(&shard).is_none_or(|at| *at <= now));
-        let is_done = self.compared.get(&shard) == Some(&with) && !is_list_due;
-        let is_early = failed.is_some_and(|failed| failed.with == with && now < failed.not_before);
+            && (retry.is_some() || self.next_list.get(&shard).is_none_or(|at| *at <= now));
+        let is_done = self.compared.get(&shard) == Some(&target) && !is_list_due;
+        let is_early = retry.is_some_and(|retry| retry.with == target && now < retry.not_before);
         if is_done || is_early || self.errands.len() >= TASKS_MAX {
             return;
         }
         if !self.comparing.insert(shard) {
             return;
         }
+
         let inner = Arc::clone(&self.inner);
-        let is_thorough = self.doubted.remove(&shard);
-        if is_thorough {
+        let is_full = self.doubted.remove(&shard);
+        if is_full {
             let count = u32::try_from(inner.gateway.connection_count(shard)).unwrap_or(u32::MAX);
             self.next_list
                 .insert(shard, now + LIST_INTERVAL_PER_CONNECTION * count);
         }
 
         let owner = Owner {
-            node: with.node,
-            term: with.term,
+            node: target.node,
+            term: target.term,
         };
         self.errands.spawn(async move {
-            let is_complete =
-                resync_client::reconcile_shard(&inner, shard, owner, is_thorough).await;
+            let is_complete = resync_client::reconcile_shard(&inner, shard, owner, is_full).await;
             inner.meters.record_resync(is_complete);
             TaskOutcome::Reconciled {
                 shard,
-                with,
-                is_thorough,
+                with: target,
+                is_thorough: is_full,
                 is_complete,
             }
         });
     }
 
-    fn schedule_retry(&mut self, shard: ShardId, with: ReconcileTarget, is_thorough: bool) {
-        if is_thorough {
+    fn schedule_retry(&mut self, shard: ShardId, target: ReconcileTarget, is_full: bool) {
+        if is_full {
             self.doubted.insert(shard);
         }
-        let before = self.failed.get(&shard).filter(|failed| failed.with == with);
-        let times = before.map_or(0, |failed| failed.times);
-        let failed = RetryState {
-            with,
-            times: times.saturating_add(1),
-            not_before: Instant::now() + RECONCILE_BACKOFF.delay(times, 0),
+        let previous = self.failed.get(&shard).filter(|retry| retry.with == target);
+        let failures = previous.map_or(0, |retry| retry.times);
+        let retry = RetryState {
+            with: target,
+            times: failures.saturating_add(1),
+            not_before: Instant::now() + RECONCILE_BACKOFF.delay(failures, 0),
         };
-        self.failed.insert(shard, failed);
+        self.failed.insert(shard, retry);
     }
 
     fn report_disconnects(&mut self) {
@@ -375,13 +388,14 @@ impl Reconciler {
             if self.errands.len() >= TASKS_MAX || self.telling.contains(&shard) {
                 continue;
             }
-            let ends = self.inner.gateway.pending_disconnects(shard, batch_size);
-            if !ends.is_empty() {
+
+            let disconnects = self.inner.gateway.pending_disconnects(shard, batch_size);
+            if !disconnects.is_empty() {
                 self.telling.insert(shard);
                 self.first_shard = index + 1;
                 let inner = Arc::clone(&self.inner);
                 self.errands.spawn(async move {
-                    let is_recorded = send_disconnects(&inner, shard, ends).await;
+                    let is_recorded = send_disconnects(&inner, shard, disconnects).await;
                     TaskOutcome::DisconnectsSent(shard, is_recorded)
                 });
             }
@@ -390,19 +404,20 @@ impl Reconciler {
 
     /// Asks the owners to review abandoned connects.
     fn review_abandoned(&mut self) {
-        let when = (Instant::now(), self.inner.timing.sure_after);
+        let review_timing = (Instant::now(), self.inner.timing.sure_after);
         for index in 0..self.inner.fleet.shards.len() {
             let shard = ShardId(u16::try_from(index).unwrap_or_default());
             if self.errands.len() >= TASKS_MAX || self.reviewing.contains(&shard) {
                 continue;
             }
-            let clients = self
-                .inner
-                .gateway
-                .due_for_review(shard, when, REVIEW_BATCH_SIZE);
+            let clients =
+                self.inner
+                    .gateway
+                    .due_for_review(shard, review_timing, REVIEW_BATCH_SIZE);
             if clients.is_empty() {
                 continue;
             }
+
             self.reviewing.insert(shard);
             let inner = Arc::clone(&self.inner);
             self.errands.spawn(async move {
@@ -412,20 +427,20 @@ impl Reconciler {
         }
     }
 
-    fn on_task_done(&mut self, done: Result<TaskOutcome, tokio::task::JoinError>) {
-        match done {
+    fn on_task_done(&mut self, result: Result<TaskOutcome, tokio::task::JoinError>) {
+        match result {
             Ok(TaskOutcome::Reconciled {
                 shard,
-                with,
-                is_thorough,
+                with: target,
+                is_thorough: is_full,
                 is_complete,
             }) => {
                 self.comparing.remove(&shard);
                 if is_complete {
-                    self.compared.insert(shard, with);
+                    self.compared.insert(shard, target);
                     self.failed.remove(&shard);
                 } else {
-                    self.schedule_retry(shard, with, is_thorough);
+                    self.schedule_retry(shard, target, is_full);
                 }
             },
             Ok(TaskOutcome::DisconnectsSent(shard, is_recorded)) => {
@@ -437,9 +452,9 @@ impl Reconciler {
             Ok(TaskOutcome::Reviewed(shard)) => {
                 self.reviewing.remove(&shard);
             },
-            Err(why) => {
+            Err(error) => {
                 // The failed task's shard is unknown, so reconcile all shards.
-                error!(error = %why, "a reconciliation task of the gateway failed");
+                error!(error = %error, "a reconciliation task of the gateway failed");
                 self.comparing.clear();
                 self.telling.clear();
                 self.reviewing.clear();
@@ -454,15 +469,16 @@ impl Reconciler {
 async fn send_disconnects(
     inner: &Inner,
     shard: ShardId,
-    ends: Vec<(ClientId, Disconnect)>,
+    disconnects: Vec<(ClientId, Disconnect)>,
 ) -> bool {
     let request = RecordDisconnects {
         shard,
-        ends: ends.clone(),
+        ends: disconnects.clone(),
     };
     let Ok(recorded) = inner.call(request).await else {
         return false;
     };
-    clear_recorded(inner, shard, &ends, &recorded);
+
+    clear_recorded(inner, shard, &disconnects, &recorded);
     !recorded.is_empty()
 }

@@ -35,9 +35,9 @@ pub(crate) async fn reconcile_shard(
     inner: &Arc<Inner>,
     shard: ShardId,
     owner: Owner,
-    is_thorough: bool,
+    is_full: bool,
 ) -> bool {
-    if !is_thorough && let Some(summary) = build_summary(inner, shard, owner) {
+    if !is_full && let Some(summary) = build_summary(inner, shard, owner) {
         match call_owner(inner, owner.node, summary).await {
             Ok(Ok(DigestMatches(true))) => return true,
             // The summary differs, or the owner does not support summaries.
@@ -45,8 +45,9 @@ pub(crate) async fn reconcile_shard(
             Ok(_) | Err(_) => return false,
         }
     }
+
     let round = inner.numbers.fetch_add(1, Ordering::Relaxed);
-    let empty = || Resync {
+    let empty_chunk = || Resync {
         shard,
         term: owner.term,
         boot: inner.boot,
@@ -57,26 +58,29 @@ pub(crate) async fn reconcile_shard(
         opening: Vec::new(),
         ended: Vec::new(),
     };
+
     // An empty chunk opens the owner's sweep before the list is read. Otherwise a connect could
     // overtake the list, and the sweep would mark it as lost. The chunk also spares a new owner
     // the full lists of all gateways while it loads its shard.
-    if !reconcile_chunk(inner, owner.node, empty()).await {
+    if !reconcile_chunk(inner, owner.node, empty_chunk()).await {
         return false;
     }
-    let mut held = inner.gateway.connections(shard);
-    let mut connected = held.connected.chunks(CHUNK_SIZE);
-    let mut ended = held.ended.chunks(CHUNK_SIZE);
-    let parts = connected.len().max(ended.len()).max(1);
-    for index in 0..parts {
-        let part = Resync {
+
+    let mut connections = inner.gateway.connections(shard);
+    let mut connected = connections.connected.chunks(CHUNK_SIZE);
+    let mut ended = connections.ended.chunks(CHUNK_SIZE);
+    let chunk_count = connected.len().max(ended.len()).max(1);
+
+    for index in 0..chunk_count {
+        let chunk = Resync {
             is_first: false,
-            is_last: index + 1 == parts,
+            is_last: index + 1 == chunk_count,
             connected: connected.next().unwrap_or_default().to_vec(),
-            opening: std::mem::take(&mut held.opening),
+            opening: std::mem::take(&mut connections.opening),
             ended: ended.next().unwrap_or_default().to_vec(),
-            ..empty()
+            ..empty_chunk()
         };
-        if !reconcile_chunk(inner, owner.node, part).await {
+        if !reconcile_chunk(inner, owner.node, chunk).await {
             return false;
         }
         // A local owner responds without waiting.
@@ -90,13 +94,14 @@ fn build_summary(inner: &Inner, shard: ShardId, owner: Owner) -> Option<Box<Comp
     if !inner.supports::<Box<CompareDigest>>() {
         return None;
     }
-    let (open, unsettled) = inner.gateway.summary(shard);
+
+    let (digest, unsettled) = inner.gateway.summary(shard);
     (unsettled.len() <= CHUNK_SIZE).then(|| {
         Box::new(CompareDigest {
             shard,
             term: owner.term,
             boot: inner.boot,
-            open,
+            open: digest,
             unsettled,
         })
     })
@@ -112,53 +117,57 @@ async fn call_owner<R: WireRequest>(
         return Ok(response.await.into_reply::<R>());
     }
     let response = inner.call_node(owner, request, CHUNK_TIMEOUT).await;
-    response.inspect_err(|why| debug!(error = %why, "cannot send a reconciliation request"))
+    response.inspect_err(|error| debug!(error = %error, "cannot send a reconciliation request"))
 }
 
 /// Sends one chunk to the owner. Returns `true` if the owner accepted it.
-async fn reconcile_chunk(inner: &Arc<Inner>, owner: NodeId, part: Resync) -> bool {
-    let (shard, ends) = (part.shard, part.ended.clone());
-    let response = call_owner(inner, owner, Box::new(part)).await;
+async fn reconcile_chunk(inner: &Arc<Inner>, owner: NodeId, chunk: Resync) -> bool {
+    let shard = chunk.shard;
+    let disconnects = chunk.ended.clone();
+    let response = call_owner(inner, owner, Box::new(chunk)).await;
     let Ok(Ok(resynced)) = response else {
         debug!(%shard, ?response, "the owner did not reconcile connections");
         return false;
     };
-    clear_recorded(inner, shard, &ends, &resynced.recorded);
-    for over in &resynced.over {
-        evict_obsolete(inner, shard, over);
+    clear_recorded(inner, shard, &disconnects, &resynced.recorded);
+    for stale in &resynced.over {
+        evict_obsolete(inner, shard, stale);
     }
     !resynced.is_incomplete
 }
 
 /// Closes a connection that its owner reports as obsolete.
-fn evict_obsolete(inner: &Inner, shard: ShardId, over: &StaleConnection) {
-    if !inner.gateway.holds(shard, &over.client, over.epoch) {
+fn evict_obsolete(inner: &Inner, shard: ShardId, stale: &StaleConnection) {
+    if !inner.gateway.holds(shard, &stale.client, stale.epoch) {
         return;
     }
-    let reason = if over.by_newer {
+    let reason = if stale.by_newer {
         EvictReason::TakenOver
     } else {
         EvictReason::Administrative
     };
+
     // The owner already has the disconnect, so a later local one is ignored.
     inner
         .gateway
-        .remove_connection(shard, &over.client, over.epoch);
+        .remove_connection(shard, &stale.client, stale.epoch);
     let outbox = &inner.fleet.common.outbox;
-    outbox.evict(&over.client, over.epoch, inner.me, reason);
+    outbox.evict(&stale.client, stale.epoch, inner.me, reason);
 }
 
 /// Removes the pending disconnects that the owner has recorded.
 pub(crate) fn clear_recorded(
     inner: &Inner,
     shard: ShardId,
-    ends: &[(ClientId, Disconnect)],
+    disconnects: &[(ClientId, Disconnect)],
     recorded: &[ClientId],
 ) {
     let recorded: BTreeSet<_> = recorded.iter().collect();
-    for (client, end) in ends {
+    for (client, disconnect) in disconnects {
         if recorded.contains(client) {
-            inner.gateway.clear_disconnect(shard, client, end.epoch);
+            inner
+                .gateway
+                .clear_disconnect(shard, client, disconnect.epoch);
         }
     }
 }

@@ -26,80 +26,87 @@ pub(crate) fn digest_matches(
 ) -> Result<bool, Refused> {
     let shard = fleet.shard_by_id(summary.shard).ok_or(Refused::NotOwner)?;
     shard.ensure_term(summary.term)?;
-    let life = Incarnation {
+
+    let incarnation = Incarnation {
         node: from,
         boot: summary.boot,
     };
     // A late message from a dead gateway must not cancel the sweep of its clients.
-    if incarnations::check_liveness(life, shard.common.nodes.as_ref()) != Liveness::Alive {
+    if incarnations::check_liveness(incarnation, shard.common.nodes.as_ref()) != Liveness::Alive {
         return Ok(false);
     }
+
     let unsettled = summary.unsettled.iter();
     let unsettled: Vec<_> = unsettled.filter_map(|client| shard.find(client)).collect();
-    let without = unsettled.iter().map(|slot| slot.client_entry());
-    let number = shard.common.lives.intern(life);
-    let agrees = shard.headcount.digest(number, without) == summary.open;
+    let excluded = unsettled.iter().map(|slot| slot.client_entry());
+    let incarnation_id = shard.common.lives.intern(incarnation);
+    let is_match = shard.headcount.digest(incarnation_id, excluded) == summary.open;
+
     shard.ensure_term(summary.term)?;
-    if agrees {
-        shard.rolls.confirm_all(life);
+    if is_match {
+        shard.rolls.confirm_all(incarnation);
     }
-    Ok(agrees)
+    Ok(is_match)
 }
 
 pub(super) async fn compare(
     fleet: &LocalFleet,
     shard: &Arc<Shard>,
     from: NodeId,
-    part: Resync,
+    chunk: Resync,
 ) -> Result<ResyncResponse, Refused> {
     let term = shard.term()?;
-    if term != part.term {
+    if term != chunk.term {
         return Err(Refused::NotOwner);
     }
-    let life = Incarnation {
+
+    let incarnation = Incarnation {
         node: from,
-        boot: part.boot,
+        boot: chunk.boot,
     };
-    let until = shard.common.clock.tick() + shard.common.config.resync_within;
-    let roll = if part.is_first {
-        Some(shard.rolls.begin(life, part.round, until))
+    let deadline = shard.common.clock.tick() + shard.common.config.resync_within;
+    let sweep = if chunk.is_first {
+        Some(shard.rolls.begin(incarnation, chunk.round, deadline))
     } else {
-        shard.rolls.find(life, part.round)
+        shard.rolls.find(incarnation, chunk.round)
     };
-    let mut resynced = ResyncResponse::default();
-    let Some(roll) = roll else {
+
+    let mut response = ResyncResponse::default();
+    let Some(sweep) = sweep else {
         // The earlier parts were discarded or arrived too late.
-        resynced.is_incomplete = true;
-        return Ok(resynced);
+        response.is_incomplete = true;
+        return Ok(response);
     };
-    roll.prolong(until);
-    for client in &part.opening {
-        shard.rolls.confirm(life, client);
+    sweep.prolong(deadline);
+
+    for client in &chunk.opening {
+        shard.rolls.confirm(incarnation, client);
     }
-    for (client, epoch) in part.connected {
+    for (client, epoch) in chunk.connected {
         if fleet.shard(&client).id != shard.id {
             continue;
         }
-        shard.rolls.confirm(life, &client);
+        shard.rolls.confirm(incarnation, &client);
         match verdict(shard, &client, epoch)? {
             RecordedState::Current => {},
             RecordedState::MarkedLost => {
-                resynced.is_incomplete |= !confirm_alive(shard, &client, epoch);
+                response.is_incomplete |= !confirm_alive(shard, &client, epoch);
             },
-            RecordedState::Ended { by_newer } => resynced.over.push(StaleConnection {
+            RecordedState::Ended { by_newer } => response.over.push(StaleConnection {
                 client,
                 epoch,
                 by_newer,
             }),
         }
     }
-    resynced.recorded = fleet.record_disconnects(shard.id, part.ended).await;
+    response.recorded = fleet.record_disconnects(shard.id, chunk.ended).await;
+
     // Only a node that is still the owner after reading may declare a connection ended.
     shard.ensure_term(term)?;
-    if part.is_last && !resynced.is_incomplete {
-        roll.close();
+    if chunk.is_last && !response.is_incomplete {
+        sweep.close();
     }
-    Ok(resynced)
+    Ok(response)
 }
 
 /// The recorded state of a connection that a gateway holds.
@@ -124,11 +131,13 @@ fn verdict(
     {
         return Ok(RecordedState::Current);
     }
+
     let Some(record) = shard.load_device(client)? else {
         return Ok(RecordedState::Ended { by_newer: false });
     };
     let session = record.session.as_ref();
     let current = session.filter(|session| session.epoch == epoch);
+
     Ok(match current.map(|session| session.link) {
         Some(Link::Up) if is_marked_lost(&record) => RecordedState::MarkedLost,
         Some(Link::Up) => RecordedState::Current,

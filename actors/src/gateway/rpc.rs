@@ -72,8 +72,8 @@ impl Rpc for OpenSession {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        if let Some(end) = self.ended {
-            fleet.record_disconnect(&self.client, end).await?;
+        if let Some(disconnect) = self.ended {
+            fleet.record_disconnect(&self.client, disconnect).await?;
         }
         let opened = fleet
             .open(&self.client, self.connect, Some(self.call))

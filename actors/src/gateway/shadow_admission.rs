@@ -108,7 +108,7 @@ impl PublishAdmission {
 
 impl ShadowLimiter {
     pub(crate) fn new(shards: usize, scale: TimeoutScale) -> Arc<Self> {
-        let per_shard = |all, min| permits_per_shard(all, shards, min).min(SHARD_REQUESTS_MAX);
+        let per_shard = |total, min| permits_per_shard(total, shards, min).min(SHARD_REQUESTS_MAX);
         let limits = WindowLimits {
             first: per_shard(REQUESTS_FIRST, 4),
             min: per_shard(REQUESTS_MIN, 1),
@@ -116,6 +116,7 @@ impl ShadowLimiter {
             quick: scale.apply(TARGET_LATENCY),
             order: QueueOrder::Fifo,
         };
+
         Arc::new(Self {
             shards: (0..shards).map(|_| CongestionWindow::new(limits)).collect(),
             rejections: CongestionWindow::new(WindowLimits::fixed(
@@ -167,10 +168,10 @@ impl ShadowLimiter {
     }
 
     async fn wait_for_eviction(&self) {
-        let since = Instant::now();
+        let started_at = Instant::now();
         loop {
             self.eviction.notified().await;
-            if since.elapsed() >= EVICTION_AGE_MIN {
+            if started_at.elapsed() >= EVICTION_AGE_MIN {
                 return self.backlog().record_turn();
             }
         }

@@ -44,9 +44,9 @@ struct Interval {
 }
 
 impl Interval {
-    const fn new(began: Instant) -> Self {
+    const fn new(started_at: Instant) -> Self {
         Self {
-            began,
+            began: started_at,
             arrivals: 0,
             turns: 0,
         }
@@ -62,6 +62,7 @@ impl Backlog {
                 .short_since
                 .is_some_and(|since| now - since >= BACKLOG_GAP)
         });
+
         if is_long && self.episode.is_none() {
             self.episode = Some(Episode {
                 began: now,

@@ -27,20 +27,20 @@ impl Inner {
         if !self.supports::<FindPublishedWills>() {
             return HashSet::new();
         }
-        let until = Instant::now() + QUERY_TIMEOUT;
+        let deadline = Instant::now() + QUERY_TIMEOUT;
         let peers = self.nodes.peers();
-        let asked = peers.iter().flat_map(|peer| {
-            let parts = wills.chunks(CHUNK_SIZE);
-            parts.map(|part| self.query_node_wills(peer.node, part.to_vec(), until))
+        let queries = peers.iter().flat_map(|peer| {
+            let chunks = wills.chunks(CHUNK_SIZE);
+            chunks.map(|chunk| self.query_node_wills(peer.node, chunk.to_vec(), deadline))
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(queries).await.into_iter().flatten().collect()
     }
 
     async fn query_node_wills(
         &self,
         node: NodeId,
         wills: Vec<WillId>,
-        until: Instant,
+        deadline: Instant,
     ) -> Vec<WillId> {
         let request = FindPublishedWills { wills };
         loop {
@@ -49,16 +49,18 @@ impl Inner {
             if peer.is_none_or(|peer| peer.reach == Reachability::Gone) {
                 return Vec::new();
             }
-            let within = until.saturating_duration_since(Instant::now());
-            match self.call_node(node, request.clone(), within).await {
+
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            match self.call_node(node, request.clone(), timeout).await {
                 Ok(Ok(wills)) => return wills,
-                Ok(Err(why)) => {
-                    debug!(%node, error = %why, "a node rejected a query for published wills");
+                Ok(Err(error)) => {
+                    debug!(%node, error = %error, "a node rejected a query for published wills");
                     return Vec::new();
                 },
-                Err(why) => debug!(%node, error = %why, "cannot query published wills"),
+                Err(error) => debug!(%node, error = %error, "cannot query published wills"),
             }
-            if Instant::now() + RETRY_DELAY >= until {
+
+            if Instant::now() + RETRY_DELAY >= deadline {
                 return Vec::new();
             }
             tokio::time::sleep(RETRY_DELAY).await;

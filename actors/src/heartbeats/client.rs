@@ -35,39 +35,42 @@ impl FleetRouter {
         &self,
         device: &DeviceId,
         heartbeat: Heartbeat,
-        said: Option<String>,
+        payload: Option<String>,
     ) -> Result<Option<HeartbeatAck>, Refused> {
         if !self.supports_heartbeats() {
             return Err(Refused::Unavailable);
         }
+
         let inner = &self.0;
-        let words = said.clone();
-        let noted = match inner.find_route(inner.fleet.shard(&device.clone().into())) {
+        let stream_payload = payload.clone();
+        let result = match inner.find_route(inner.fleet.shard(&device.clone().into())) {
             Route::Local => {
-                let noted = inner.fleet.heartbeat(device, heartbeat, said);
-                inner.await_local(noted).await
+                let result = inner.fleet.heartbeat(device, heartbeat, payload);
+                inner.await_local(result).await
             },
             Route::Remote(owner) => {
                 let device = device.clone();
                 let request = RecordHeartbeat {
                     device,
                     heartbeat,
-                    said,
+                    said: payload,
                 };
                 inner.forward_heartbeat(owner.node, request).await
             },
             Route::Unavailable => Err(Refused::Unavailable),
         };
-        if matches!(noted, Ok(Some(_))) {
-            let stored = inner.tap_heartbeat(device, words).wait().await;
+
+        if matches!(result, Ok(Some(_))) {
+            let stored = inner.tap_heartbeat(device, stream_payload).wait().await;
             stored.map_err(|NotStored| Refused::NotStored)?;
         }
-        noted.map_err(|why| {
+
+        result.map_err(|error| {
             // A heartbeat is safe to retry whatever its outcome.
-            if matches!(why, Refused::Unknown | Refused::Restarting) {
+            if matches!(error, Refused::Unknown | Refused::Restarting) {
                 Refused::Unavailable
             } else {
-                why
+                error
             }
         })
     }
@@ -76,11 +79,11 @@ impl FleetRouter {
     pub(crate) async fn announce(
         &self,
         device: &DeviceId,
-        said: Announcement,
+        announcement: Announcement,
     ) -> Result<(), Refused> {
         let request = AnnouncePresence {
             device: device.clone(),
-            announcement: said,
+            announcement,
         };
         self.0.call(request).await
     }
@@ -94,7 +97,7 @@ impl FleetRouter {
         match inner.fleet.last_heartbeat_payload(device) {
             Err(Refused::NotOwner) if self.supports_heartbeats() => {},
             Err(Refused::NotOwner) => return Ok(None),
-            read => return read,
+            result => return result,
         }
         let device = device.clone();
         inner.call(GetLastHeartbeat { device }).await
@@ -108,7 +111,7 @@ impl Inner {
         owner: NodeId,
         request: RecordHeartbeat,
     ) -> Result<Option<HeartbeatAck>, Refused> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let request = request.into_request();
         let response = match self.call_peer(owner, &request, self.timing.deadline).await {
             Ok(response) => response.into_reply::<RecordHeartbeat>(),
@@ -117,10 +120,11 @@ impl Inner {
                 Err(Refused::Unavailable)
             },
         };
+
         metrics::count_forward(
             request.label(),
             response.as_ref().err().copied(),
-            began.elapsed(),
+            started_at.elapsed(),
         );
         response
     }

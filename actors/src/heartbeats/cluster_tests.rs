@@ -119,9 +119,12 @@ async fn an_open_connection_takes_precedence_over_heartbeats() {
     net.clock.advance(Duration::from_mins(10));
     net.wait_for_maintenance().await;
     assert_eq!(net.presence(1, "d").await, Presence::Online);
+
     beat(&net, 1, "d").await;
-    let why = DisconnectReason::ClientInitiated;
-    net.disconnect(1, "d", epoch, why).await.expect("recorded");
+    let reason = DisconnectReason::ClientInitiated;
+    net.disconnect(1, "d", epoch, reason)
+        .await
+        .expect("recorded");
     assert_eq!(net.presence(1, "d").await, Presence::Offline);
     beat(&net, 1, "d").await;
     assert_eq!(net.presence(1, "d").await, Presence::Online);
@@ -146,16 +149,17 @@ async fn heartbeats_are_rejected_while_a_node_is_too_old() {
 #[tokio::test]
 async fn any_node_returns_the_last_heartbeat_payload() {
     let net = TestCluster::new(2).await;
-    let said = Some(r#"{"cpu":1}"#.to_owned());
-    let noted = net
+    let json = Some(r#"{"cpu":1}"#.to_owned());
+    let ack = net
         .router(1)
-        .heartbeat(&device("d"), device_heartbeat(), said)
+        .heartbeat(&device("d"), device_heartbeat(), json)
         .await;
-    noted.expect("noted");
+    ack.expect("noted");
+
     for node in [1, 2] {
-        let words = net.router(node).last_heartbeat_payload(&device("d")).await;
-        let words = words.expect("read").expect("some");
-        assert_eq!(words.said, r#"{"cpu":1}"#);
+        let payload = net.router(node).last_heartbeat_payload(&device("d")).await;
+        let payload = payload.expect("read").expect("some");
+        assert_eq!(payload.said, r#"{"cpu":1}"#);
     }
 }
 
@@ -171,7 +175,7 @@ fn heartbeat_rpc_encoding_is_stable() {
         ip: "i".to_owned(),
         speaker: HeartbeatSender::Itself,
     };
-    let asks = [
+    let requests = [
         HeartbeatRequest::Record(RecordHeartbeat {
             device: device("d"),
             heartbeat,
@@ -188,11 +192,12 @@ fn heartbeat_rpc_encoding_is_stable() {
             },
         }),
     ];
+
     let configuration = Configuration {
         version: Some("v1".to_owned()),
         is_waiting: true,
     };
-    let told = [
+    let responses = [
         HeartbeatResponse::Recorded(Some(HeartbeatAck {
             configuration,
             is_unkept: true,
@@ -203,12 +208,13 @@ fn heartbeat_rpc_encoding_is_stable() {
         })),
         HeartbeatResponse::Announced(()),
     ];
+
     assert_eq!(
-        asks.map(|ask| hex(&ask)),
+        requests.map(|ask| hex(&ask)),
         ["000164017001690201027b7d", "010164", "020164010105"]
     );
     assert_eq!(
-        told.map(|told| hex(&told)),
+        responses.map(|responses| hex(&responses)),
         ["0001010276310101", "010105027b7d", "02"]
     );
 }

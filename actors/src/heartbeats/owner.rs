@@ -21,43 +21,52 @@ impl LocalFleet {
         &self,
         device: &DeviceId,
         heartbeat: Heartbeat,
-        said: Option<String>,
+        body: Option<String>,
     ) -> Result<Option<HeartbeatAck>, Refused> {
         let client = ClientId::from(device.clone());
         let shard = self.shard(&client);
         let term = shard.term_for(&client)?;
         let common = &self.common;
+
         let slot = shard.find(&client);
         if !slot.is_some_and(|slot| slot.record_heartbeat(common.clock.tick())) {
             let work = Work::Input(Box::new(Input::Heartbeat(heartbeat)));
-            let asked = self.call_actor(&client, CommandKind::Connect, work, None);
-            match asked.await? {
+            let reply = self.call_actor(&client, CommandKind::Connect, work, None);
+            match reply.await? {
                 Some(Reply::Done) => drop(self.touched_slot(&client)),
                 Some(Reply::NotFound) => return Ok(None),
                 Some(Reply::NotListed) => return Err(Refused::NotListed),
                 other => return Err(unexpected(&client, other.as_ref())),
             }
         }
+
         common.meters.heartbeats.increment(1);
-        let is_unkept = said.is_some_and(|said| {
-            let at = common.clock.shared();
-            let previous = shard.last_words.get(&client).map(|words| words.said);
-            let health = Health::change(previous.as_deref(), &said);
-            let words = HeartbeatPayload { at, said };
-            let is_kept = shard.last_words.insert(&client, words, &common.last_words);
+        let is_dropped = body.is_some_and(|body| {
+            let now = common.clock.shared();
+            let previous = shard.last_words.get(&client).map(|payload| payload.said);
+            let health = Health::change(previous.as_deref(), &body);
+            let payload = HeartbeatPayload {
+                at: now,
+                said: body,
+            };
+            let is_stored = shard
+                .last_words
+                .insert(&client, payload, &common.last_words);
+
             // Without the previous body, every heartbeat would look like a change.
-            if let Some(health) = health.filter(|_| is_kept)
+            if let Some(health) = health.filter(|_| is_stored)
                 && let Some(observer) = common.feed.observer.get()
             {
-                observer.health_changed(&client, &health, at);
+                observer.health_changed(&client, &health, now);
             }
-            !is_kept
+            !is_stored
         });
+
         let configuration = configuration(shard, &client)?;
         shard.ensure_term_for(&client, term)?;
         Ok(Some(HeartbeatAck {
             configuration,
-            is_unkept,
+            is_unkept: is_dropped,
         }))
     }
 
@@ -65,16 +74,17 @@ impl LocalFleet {
     pub(super) async fn announce(
         &self,
         device: &DeviceId,
-        said: Announcement,
+        announcement: Announcement,
     ) -> Result<(), Refused> {
-        let (client, input) = (ClientId::from(device.clone()), Input::Announced(said));
-        let asked = self.call_actor(
+        let client = ClientId::from(device.clone());
+        let input = Input::Announced(announcement);
+        let reply = self.call_actor(
             &client,
             CommandKind::Connect,
             Work::Input(Box::new(input)),
             None,
         );
-        asked.await.map(drop)
+        reply.await.map(drop)
     }
 
     /// The payload of the device's last heartbeat that had one.

@@ -21,23 +21,27 @@ impl HeartbeatPayloads {
     pub(crate) fn insert(
         &self,
         client: &ClientId,
-        words: HeartbeatPayload,
-        places: &Arc<PermitPool>,
+        payload: HeartbeatPayload,
+        permits: &Arc<PermitPool>,
     ) -> bool {
-        let mut all = self.0.lock();
-        if let Some((before, _)) = all.get_mut(client) {
-            *before = words;
+        let mut payloads = self.0.lock();
+        if let Some((existing, _)) = payloads.get_mut(client) {
+            *existing = payload;
             return true;
         }
-        let Some(place) = places.try_acquire() else {
+
+        let Some(permit) = permits.try_acquire() else {
             return false;
         };
-        all.insert(client.clone(), (words, place));
+        payloads.insert(client.clone(), (payload, permit));
         true
     }
 
     pub(crate) fn get(&self, client: &ClientId) -> Option<HeartbeatPayload> {
-        self.0.lock().get(client).map(|(words, _)| words.clone())
+        self.0
+            .lock()
+            .get(client)
+            .map(|(payload, _)| payload.clone())
     }
 
     /// Removes a deleted device.
@@ -59,17 +63,21 @@ mod tests {
 
     #[test]
     fn a_full_table_rejects_new_devices_but_accepts_updates() {
-        let (all, places) = (HeartbeatPayloads::default(), PermitPool::new(1));
+        let (payloads, permits) = (HeartbeatPayloads::default(), PermitPool::new(1));
         let [one, other] = ["a", "b"].map(|id| ClientId::parse(id).expect("an id"));
-        let words = |said: &str| HeartbeatPayload {
+        let payload = |json: &str| HeartbeatPayload {
             at: Timestamp::default(),
-            said: said.to_owned(),
+            said: json.to_owned(),
         };
-        assert!(all.insert(&one, words("1"), &places));
-        assert!(!all.insert(&other, words("2"), &places));
-        assert!(all.insert(&one, words("3"), &places));
-        assert_eq!((all.get(&one), all.get(&other)), (Some(words("3")), None));
-        all.forget(&one);
-        assert!(all.insert(&other, words("2"), &places));
+
+        assert!(payloads.insert(&one, payload("1"), &permits));
+        assert!(!payloads.insert(&other, payload("2"), &permits));
+        assert!(payloads.insert(&one, payload("3"), &permits));
+        assert_eq!(
+            (payloads.get(&one), payloads.get(&other)),
+            (Some(payload("3")), None)
+        );
+        payloads.forget(&one);
+        assert!(payloads.insert(&other, payload("2"), &permits));
     }
 }

@@ -23,13 +23,13 @@ pub(crate) fn device_heartbeat() -> Heartbeat {
     }
 }
 
-async fn beat(world: &Fixture, said: Option<&str>) -> HeartbeatAck {
-    let said = said.map(str::to_owned);
-    let noted = world
+async fn beat(world: &Fixture, payload: Option<&str>) -> HeartbeatAck {
+    let payload = payload.map(str::to_owned);
+    let ack = world
         .router
-        .heartbeat(&device("d"), device_heartbeat(), said)
+        .heartbeat(&device("d"), device_heartbeat(), payload)
         .await;
-    noted.expect("an owner").expect("a device")
+    ack.expect("an owner").expect("a device")
 }
 
 fn count_published(world: &Fixture, event: &str) -> usize {
@@ -132,20 +132,23 @@ async fn the_heartbeat_payload_is_kept_until_the_device_is_deleted() {
     let mut config = fast_config();
     config.last_words_max = 1;
     let world = Fixture::new(config).await;
+
     assert!(!beat(&world, Some(r#"{"cpu":1}"#)).await.is_unkept);
     beat(&world, None).await;
-    let words = HeartbeatPayload {
+    let payload = HeartbeatPayload {
         at: world.clock.wall(),
         said: r#"{"cpu":1}"#.to_owned(),
     };
     let last = async |id| world.router.last_heartbeat_payload(&device(id)).await;
-    assert_eq!(last("d").await, Ok(Some(words)));
-    let said = Some("{}".to_owned());
+    assert_eq!(last("d").await, Ok(Some(payload)));
+
+    let json = Some("{}".to_owned());
     let other = world
         .router
-        .heartbeat(&device("e"), device_heartbeat(), said)
+        .heartbeat(&device("e"), device_heartbeat(), json)
         .await;
     assert!(other.expect("noted").expect("a device").is_unkept);
+
     let deleted = world.router.delete_device(&device("d"), None).await;
     deleted.expect("deleted");
     assert_eq!(last("d").await, Ok(None));

@@ -8,17 +8,18 @@ use crate::{
 
 /// Returns whether a heartbeat-only device has timed out. If not, re-arms its timer.
 pub(crate) fn has_timed_out(shard: &Shard, slot: &Slot) -> bool {
-    let Some(longest) = slot.heartbeat_timeout() else {
+    let Some(timeout) = slot.heartbeat_timeout() else {
         return false;
     };
     // If this owner saw no heartbeat, the timer has covered the rest of the timeout.
-    let Some(heard) = slot.last_seen().max(shard.lapse.long_ended()) else {
+    let Some(last_seen) = slot.last_seen().max(shard.lapse.long_ended()) else {
         return true;
     };
-    let silence = shard.common.clock.tick() - heard;
-    if silence >= longest {
+
+    let silence = shard.common.clock.tick() - last_seen;
+    if silence >= timeout {
         return true;
     }
-    shard.set_alarm(slot.id(), longest.saturating_sub(silence), Alarm::Silence);
+    shard.set_alarm(slot.id(), timeout.saturating_sub(silence), Alarm::Silence);
     false
 }

@@ -57,14 +57,14 @@ impl KvStore {
         key: &str,
         expected: Option<String>,
         value: String,
-        until: Timestamp,
+        expires_at: Timestamp,
     ) -> Result<Option<String>, Refused> {
-        let swap = SwapValue {
+        let request = SwapValue {
             key: key.to_owned(),
             expected,
             value,
-            until,
+            until: expires_at,
         };
-        self.0.0.call(swap).await
+        self.0.0.call(request).await
     }
 }

@@ -25,7 +25,8 @@ struct Row {
 }
 
 pub(super) fn get(shard: &Shard, key: &str) -> Result<Option<String>, Refused> {
-    let (term, now) = (shard.term()?, shard.common.clock.shared());
+    let term = shard.term()?;
+    let now = shard.common.clock.shared();
     let stored = read(shard.rows(), key)?;
     shard.ensure_term(term)?;
     Ok(stored.filter(|row| row.until > now).map(|row| row.value))
@@ -37,20 +38,22 @@ pub(super) async fn swap(shard: &Shard, request: SwapValue) -> Result<Option<Str
         key,
         expected,
         value,
-        until,
+        until: expires_at,
     } = request;
+
     let mut guard = shard.kv.lock(shard).await?;
     let now = shard.common.clock.shared();
     let stored = read(shard.rows(), &key)?;
-    let ends_at = stored.as_ref().map(|row| row.until);
+    let old_expiry = stored.as_ref().map(|row| row.until);
     let current = stored.filter(|row| row.until > now).map(|row| row.value);
     if current != expected {
         return guard.ensure_term().map(|()| current);
     }
+
     // Delete first, because the key itself may be among the expired ones.
     let mut writes = delete_expired(shard.rows(), now)?;
-    writes.extend(ends_at.map(|end| Write::delete(Table::Kv, expiry_key(end, &key))));
-    writes.extend(rows(&key, &value, until)?);
+    writes.extend(old_expiry.map(|expiry| Write::delete(Table::Kv, expiry_key(expiry, &key))));
+    writes.extend(rows(&key, &value, expires_at)?);
     guard.commit(writes).await?;
     Ok(Some(value))
 }
@@ -76,16 +79,22 @@ impl KvStore {
 fn read(rows: Rows<'_>, key: &str) -> Result<Option<Row>, Refused> {
     let bytes = rows.get(Table::Kv, &by_key(key.as_bytes()))?;
     let row = bytes.map(|bytes| codec::decode(FORMAT, &bytes)).transpose();
-    row.map_err(|why| rows.unreadable(&why))
+    row.map_err(|error| rows.unreadable(&error))
 }
 
-pub(crate) fn rows(key: &str, value: &str, until: Timestamp) -> Result<[Write; 2], Refused> {
+pub(crate) fn rows(key: &str, value: &str, expires_at: Timestamp) -> Result<[Write; 2], Refused> {
     let value = value.to_owned();
-    let row = codec::encode(FORMAT, &Row { value, until });
+    let row = codec::encode(
+        FORMAT,
+        &Row {
+            value,
+            until: expires_at,
+        },
+    );
     let row = row.map_err(|_too_large| Refused::TooLarge)?;
     Ok([
         Write::put(Table::Kv, by_key(key.as_bytes()), row),
-        Write::put(Table::Kv, expiry_key(until, key), Vec::new()),
+        Write::put(Table::Kv, expiry_key(expires_at, key), Vec::new()),
     ])
 }
 
@@ -93,8 +102,15 @@ pub(crate) fn rows(key: &str, value: &str, until: Timestamp) -> Result<[Write; 2
 fn delete_expired(rows: Rows<'_>, now: Timestamp) -> Result<Vec<Write>, Refused> {
     let bound = expiry_key(now, "");
     let oldest = rows.scan(Table::Kv, &[BY_EXPIRY], None, SWEPT_MAX)?;
-    let ended = oldest.into_iter().take_while(|(end, _)| *end < bound);
-    let keys = ended.flat_map(|(end, _)| [by_key(end.get(bound.len()..).unwrap_or_default()), end]);
+    let expired = oldest
+        .into_iter()
+        .take_while(|(index_key, _)| *index_key < bound);
+    let keys = expired.flat_map(|(index_key, _)| {
+        [
+            by_key(index_key.get(bound.len()..).unwrap_or_default()),
+            index_key,
+        ]
+    });
     Ok(keys.map(|key| Write::delete(Table::Kv, key)).collect())
 }
 
@@ -102,10 +118,10 @@ fn by_key(key: &[u8]) -> Vec<u8> {
     [&[BY_KEY], key].concat()
 }
 
-fn expiry_key(end: Timestamp, key: &str) -> Vec<u8> {
+fn expiry_key(expires_at: Timestamp, key: &str) -> Vec<u8> {
     [
         [BY_EXPIRY].as_slice(),
-        &end.millis().to_be_bytes(),
+        &expires_at.millis().to_be_bytes(),
         key.as_bytes(),
     ]
     .concat()

@@ -34,10 +34,12 @@ impl Cached {
 
     /// The checksum covers, for each entry in the byte order of ids: its id, a zero byte, its digest.
     pub(crate) fn summary(&mut self, model: Option<String>) -> Summary {
-        if let Some(known) = self.summaries.get(&model) {
-            return known.clone();
+        if let Some(cached) = self.summaries.get(&model) {
+            return cached.clone();
         }
-        let (mut hash, mut total) = (Context::new(&SHA256), 0);
+
+        let mut hash = Context::new(&SHA256);
+        let mut total = 0;
         for (id, revision) in self.manifest.after("") {
             if let Some(content) = revision.content_for(model.as_deref()) {
                 hash.update(id.as_bytes());
@@ -47,6 +49,7 @@ impl Cached {
             }
         }
         let checksum = format!("sha256:{}", hex::encode(hash.finish()));
+
         if self.summaries.len() >= MODELS_MAX {
             self.summaries.clear();
         }
@@ -69,8 +72,8 @@ pub(crate) struct Manifests {
 impl Manifests {
     /// Removes a list from the cache. Unless the caller puts it back, the next read reloads it.
     pub(crate) fn take(&mut self, list: &ListId) -> Option<Cached> {
-        let at = self.lists.iter().position(|(known, _)| known == list)?;
-        self.lists.remove(at).map(|(_, cached)| cached)
+        let index = self.lists.iter().position(|(id, _)| id == list)?;
+        self.lists.remove(index).map(|(_, cached)| cached)
     }
 
     pub(crate) fn put(&mut self, list: ListId, cached: Cached) {

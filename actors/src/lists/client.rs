@@ -51,14 +51,14 @@ impl Lists {
     pub(crate) async fn sync(
         &self,
         list: &ListId,
-        theirs: BTreeMap<String, Option<Replica>>,
+        remote: BTreeMap<String, Option<Replica>>,
     ) -> Result<(), Refused> {
-        let changed: Result<Changed, String> = self.call(list, ListOperation::Sync(theirs)).await?;
-        changed.map(drop).map_err(|why| {
+        let changed: Result<Changed, String> = self.call(list, ListOperation::Sync(remote)).await?;
+        changed.map(drop).map_err(|reason| {
             tracing::warn!(
                 site = list.site,
                 list = list.name,
-                "list entries from the other side of the site link are delayed: {why}"
+                "list entries from the other side of the site link are delayed: {reason}"
             );
             Refused::TooLarge
         })
@@ -99,15 +99,17 @@ impl Lists {
         // A page begins after an ID, and a prefix sorts before the whole ID.
         let mut after = id.to_owned();
         after.pop();
+
         loop {
             let (mut page, _) = self.page(list, after, PAGE).await?;
-            if let Some((found, revision)) = page.iter().find(|(other, _)| other.as_str() >= id) {
-                return Ok((found == id).then_some(revision.at));
+            if let Some((entry_id, revision)) = page.iter().find(|(other, _)| other.as_str() >= id)
+            {
+                return Ok((entry_id == id).then_some(revision.at));
             }
-            let Some((end, _)) = page.pop() else {
+            let Some((last_id, _)) = page.pop() else {
                 return Ok(None);
             };
-            after = end;
+            after = last_id;
         }
     }
 

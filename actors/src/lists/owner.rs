@@ -24,13 +24,13 @@ pub(super) fn find_lists_with_entry(
     shards: &[Arc<Shard>],
     id: &str,
 ) -> Result<Vec<ListId>, Refused> {
-    let mut found = Vec::new();
+    let mut lists = Vec::new();
     for shard in shards {
         for list in rows::lists(shard.rows())? {
-            found.extend(rows::body(shard.rows(), &list, id)?.map(|_| list));
+            lists.extend(rows::body(shard.rows(), &list, id)?.map(|_| list));
         }
     }
-    Ok(found)
+    Ok(lists)
 }
 
 pub(super) async fn handle_list_request(
@@ -44,7 +44,8 @@ pub(super) async fn handle_list_request(
     } else {
         // A pending commit may change this list, and no version may be assigned twice.
         writer.settle().await?;
-        let (shard, list) = (Arc::clone(shard), list.clone());
+        let shard = Arc::clone(shard);
+        let list = list.clone();
         let load = move || {
             let mut cached = Cached::default();
             cached.adopt(rows::load(shard.rows(), &list)?);
@@ -54,17 +55,18 @@ pub(super) async fn handle_list_request(
             .await
             .unwrap_or(Err(Refused::Stopping))?
     };
-    let mut turn = ListContext {
+
+    let mut context = ListContext {
         shard,
         writer,
         list,
         cached,
     };
-    let told = turn.handle(request).await;
-    if told != Err(Refused::Unknown) {
-        turn.writer.cache().put(turn.list, turn.cached);
+    let response = context.handle(request).await;
+    if response != Err(Refused::Unknown) {
+        context.writer.cache().put(context.list, context.cached);
     }
-    told
+    response
 }
 
 /// Context for one request to a list whose manifest is loaded.
@@ -78,14 +80,17 @@ pub(super) struct ListContext<'a> {
 impl ListContext<'_> {
     async fn handle(&mut self, request: ListOperation) -> Result<ListResponse, Refused> {
         let manifest = self.cached.manifest();
-        let told = match request {
-            ListOperation::Change { entries, again } => return self.change(&entries, again).await,
-            ListOperation::Sync(theirs) => return self.sync(theirs).await,
+        let response = match request {
+            ListOperation::Change {
+                entries,
+                again: is_retry,
+            } => return self.change(&entries, is_retry).await,
+            ListOperation::Sync(remote) => return self.sync(remote).await,
             ListOperation::Touch(id) => {
-                let same = manifest.get(&id).cloned();
+                let content = manifest.get(&id).cloned();
                 return self
                     .commit(
-                        [(id, same)].into(),
+                        [(id, content)].into(),
                         (&Entries::new(), Vec::new()),
                         Changed::default(),
                     )
@@ -102,23 +107,25 @@ impl ListContext<'_> {
             ListOperation::Page { after, limit } => {
                 let entries = manifest
                     .after(&after)
-                    .filter(|(_, one)| one.content.is_some());
+                    .filter(|(_, revision)| revision.content.is_some());
                 let page = entries
                     .take(limit as usize)
-                    .map(|(id, one)| (id.clone(), one.clone()));
+                    .map(|(id, revision)| (id.clone(), revision.clone()));
                 ListResponse::Page((page.collect(), self.cached.summary(None)))
             },
         };
+
         self.writer.ensure_term()?;
-        Ok(told)
+        Ok(response)
     }
 
     pub(super) fn body(&self, id: &str) -> Result<Option<String>, Refused> {
         rows::body(self.shard.rows(), &self.list, id)
     }
 
-    async fn change(&mut self, entries: &Entries, again: bool) -> Result<ListResponse, Refused> {
-        let (mut contents, mut changed) = (BTreeMap::new(), Changed::default());
+    async fn change(&mut self, entries: &Entries, is_retry: bool) -> Result<ListResponse, Refused> {
+        let mut contents = BTreeMap::new();
+        let mut changed = Changed::default();
         for (id, entry) in entries {
             let before = self.body(id)?;
             if before.as_ref() != entry.as_ref().map(|entry| &entry.body) {
@@ -126,42 +133,46 @@ impl ListContext<'_> {
                     id.clone(),
                     entry.as_ref().map(|entry| entry.content.clone()),
                 );
-            } else if !again {
+            } else if !is_retry {
                 // Skip an unchanged entry. On a retry it is still reported, because the first
                 // attempt may have changed it.
                 continue;
             }
+
             match (before, entry) {
                 (_, None) => changed.removed.push(id.clone()),
                 (None, Some(_)) => changed.added.push(id.clone()),
                 (Some(_), Some(_)) => changed.replaced.push(id.clone()),
             }
         }
-        let tracked = self.tracked(entries)?;
-        self.commit(contents, (entries, tracked), changed).await
+
+        let sync_writes = self.tracked(entries)?;
+        self.commit(contents, (entries, sync_writes), changed).await
     }
 
     /// `tracked` holds the site sync writes to commit with the change.
     pub(super) async fn commit(
         &mut self,
         contents: BTreeMap<String, Option<Content>>,
-        (entries, tracked): (&Entries, Vec<Write>),
+        (entries, sync_writes): (&Entries, Vec<Write>),
         changed: Changed,
     ) -> Result<ListResponse, Refused> {
-        let (shard, manifest) = (self.shard, self.cached.manifest());
-        let full = |why: String| {
+        let shard = self.shard;
+        let manifest = self.cached.manifest();
+        let reject_full = |reason: String| {
             metrics::counter!(LISTS_FULL).increment(1);
-            Ok(ListResponse::Changed(Err(why)))
+            Ok(ListResponse::Changed(Err(reason)))
         };
         let edit = match manifest.edit(&contents, shard.common.clock.wall()) {
             Ok(edit) => edit,
-            Err(why) => return full(why.to_string()),
+            Err(reason) => return reject_full(reason.to_string()),
         };
+
         let version = edit.head.version;
         if edit.revisions.is_empty() {
-            self.writer.commit(tracked).await?;
+            self.writer.commit(sync_writes).await?;
         } else if manifest.rows() == 0 && rows::lists(shard.rows())?.len() >= rows::LISTS_MAX {
-            return full(format!(
+            return reject_full(format!(
                 "the sites of a shard have at most {} lists together",
                 rows::LISTS_MAX
             ));
@@ -169,7 +180,7 @@ impl ListContext<'_> {
             let mut writes = rows::writes(&self.list, &edit, |id| {
                 Some(&entries.get(id)?.as_ref()?.body)
             })?;
-            writes.extend(tracked);
+            writes.extend(sync_writes);
             self.writer.commit(writes).await?;
             self.cached.adopt(edit);
         }

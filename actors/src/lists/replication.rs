@@ -23,7 +23,8 @@ use crate::{
 
 /// The entries of all of a site's lists that are stored in a shard, including removed entries.
 pub(crate) fn entries(rows: Rows<'_>, site: &str) -> Result<Vec<SyncItem>, Refused> {
-    let (prefix, mut entries) = (format!("{REVISION}{site}\0"), Vec::new());
+    let prefix = format!("{REVISION}{site}\0");
+    let mut entries = Vec::new();
     scan_while(rows, (Table::List, &prefix), None, |key, _| {
         let names = str::from_utf8(key)
             .ok()
@@ -35,10 +36,10 @@ pub(crate) fn entries(rows: Rows<'_>, site: &str) -> Result<Vec<SyncItem>, Refus
 }
 
 /// Converts an item's fields to an entry, if it is valid for a list.
-fn entry(members_of_item: &Content) -> Option<Entry> {
-    let is_fit =
+fn entry(fields: &Content) -> Option<Entry> {
+    let is_valid =
         |entry: &Entry| entry.body.len() <= ENTRY_BYTES_MAX && members(&entry.body).is_ok();
-    content::decode_value(members_of_item).filter(is_fit)
+    content::decode_value(fields).filter(is_valid)
 }
 
 impl ListContext<'_> {
@@ -52,15 +53,15 @@ impl ListContext<'_> {
 
     /// Builds the site sync writes for a local change.
     pub(super) fn tracked(&self, entries: &Entries) -> Result<Vec<Write>, Refused> {
-        let Some(party) = self.shard.sites.party(Some(&self.list.site)) else {
+        let Some(link) = self.shard.sites.party(Some(&self.list.site)) else {
             return Ok(Vec::new());
         };
-        let mut changes = SiteWrites::new(self.shard.rows(), &party, self.now());
+        let mut changes = SiteWrites::new(self.shard.rows(), &link, self.now());
         for (id, entry) in entries {
-            let members = entry
+            let fields = entry
                 .as_ref()
                 .map(|entry| content::encode_value(entry, None));
-            changes.observe(&self.item(id), members.as_ref())?;
+            changes.observe(&self.item(id), fields.as_ref())?;
         }
         Ok(changes.writes)
     }
@@ -80,17 +81,20 @@ impl ListContext<'_> {
     /// Merges remote replicas. For an entry without one, only records the local content.
     pub(super) async fn sync(
         &mut self,
-        theirs: BTreeMap<String, Option<Replica>>,
+        remote: BTreeMap<String, Option<Replica>>,
     ) -> Result<ListResponse, Refused> {
         let shard = self.shard;
-        let party = shard.sites.party(Some(&self.list.site));
-        let party = party.ok_or(Refused::Unavailable)?;
-        let mut changes = SiteWrites::new(shard.rows(), &party, self.now());
-        let (mut entries, mut count) = (Entries::new(), self.cached.manifest().entries());
-        for (id, theirs) in theirs {
-            let (item, held) = (self.item(&id), self.held(&id)?);
-            let Some(theirs) = theirs else {
-                changes.observe(&item, held.as_ref())?;
+        let link = shard.sites.party(Some(&self.list.site));
+        let link = link.ok_or(Refused::Unavailable)?;
+
+        let mut changes = SiteWrites::new(shard.rows(), &link, self.now());
+        let mut entries = Entries::new();
+        let mut count = self.cached.manifest().entries();
+        for (id, remote) in remote {
+            let item = self.item(&id);
+            let local = self.held(&id)?;
+            let Some(remote) = remote else {
+                changes.observe(&item, local.as_ref())?;
                 continue;
             };
             if check_id(&id)
@@ -99,29 +103,38 @@ impl ListContext<'_> {
             {
                 continue;
             }
+
             let mut stored = changes.load(&item)?;
-            stored.replica.observe(held.as_ref(), party.end, self.now());
-            let has_room = held.is_some() || count < ENTRIES_MAX;
-            let terms = MergeConstraints {
-                end: party.end,
+            stored.replica.observe(local.as_ref(), link.end, self.now());
+            let has_room = local.is_some() || count < ENTRIES_MAX;
+            let constraints = MergeConstraints {
+                end: link.end,
                 now: self.now(),
                 admits: &|_, _| has_room,
-                fits: &|all| entry(all).is_some(),
+                fits: &|fields| entry(fields).is_some(),
             };
-            let merged = reconcile(&stored.replica, &theirs, &terms);
-            let wanted = merged.replica.content();
-            if !content::has_same_values(held.as_ref(), wanted.as_ref()) {
-                count = count + usize::from(wanted.is_some()) - usize::from(held.is_some());
-                entries.insert(id, wanted.as_ref().and_then(entry));
+            let merged = reconcile(&stored.replica, &remote, &constraints);
+
+            let merged_content = merged.replica.content();
+            if !content::has_same_values(local.as_ref(), merged_content.as_ref()) {
+                count =
+                    count + usize::from(merged_content.is_some()) - usize::from(local.is_some());
+                entries.insert(id, merged_content.as_ref().and_then(entry));
             }
-            let is_news = merged.replica != theirs;
+
+            let must_send = merged.replica != remote;
             stored.replica = merged.replica;
             changes.log_conflicts(&item, merged.clashes)?;
-            changes.store(stored, is_news)?;
+            changes.store(stored, must_send)?;
         }
+
         let contents = entries.iter();
-        let contents =
-            contents.map(|(id, one)| (id.clone(), one.as_ref().map(|one| one.content.clone())));
+        let contents = contents.map(|(id, entry)| {
+            (
+                id.clone(),
+                entry.as_ref().map(|entry| entry.content.clone()),
+            )
+        });
         let contents = contents.collect();
         self.commit(contents, (&entries, changes.writes), Changed::default())
             .await

@@ -28,7 +28,7 @@ fn put(key: Vec<u8>, value: &impl Serialize) -> Result<Write, Refused> {
 }
 
 fn decode<T: DeserializeOwned>(rows: Rows<'_>, value: &[u8]) -> Result<T, Refused> {
-    codec::decode(FORMAT, value).map_err(|why| rows.unreadable(&why))
+    codec::decode(FORMAT, value).map_err(|error| rows.unreadable(&error))
 }
 
 fn get<T: DeserializeOwned>(rows: Rows<'_>, key: &[u8]) -> Result<Option<T>, Refused> {
@@ -52,6 +52,7 @@ pub(super) fn writes<'a>(
             writes.push(put(key(BODY, list, id), body)?);
         }
     }
+
     let forgotten = edit.forgotten.iter();
     writes.extend(forgotten.map(|id| Write::delete(Table::List, key(REVISION, list, id))));
     Ok(writes)
@@ -64,6 +65,7 @@ pub(super) fn load(rows: Rows<'_>, list: &ListId) -> Result<Edit, Refused> {
         head: head.restored(rows.skipped_versions()?),
         ..Edit::default()
     };
+
     let prefix = key(REVISION, list, "");
     let mut after: Option<Vec<u8>> = None;
     loop {

@@ -121,8 +121,11 @@ impl Rpc for ListCall {
     }
 
     fn mark_retry(&mut self) {
-        if let ListOperation::Change { again, .. } = &mut self.operation {
-            *again = true;
+        if let ListOperation::Change {
+            again: is_retry, ..
+        } = &mut self.operation
+        {
+            *is_retry = true;
         }
     }
 

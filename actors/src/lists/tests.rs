@@ -115,13 +115,14 @@ async fn list_row_and_rpc_encodings_are_stable() {
     add(&world, "a").await;
     let shard = ShardId::for_key("s", world.ledger.shards());
     let rows = world.ledger.scan(shard, Table::List, &[], None, 9).unwrap();
+
     let ids = || vec!["a".to_owned()];
     let summary = || Summary {
         version: 1,
         total: 2,
         checksum: "c".into(),
     };
-    let requests = [
+    let operations = [
         ListOperation::Change {
             entries: entry("a"),
             again: true,
@@ -137,7 +138,8 @@ async fn list_row_and_rpc_encodings_are_stable() {
             limit: 9,
         },
     ];
-    let told = [
+
+    let responses = [
         ListResponse::Changed(Ok(Changed {
             version: 1,
             added: ids(),
@@ -148,28 +150,31 @@ async fn list_row_and_rpc_encodings_are_stable() {
         ListResponse::Page((Vec::new(), summary())),
         ListResponse::Lists(vec![list()]),
     ];
-    let asks = requests
-        .map(|request| {
+
+    let requests = operations
+        .map(|operation| {
             ListRequest::List(ListCall {
                 list: list(),
-                operation: request,
+                operation,
             })
         })
         .into_iter();
-    let asks = asks.chain([ListRequest::FindEntry(FindEntry {
+    let requests = requests.chain([ListRequest::FindEntry(FindEntry {
         shards: vec![ShardId(4)],
         id: "a".into(),
     })]);
-    let all = rows
+
+    let encoded = rows
         .iter()
         .map(hex)
-        .chain(asks.map(|ask| hex(&FleetRequest::Lists(ask.into()))));
-    let all = all.chain(told.map(|told| hex(&FleetResponse::Lists(told.into()))));
-    let all: Vec<_> = all
+        .chain(requests.map(|request| hex(&FleetRequest::Lists(request.into()))));
+    let encoded =
+        encoded.chain(responses.map(|responses| hex(&FleetResponse::Lists(responses.into()))));
+    let encoded: Vec<_> = encoded
         .map(|text| text.replace(&"07".repeat(32), "(digest)"))
         .collect();
     assert_eq!(
-        all,
+        encoded,
         [
             "066273006c00610401027b7d",
             "056873006c000401010000",

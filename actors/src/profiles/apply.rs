@@ -59,14 +59,14 @@ pub(super) enum JobError {
 }
 
 impl From<Refused> for JobError {
-    fn from(refused: Refused) -> Self {
-        if refused == Refused::NotListed {
-            let why = "the device is not registered, and `devices.admission` is `listed`";
-            Self::Rejected(why.to_owned())
-        } else if matches!(refused, Refused::TooLarge | Refused::Quarantined) {
-            Self::Rejected(refused.to_string())
+    fn from(error: Refused) -> Self {
+        if error == Refused::NotListed {
+            let reason = "the device is not registered, and `devices.admission` is `listed`";
+            Self::Rejected(reason.to_owned())
+        } else if matches!(error, Refused::TooLarge | Refused::Quarantined) {
+            Self::Rejected(error.to_string())
         } else {
-            Self::Refused(refused)
+            Self::Refused(error)
         }
     }
 }
@@ -74,11 +74,11 @@ impl From<Refused> for JobError {
 impl Job {
     /// Returns the epoch of the device's own connection, if the message arrived on it.
     pub(super) fn connection_epoch(&self) -> Option<SessionEpoch> {
-        let own = self
+        let own_message = self
             .message
             .as_ref()
             .filter(|_| self.speaker == MessageSource::Device);
-        own?.publisher_epoch()
+        own_message?.publisher_epoch()
     }
 
     fn author(&self) -> Author {
@@ -89,6 +89,7 @@ impl Job {
                 caller.clone()
             };
         }
+
         let publisher = self
             .message
             .as_ref()
@@ -118,35 +119,35 @@ impl Job {
 
 impl FleetRouter {
     pub(super) async fn apply(&self, job: &Job) -> Result<(), Refused> {
-        let mut pauses = RETRY_DELAYS.into_iter();
+        let mut delays = RETRY_DELAYS.into_iter();
         loop {
-            let refused = match caller::with_author(job.author(), Box::pin(self.attempt(job))).await
-            {
+            let error = match caller::with_author(job.author(), Box::pin(self.attempt(job))).await {
                 Ok(()) => return Ok(()),
-                Err(JobError::Refused(refused)) => refused,
-                Err(JobError::Full(why)) => {
-                    self.record_job_failure(job, &why);
+                Err(JobError::Refused(error)) => error,
+                Err(JobError::Full(reason)) => {
+                    self.record_job_failure(job, &reason);
                     return Err(Refused::StorageFull);
                 },
-                Err(JobError::Rejected(why)) => {
-                    self.record_job_failure(job, &why);
+                Err(JobError::Rejected(reason)) => {
+                    self.record_job_failure(job, &reason);
                     return Ok(());
                 },
             };
-            let may_pass = !matches!(refused, Refused::Stopping | Refused::StorageFull);
-            let Some(pause) = pauses.next().filter(|_| may_pass) else {
-                self.record_job_failure(job, &refused.to_string());
-                return Err(refused);
+
+            let is_retryable = !matches!(error, Refused::Stopping | Refused::StorageFull);
+            let Some(delay) = delays.next().filter(|_| is_retryable) else {
+                self.record_job_failure(job, &error.to_string());
+                return Err(error);
             };
-            sleep(pause).await;
+            sleep(delay).await;
         }
     }
 
     /// Counts a failure of the job's profile.
-    pub(super) fn record_job_failure(&self, job: &Job, why: &str) {
+    pub(super) fn record_job_failure(&self, job: &Job, detail: &str) {
         let common = &self.0.fleet.common;
         let reason = format!(
-            "a message of `{}` was not stored, or only in part: {why}",
+            "a message of `{}` was not stored, or only in part: {detail}",
             job.device
         );
         let failure = match &job.message {
@@ -163,6 +164,7 @@ impl FleetRouter {
         if let Some(change) = change {
             reported.insert(CONNECTED, Json::Bool(change.is_online));
         }
+
         // A full shadow must not cause the event to be lost.
         let mut rejection = None;
         match self
@@ -173,21 +175,24 @@ impl FleetRouter {
                 .into_iter()
                 .for_each(|change| self.notify_presence_observer(job, change)),
             Ok(false) => {},
-            Err(rejected @ JobError::Rejected(_)) => rejection = Some(rejected),
-            Err(refused) => return Err(refused),
+            Err(error @ JobError::Rejected(_)) => rejection = Some(error),
+            Err(error) => return Err(error),
         }
+
         if let Some(part) = &job.meant.event {
             self.store_event(&job.device, part).await?;
         }
-        if let Some(answer) = &job.meant.answer {
-            let (client, answer) = (job.device.clone().into(), Request::Answer(answer.clone()));
-            drop(self.executions()?.request(&client, answer).await?);
+        if let Some(response) = &job.meant.answer {
+            let client = job.device.clone().into();
+            let response = Request::Answer(response.clone());
+            drop(self.executions()?.request(&client, response).await?);
         }
         self.restore(job).await?;
-        let registration =
+
+        let shadow_name =
             ShadowName::parse(REGISTRATION).expect("the constant is a valid shadow name");
-        let facts = job.meant.registration.clone();
-        self.update_reported(job, ShadowKind::Named(registration), facts)
+        let fields = job.meant.registration.clone();
+        self.update_reported(job, ShadowKind::Named(shadow_name), fields)
             .await?;
         rejection.map_or(Ok(()), Err)
     }
@@ -200,30 +205,34 @@ impl FleetRouter {
         } else if job.is_heartbeat() {
             self.send_job_heartbeat(job).await?;
         }
+
         if job.message.is_none() || self.is_assignment_cached(job) {
             return Ok(());
         }
-        let mut is_known = self.assign_profile(&job.profile, &job.device, true).await?;
-        if !is_known && !is_relayed && job.counts_as_activity() {
+        let mut is_registered = self.assign_profile(&job.profile, &job.device, true).await?;
+        if !is_registered && !is_relayed && job.counts_as_activity() {
             self.send_job_heartbeat(job).await?;
-            is_known = self.assign_profile(&job.profile, &job.device, true).await?;
+            is_registered = self.assign_profile(&job.profile, &job.device, true).await?;
         }
-        if is_known {
+        if is_registered {
             self.cache_assignment(job);
         }
         Ok(())
     }
 
     async fn send_job_heartbeat(&self, job: &Job) -> Result<(), JobError> {
-        let publisher = job.message.as_ref().and_then(|one| one.publisher.as_ref());
+        let publisher = job
+            .message
+            .as_ref()
+            .and_then(|message| message.publisher.as_ref());
         let heartbeat = Heartbeat {
             principal: publisher.map(ToString::to_string).unwrap_or_default(),
             ip: String::new(),
             speaker: device::HeartbeatSender::Claim,
         };
-        let noted = self.heartbeat(&job.device, heartbeat, None).await?;
-        let taken = || JobError::Rejected("an app uses this name".to_owned());
-        noted.map(drop).ok_or_else(taken)
+        let ack = self.heartbeat(&job.device, heartbeat, None).await?;
+        let name_taken = || JobError::Rejected("an app uses this name".to_owned());
+        ack.map(drop).ok_or_else(name_taken)
     }
 
     /// Updates the reported state and returns whether anything was written. Nothing is written if a
@@ -237,6 +246,7 @@ impl FleetRouter {
         if reported.is_empty() {
             return Ok(false);
         }
+
         let reported = Json::Object(reported).to_text();
         let cause = job
             .message
@@ -259,14 +269,15 @@ impl FleetRouter {
             payload: format!(r#"{{"state":{{"reported":{reported}}}}}"#).into(),
             origin,
         };
+
         match self.shadow_with_long_timeout(&job.device, request).await {
             Ok(shadow::Reply::Accepted(_)) => Ok(true),
-            Ok(shadow::Reply::Rejected(why)) => Err(JobError::Rejected(format!(
+            Ok(shadow::Reply::Rejected(rejection)) => Err(JobError::Rejected(format!(
                 "the shadow rejected the update: {}",
-                why.error
+                rejection.error
             ))),
             Err(Refused::Superseded) => Ok(false),
-            Err(refused) => Err(refused.into()),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -286,6 +297,7 @@ impl FleetRouter {
         else {
             return Ok(JsonObject::default());
         };
+
         let document = umbel_core::json::members(&String::from_utf8_lossy(&body));
         let document = document.unwrap_or_default();
         let state = document.get("state").and_then(Json::as_object);
@@ -300,8 +312,10 @@ impl FleetRouter {
             .await?;
         match written.and_then(|mut written| written.outcomes.pop()) {
             Some(Outcome::Created | Outcome::Merged | Outcome::Unchanged) => Ok(()),
-            Some(Outcome::Rejected(why)) if why.is_full() => Err(JobError::Full(why.to_string())),
-            Some(Outcome::Rejected(why)) => Err(JobError::Rejected(why.to_string())),
+            Some(Outcome::Rejected(error)) if error.is_full() => {
+                Err(JobError::Full(error.to_string()))
+            },
+            Some(Outcome::Rejected(error)) => Err(JobError::Rejected(error.to_string())),
             None => Err(JobError::Rejected(
                 "only registered devices have events".to_owned(),
             )),

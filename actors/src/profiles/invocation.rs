@@ -23,16 +23,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum time that a state restore waits for a device that announces itself before it subscribes.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-fn invoke(id: Name, command: Name, parameters: &JsonObject, by: &str) -> Request {
-    invoke_with_expiry(PUBLISH_TIMEOUT, id, command, parameters, by)
+fn invoke(id: Name, command: Name, parameters: &JsonObject, author: &str) -> Request {
+    invoke_with_expiry(PUBLISH_TIMEOUT, id, command, parameters, author)
 }
 
 fn invoke_with_expiry(
-    expires: Duration,
+    expires_after: Duration,
     id: Name,
     command: Name,
     parameters: &JsonObject,
-    by: &str,
+    author: &str,
 ) -> Request {
     let invocation = Invocation {
         command: Command {
@@ -42,9 +42,9 @@ fn invoke_with_expiry(
             is_serial: false,
         },
         delivery: Delivery::UntilAnswered,
-        expires,
+        expires: expires_after,
         timeout: None,
-        by: by.to_owned(),
+        by: author.to_owned(),
         annotations: String::new(),
     };
     Request::Invoke(id, Box::new(invocation))
@@ -57,53 +57,62 @@ impl Executions {
         device: &DeviceId,
         command: &str,
         parameters: &JsonObject,
-        by: &str,
+        author: &str,
     ) -> Result<Result<(Published, Execution), Rejection>, Refused> {
-        let (router, client) = (&self.0, ClientId::from(device.clone()));
+        let router = &self.0;
+        let client = ClientId::from(device.clone());
         let Some(view) = router.device(device).await? else {
             return Ok(Err(
                 Code::ResourceNotFound.with_message(format!("there is no device `{device}`"))
             ));
         };
+
         let profiles = router.local().profiles();
         let profile = profiles.for_device(&view.record.attributes);
         let profile = profile.ok_or_else(|| format!("no profile applies to the device `{device}`"));
-        if let Err(why) = profile.and_then(|profile| profile.find_command(command)) {
-            return Ok(Err(Code::InvalidRequest.with_message(why)));
+        if let Err(reason) = profile.and_then(|profile| profile.find_command(command)) {
+            return Ok(Err(Code::InvalidRequest.with_message(reason)));
         }
-        let (call, now) = (router.0.new_call().id, router.0.fleet.common.clock.shared());
+
+        let request_id = router.0.new_call().id;
+        let now = router.0.fleet.common.clock.shared();
         let id = format!(
             "{:011x}-{:x}-{:x}",
             now.millis(),
-            call.gateway.0,
-            call.number
+            request_id.gateway.0,
+            request_id.number
         );
         let (Ok(id), Ok(command)) = (Name::parse(&id), Name::parse(command)) else {
             return Ok(Err(
                 Code::InvalidRequest.with_message("the command name is not valid")
             ));
         };
-        let expires = view
+
+        let expires_after = view
             .record
             .remote_site()
             .map_or(PUBLISH_TIMEOUT, |_| COMMAND_RETENTION);
-        let mut request = invoke_with_expiry(expires, id.clone(), command, parameters, by);
-        let began = Instant::now();
+        let mut request =
+            invoke_with_expiry(expires_after, id.clone(), command, parameters, author);
+
+        let started_at = Instant::now();
         loop {
             let execution = match self.request(&client, request).await? {
                 Ok(mut reply) => reply.executions.pop().ok_or(Refused::Unknown)?,
                 Err(rejection) => return Ok(Err(rejection)),
             };
+
             if let Some(published) = execution.published() {
                 return Ok(Ok((published, execution)));
             }
             if !execution.status.is_open() {
-                let why = execution
+                let reason = execution
                     .reason
                     .unwrap_or_else(|| execution.status.to_string());
-                return Ok(Err(Code::InvalidRequest.with_message(why)));
+                return Ok(Err(Code::InvalidRequest.with_message(reason)));
             }
-            if began.elapsed() > PUBLISH_TIMEOUT {
+
+            if started_at.elapsed() > PUBLISH_TIMEOUT {
                 return Err(Refused::Unknown);
             }
             sleep(POLL_INTERVAL).await;
@@ -134,6 +143,7 @@ impl FleetRouter {
         let Some(profile) = self.profile_with_state(device).await? else {
             return Ok(());
         };
+
         let desired = self.read_shadow_section(device, "desired").await?;
         let now = self.0.fleet.common.clock.shared().millis();
         let requests = profile.commands().filter_map(|(name, rule)| {
@@ -149,6 +159,7 @@ impl FleetRouter {
                 "$site-link",
             ))
         });
+
         let requests = requests.collect();
         send_all(&self.executions()?, &device.clone().into(), requests).await
     }
@@ -169,48 +180,61 @@ impl FleetRouter {
         let Some(view) = self.device(&job.device).await? else {
             return Ok(());
         };
+
         let record = &view.record;
-        let stay = match job.connection_epoch() {
+        let online_period = match job.connection_epoch() {
             Some(epoch) if epoch != record.epoch || !record.is_connected() => return Ok(()),
             _ if record.is_connected() => record.epoch.0,
             Some(_) | None => record.since.millis(),
         };
+
         let desired = self.read_shadow_section(&job.device, "desired").await?;
         let now = self.0.fleet.common.clock.shared();
-        let due = job.meant.restore.iter().filter_map(|name| {
+        let commands = job.meant.restore.iter().filter_map(|name| {
             let rule = job.profile.command(name.as_str())?;
             let is_stored = !rule.stored(&desired).is_empty();
-            let all = rule
+            let parameters = rule
                 .complete(&JsonObject::default(), &desired)
                 .ok()
                 .filter(|_| is_stored)?;
+
             let topic = job
                 .profile
-                .render(rule, (&job.device, &record.attributes), &all, "", now)
+                .render(
+                    rule,
+                    (&job.device, &record.attributes),
+                    &parameters,
+                    "",
+                    now,
+                )
                 .ok()?
                 .topic;
-            let id = Name::parse(&format!("{RESTORE_ID_PREFIX}{stay:x}_{name}")).ok()?;
+            let id = Name::parse(&format!("{RESTORE_ID_PREFIX}{online_period:x}_{name}")).ok()?;
             Some((
                 topic,
                 invoke(id, name.clone(), &JsonObject::default(), "$umbel"),
             ))
         });
-        let (topics, requests): (Vec<_>, Vec<_>) = due.unzip();
-        let (client, executions) = (ClientId::from(job.device.clone()), self.executions()?);
-        let (outbox, listener) = (Arc::clone(&self.0.fleet.common.outbox), client.clone());
-        let is_deaf = move || {
+        let (topics, requests): (Vec<_>, Vec<_>) = commands.unzip();
+
+        let client = ClientId::from(job.device.clone());
+        let executions = self.executions()?;
+        let outbox = Arc::clone(&self.0.fleet.common.outbox);
+        let subscriber = client.clone();
+        let is_unsubscribed = move || {
             topics
                 .iter()
-                .any(|topic| outbox.would_miss_topic(&listener, topic))
+                .any(|topic| outbox.would_miss_topic(&subscriber, topic))
         };
-        if job.speaker != MessageSource::Device || !is_deaf() {
+        if job.speaker != MessageSource::Device || !is_unsubscribed() {
             return send_all(&executions, &client, requests).await;
         }
+
         // Wait outside the device's queue: the device may not subscribe until this message is
         // acknowledged.
         tokio::spawn(async move {
-            let began = Instant::now();
-            while is_deaf() && began.elapsed() < SUBSCRIBE_TIMEOUT {
+            let started_at = Instant::now();
+            while is_unsubscribed() && started_at.elapsed() < SUBSCRIBE_TIMEOUT {
                 sleep(POLL_INTERVAL * 5).await;
             }
             if let Err(error) = send_all(&executions, &client, requests).await {

@@ -81,67 +81,80 @@ impl FleetRouter {
     }
 
     /// Passes a message that enters the cluster on this node to the profiles.
-    pub(crate) fn interpret(&self, message: &Message, author: Author<'_>, tapped: &mut TapOutcome) {
+    pub(crate) fn interpret(
+        &self,
+        message: &Message,
+        author: Author<'_>,
+        outcome: &mut TapOutcome,
+    ) {
         let common = &self.0.fleet.common;
         let profiles = common.profiles.load();
-        let Some((profile, mut meant)) = profiles.interpret(message, author) else {
+        let Some((profile, mut interpretation)) = profiles.interpret(message, author) else {
             return;
         };
-        tapped.is_taken = true;
-        let decoded = std::mem::take(&mut meant.decoded);
-        let device = decoded.device.clone().filter(|_| !tapped.writes.is_retry());
+
+        outcome.is_taken = true;
+        let decoded = std::mem::take(&mut interpretation.decoded);
+        let device = decoded
+            .device
+            .clone()
+            .filter(|_| !outcome.writes.is_retry());
+
         let streams = common.streams.all();
         if let Some(running) = streams
             .iter()
-            .find(|one| one.stream.name == profile.stream.name)
+            .find(|running| running.stream.name == profile.stream.name)
         {
             self.0
-                .dispatch_decoded(running, message, decoded, None, &mut tapped.writes);
+                .dispatch_decoded(running, message, decoded, None, &mut outcome.writes);
         }
-        tapped.committed =
-            device.and_then(|device| self.commit(profile, device, meant, message, author));
+        outcome.committed =
+            device.and_then(|device| self.commit(profile, device, interpretation, message, author));
     }
 
     /// Retries the profile's commit for a message whose acknowledgment was withheld.
     pub fn interpret_again(&self, message: &Message, author: Author<'_>) -> Option<Committed> {
         let profiles = self.0.fleet.common.profiles.load();
-        let (profile, mut meant) = profiles.interpret(message, author)?;
-        let device = meant.decoded.device.take()?;
-        self.commit(profile, device, meant, message, author)
+        let (profile, mut interpretation) = profiles.interpret(message, author)?;
+        let device = interpretation.decoded.device.take()?;
+        self.commit(profile, device, interpretation, message, author)
     }
 
     fn commit(
         &self,
         profile: &Arc<Profile>,
         device: DeviceId,
-        meant: Interpretation,
+        interpretation: Interpretation,
         message: &Message,
         author: Author<'_>,
     ) -> Option<Committed> {
         // A device that publishes over HTTPS has no connection to derive presence from.
-        let over_mqtt = message
+        let mqtt_client = message
             .publisher
             .as_ref()
             .filter(|_| message.publisher_epoch().is_some());
-        let speaker = match over_mqtt {
+        let source = match mqtt_client {
             Some(client) if client.as_str() == device.as_str() => MessageSource::Device,
             Some(client) if is_secondary_client(client, &device) => MessageSource::SecondaryClient,
             Some(_) | None => MessageSource::Other,
         };
+
         let job = Job {
             profile: Arc::clone(profile),
             device,
-            meant,
+            meant: interpretation,
             message: Some(message.clone()),
-            speaker,
+            speaker: source,
             caller: crate::caller::author(),
             is_will: matches!(author, Author::Unverified),
         };
+
         let affects_presence =
             job.is_heartbeat() || self.is_relayed(&job) && !self.is_relay_cached(&job);
         if !job.meant.is_durable() && !affects_presence && self.is_assignment_cached(&job) {
             return None;
         }
+
         // Awaiting a will would deadlock: the device's actor publishes it and would also have to
         // process the commit.
         let is_awaited = !job.is_will;
@@ -149,20 +162,20 @@ impl FleetRouter {
     }
 
     fn is_assignment_cached(&self, job: &Job) -> bool {
-        let known = self.0.profiles.marked.read().get(&job.device).copied();
-        known.is_some_and(|(through, at)| {
-            let is_fresh = || self.0.fleet.common.clock.tick() - at < ASSIGNMENT_CACHE_TTL;
-            through == job.connection_epoch() && (through.is_some() || is_fresh())
+        let cached = self.0.profiles.marked.read().get(&job.device).copied();
+        cached.is_some_and(|(epoch, checked_at)| {
+            let is_fresh = || self.0.fleet.common.clock.tick() - checked_at < ASSIGNMENT_CACHE_TTL;
+            epoch == job.connection_epoch() && (epoch.is_some() || is_fresh())
         })
     }
 
     fn cache_assignment(&self, job: &Job) {
         let now = self.0.fleet.common.clock.tick();
-        let mut marked = self.0.profiles.marked.write();
-        if marked.len() >= ASSIGNMENT_CACHE_MAX {
-            marked.clear();
+        let mut assignments = self.0.profiles.marked.write();
+        if assignments.len() >= ASSIGNMENT_CACHE_MAX {
+            assignments.clear();
         }
-        marked.insert(job.device.clone(), (job.connection_epoch(), now));
+        assignments.insert(job.device.clone(), (job.connection_epoch(), now));
     }
 
     /// Handles a new subscription. If it is for a profile's commands, they use the client's
@@ -171,14 +184,16 @@ impl FleetRouter {
         let profiles = self.0.fleet.common.profiles.load();
         profiles.iter().next()?;
         let device = client.as_device()?;
-        let (spelling, router) = (profiles.spelling(&device, filters)?, self.clone());
+        let spelling = profiles.spelling(&device, filters)?;
+        let router = self.clone();
+
         Some(Box::pin(async move {
             let view = router.device(&device).await?;
             let Some(patch) = view.and_then(|view| spelling.patch(&view.record.attributes)) else {
                 return Ok(());
             };
             match router.set_attributes(&device, patch, None).await {
-                Err(EditError::Refused(why)) => Err(why),
+                Err(EditError::Refused(error)) => Err(error),
                 Ok(_) | Err(_) => Ok(()),
             }
         }))
@@ -190,31 +205,32 @@ impl FleetRouter {
         &self,
         profile: &Profile,
         device: &DeviceId,
-        is_sure: bool,
+        is_certain: bool,
     ) -> Result<bool, Refused> {
         let Some(view) = self.device(device).await? else {
             return Ok(false);
         };
-        let said = &view.record.attributes;
+        let attributes = &view.record.attributes;
         let Some(patch) = profile
-            .assignment_patch(said)
-            .filter(|_| is_sure || !profile.is_foreign(said))
+            .assignment_patch(attributes)
+            .filter(|_| is_certain || !profile.is_foreign(attributes))
         else {
             return Ok(true);
         };
+
         match self
             .set_attributes(device, patch, Some(view.record.revision))
             .await
         {
             Ok(_) | Err(EditError::Exists) => Ok(true),
             Err(EditError::NotFound) => Ok(false),
-            Err(EditError::Invalid(why)) => {
-                tracing::warn!(%device, profile = %profile.name, why, "cannot assign the profile to the device");
+            Err(EditError::Invalid(error)) => {
+                tracing::warn!(%device, profile = %profile.name, why = error, "cannot assign the profile to the device");
                 Ok(true)
             },
             // A concurrent edit may have set the device's type or profile.
             Err(EditError::PreconditionFailed { .. }) => Err(Refused::TooManyInFlight),
-            Err(EditError::Refused(why)) => Err(why),
+            Err(EditError::Refused(error)) => Err(error),
         }
     }
 }

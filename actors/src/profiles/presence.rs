@@ -40,7 +40,8 @@ pub(super) struct PresenceChange {
 pub(super) fn spawn_offline_watcher(router: &FleetRouter) -> AbortHandle {
     let repairs = Arc::clone(&router.0.fleet.common.shadow_repairs);
     let repairing = Box::pin(repairs.run(Arc::downgrade(&router.0)));
-    let (mut events, router) = (router.events(None), Arc::downgrade(&router.0));
+    let mut events = router.events(None);
+    let router = Arc::downgrade(&router.0);
     let watching = async move {
         loop {
             let event = match events.next().await {
@@ -51,6 +52,7 @@ pub(super) fn spawn_offline_watcher(router: &FleetRouter) -> AbortHandle {
             let Some(router) = router.upgrade().map(FleetRouter) else {
                 return;
             };
+
             if let FleetEventKind::Presence {
                 presence, reason, ..
             } = event.kind
@@ -93,6 +95,7 @@ fn relayed_message(job: &Job) -> Option<RelayedMessage> {
     let is_bridged = relay.as_ref().is_some_and(|relay| relay.epoch.is_none());
     let status_device = job.profile.relay.status_device.clone();
     let is_status_device = status_device.as_ref() == Some(&job.device);
+
     Some(RelayedMessage {
         relay,
         is_persistent: job.profile.relay.is_persistent,
@@ -128,8 +131,8 @@ impl FleetRouter {
         let sender = job.message.as_ref().and_then(Relay::of);
         let now = self.0.fleet.common.clock.tick();
         let cache = self.0.profiles.relayed.read();
-        cache.get(&job.device).is_some_and(|(relay, at)| {
-            sender.as_ref() == Some(relay) && now < *at + RELAY_CACHE_TTL
+        cache.get(&job.device).is_some_and(|(relay, cached_at)| {
+            sender.as_ref() == Some(relay) && now < *cached_at + RELAY_CACHE_TTL
         })
     }
 
@@ -163,11 +166,13 @@ impl FleetRouter {
     }
 
     pub(super) fn unannounced_job(&self, client: &ClientId, is_online: bool) -> Option<Job> {
-        let (fleet, device) = (&self.0.fleet, client.as_device()?);
+        let fleet = &self.0.fleet;
+        let device = client.as_device()?;
         let view = fleet.client(client).ok()??;
         if is_online && view.record.attributes.relayed.is_none() {
             return None;
         }
+
         let profiles = fleet.common.profiles.load();
         let profile = profiles.for_device(&view.record.attributes)?;
         // A device that announced going offline and is still connected has already had its job.
@@ -198,24 +203,33 @@ impl FleetRouter {
         else {
             return Ok(None);
         };
+
         if job.message.is_some() && !self.is_relayed(job) {
-            let through = job.connection_epoch();
-            self.announce(&job.device, Announcement { is_online, through })
-                .await?;
+            let epoch = job.connection_epoch();
+            self.announce(
+                &job.device,
+                Announcement {
+                    is_online,
+                    through: epoch,
+                },
+            )
+            .await?;
         }
+
         let presence = self
             .device(&job.device)
             .await?
             .map(|view| view.record.presence);
-        let said = if is_online {
+        let announced = if is_online {
             Presence::Online
         } else {
             Presence::Offline
         };
-        if presence != Some(said) {
+        if presence != Some(announced) {
             // The device's presence has changed since the announcement.
             return Ok(None);
         }
+
         let reported = self.read_shadow_section(&job.device, "reported").await?;
         let before = reported.get(CONNECTED);
         Ok(

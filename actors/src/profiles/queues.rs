@@ -51,31 +51,33 @@ impl JobQueues {
 
     /// Queues a job and returns whether the device needs a new task. Returns the job as the error
     /// if the queue is full.
-    fn push(&self, job: Job, done: ResultSender) -> Result<bool, Box<Job>> {
-        let (bytes, mut state) = (weight(&job), self.0.lock());
-        let own = state
+    fn push(&self, job: Job, sender: ResultSender) -> Result<bool, Box<Job>> {
+        let bytes = weight(&job);
+        let mut state = self.0.lock();
+        let device_bytes = state
             .devices
             .get(&job.device)
             .map_or(0, |queue| queue.bytes);
-        if own >= DEVICE_BYTES_MAX || state.bytes >= BYTES_MAX {
+        if device_bytes >= DEVICE_BYTES_MAX || state.bytes >= BYTES_MAX {
             return Err(Box::new(job));
         }
+
         state.bytes += bytes;
         let entry = state.devices.entry(job.device.clone());
         let is_new = matches!(entry, Entry::Vacant(_));
         let queue = entry.or_default();
         queue.bytes += bytes;
-        queue.waiting.push_back((job, done));
+        queue.waiting.push_back((job, sender));
         Ok(is_new)
     }
 
     /// Releases the `done` bytes of the previous job and returns the device's next job. On `None`
     /// the task must exit.
-    fn next(&self, device: &DeviceId, done: usize) -> Option<(Job, ResultSender)> {
+    fn next(&self, device: &DeviceId, finished_bytes: usize) -> Option<(Job, ResultSender)> {
         let mut state = self.0.lock();
-        state.bytes -= done;
+        state.bytes -= finished_bytes;
         let queue = state.devices.get_mut(device)?;
-        queue.bytes -= done;
+        queue.bytes -= finished_bytes;
         let next = queue.waiting.pop_front();
         if next.is_none() {
             state.devices.remove(device);
@@ -87,8 +89,9 @@ impl JobQueues {
 impl FleetRouter {
     /// Queues the job before returning, so jobs run in call order.
     pub(super) fn submit(&self, job: Job) -> Committed {
-        let (device, (done, told)) = (job.device.clone(), oneshot::channel());
-        match self.0.profiles.queues.push(job, done) {
+        let device = job.device.clone();
+        let (sender, receiver) = oneshot::channel();
+        match self.0.profiles.queues.push(job, sender) {
             Ok(false) => {},
             Ok(true) => drop(tokio::spawn(self.clone().drain_device_queue(device))),
             Err(job) => {
@@ -97,12 +100,12 @@ impl FleetRouter {
                 return Box::pin(std::future::ready(Err(Refused::Overloaded)));
             },
         }
-        Box::pin(async move { told.await.unwrap_or(Err(Refused::Stopping)) })
+        Box::pin(async move { receiver.await.unwrap_or(Err(Refused::Stopping)) })
     }
 
     async fn drain_device_queue(self, device: DeviceId) {
         let mut bytes = 0;
-        while let Some((job, done)) = self.0.profiles.queues.next(&device, bytes) {
+        while let Some((job, sender)) = self.0.profiles.queues.next(&device, bytes) {
             bytes = weight(&job);
             // A panic fails one message, and must not block the device's queue.
             let outcome = AssertUnwindSafe(Box::pin(self.apply(&job)))
@@ -113,7 +116,7 @@ impl FleetRouter {
                 self.repair_later(&job);
             }
             // A QoS 0 message has no waiting receiver.
-            done.send(outcome).unwrap_or_default();
+            sender.send(outcome).unwrap_or_default();
         }
     }
 }

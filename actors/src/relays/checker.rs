@@ -40,6 +40,7 @@ pub(crate) fn spawn(router: Arc<Inner>) -> TaskHandle {
         router,
         cursor: None,
     };
+
     Task::new("relay_check")
         .on(started)
         .backoff(backoff)
@@ -125,6 +126,7 @@ impl Checker {
                 list.push((shard_of(&self.router.fleet, &relay), relay));
             }
         }
+
         let mut shards: Vec<_> = relays
             .iter()
             .chain(&awaited)
@@ -155,6 +157,7 @@ impl Checker {
                     None,
                 ));
             }
+
             let results = join_all(calls).await;
             if let Some(error) = results.into_iter().find_map(Result::err) {
                 outcome = Err(error);

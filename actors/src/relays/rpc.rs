@@ -77,6 +77,7 @@ impl Rpc for RecordRelayed {
             Some(Reply::NotListed) => return Err(Refused::NotListed),
             other => return Err(unexpected(&client, other.as_ref())),
         }
+
         if is_heartbeat {
             touch_if_online(fleet, &client);
         }
@@ -160,5 +161,6 @@ fn status_of(fleet: &LocalFleet, relay: &Relay) -> Option<RelayStatus> {
         let record = shard.load_device(&relay.client).ok()?;
         record.as_deref().map_or(RelayStatus::GONE, RelayStatus::of)
     };
+
     shard.ensure_term(term).ok().map(|()| status)
 }

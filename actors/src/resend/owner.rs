@@ -57,13 +57,14 @@ impl LocalFleet {
         limits: &shadow::Limits,
     ) -> Option<Message> {
         let now = self.common.clock.wall();
-        let get = Request {
+        let request = Request {
             shadow: kind,
             verb: Verb::Get,
             payload: Bytes::new(),
             origin: Origin::Http,
         };
-        let Reply::Accepted(document) = shadow::handle(device, current, &get, now, limits).reply
+        let Reply::Accepted(document) =
+            shadow::handle(device, current, &request, now, limits).reply
         else {
             return None;
         };
@@ -71,7 +72,7 @@ impl LocalFleet {
         let payload = shadow::pending_delta(&document, limits.omits_metadata)?;
         let topic = ShadowTopic {
             device: device.clone(),
-            shadow: get.shadow,
+            shadow: request.shadow,
             operation: Operation::UpdateDelta,
         };
         Some(Message::from_cluster(
@@ -93,6 +94,7 @@ fn shadow_kinds(shard: &Shard, client: &ClientId) -> Result<Vec<ShadowKind>, Ref
     let prefix = records::prefix(client);
     let mut kinds = Vec::new();
     let mut after: Option<Vec<u8>> = None;
+
     loop {
         let rows = shard
             .rows()

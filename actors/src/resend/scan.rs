@@ -100,6 +100,6 @@ fn has_delta(shard: &Shard, row: &[u8]) -> Result<bool, Refused> {
     {
         return Ok(false);
     }
-    let shadow = Shadow::from_stored(&stored).map_err(|why| shard.rows().unreadable(&why))?;
+    let shadow = Shadow::from_stored(&stored).map_err(|error| shard.rows().unreadable(&error))?;
     Ok(shadow.document().and_then(Document::delta).is_some())
 }

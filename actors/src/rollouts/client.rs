@@ -64,11 +64,12 @@ impl Executions {
             shards,
             rollouts: ids.clone(),
         };
-        for some in self.0.0.scatter(request).await? {
-            for (rollout, shard, progress) in some {
+        for reply in self.0.0.scatter(request).await? {
+            for (rollout, shard, progress) in reply {
                 parts.entry(rollout).or_default().push((shard, progress));
             }
         }
+
         let sums = rollouts.iter().map(|rollout| {
             let mut sum = RolloutProgress::default();
             sum.observed.is_settled = true;
@@ -100,6 +101,7 @@ impl Executions {
                 vec![Box::pin(page).await?]
             },
         };
+
         Ok(queries::merge(pages, listing.limit))
     }
 

@@ -70,6 +70,7 @@ pub(super) async fn run(fleet: LocalFleet, shard: Arc<Shard>) {
         };
         // A restarted executor reloads everything from the rows.
         drop(AssertUnwindSafe(executor.run()).catch_unwind().await);
+
         counter!(PANICS).increment(1);
         tracing::error!(shard = %shard.id, "the rollout executor panicked; restarting it");
         shard.executions.refuse_all(Refused::Restarting);
@@ -97,24 +98,30 @@ struct TermState {
 
 impl Executor<'_> {
     async fn run(mut self) {
-        let (shard, common) = (self.shard, &self.shard.common);
-        let (mut moves, mut rollouts) = (common.moves.subscribe(), common.rollouts.subscribe());
-        let mut tenure = None;
+        let shard = self.shard;
+        let common = &self.shard.common;
+        let mut owner_changes = common.moves.subscribe();
+        let mut rollouts = common.rollouts.subscribe();
+        let mut state = None;
+
         loop {
-            let known = rollouts.borrow_and_update().clone();
-            let idle = self.run_batch(&mut tenure, known.as_deref()).await;
-            let idle = idle.unwrap_or_else(|why| {
-                shard.executions.refuse_all(why);
+            let current = rollouts.borrow_and_update().clone();
+            let idle = self.run_batch(&mut state, current.as_deref()).await;
+            let idle = idle.unwrap_or_else(|error| {
+                shard.executions.refuse_all(error);
                 shard.recovered_term().map_or(SLEEP_MAX, |_| RETRY_AFTER)
             });
-            shard
-                .executions
-                .watch(tenure.as_ref().is_some_and(|one| one.tracker.is_watching()));
+            shard.executions.watch(
+                state
+                    .as_ref()
+                    .is_some_and(|state| state.tracker.is_watching()),
+            );
+
             yield_now().await;
             if !idle.is_zero() {
                 tokio::select! {
                     () = shard.executions.prompt.notified() => {},
-                    _ = moves.changed() => {},
+                    _ = owner_changes.changed() => {},
                     _ = rollouts.changed() => {},
                     () = sleep(idle) => {},
                 }
@@ -125,50 +132,54 @@ impl Executor<'_> {
     /// Processes one batch and returns the time until more work is due.
     async fn run_batch(
         &mut self,
-        kept: &mut Option<TermState>,
+        cached_state: &mut Option<TermState>,
         rollouts: Option<&Rollouts>,
     ) -> Result<Duration, Refused> {
         // Keep the state through a brief lease lapse in the same term.
-        kept.take_if(|tenure| self.shard.recovered_term() != Some(tenure.term));
+        cached_state.take_if(|state| self.shard.recovered_term() != Some(state.term));
         let term = self.shard.term()?;
+
         // Start watching before reading, so that no device change is missed.
         self.shard.executions.watch(true);
-        let tenure = match kept.take().filter(|tenure| tenure.term == term) {
-            Some(tenure) => kept.insert(tenure),
-            None => kept.insert(self.load(term).await?),
+        let state = match cached_state.take().filter(|state| state.term == term) {
+            Some(state) => cached_state.insert(state),
+            None => cached_state.insert(self.load(term).await?),
         };
         // The local rollouts are outdated. Callers retry, as with an owner that is still
         // recovering.
-        let rollouts = rollouts.filter(|known| known.revision() >= tenure.tracker.revision());
+        let rollouts = rollouts.filter(|rollouts| rollouts.revision() >= state.tracker.revision());
         let rollouts = rollouts.ok_or(Refused::NotOwner)?;
-        let mut answers = Vec::new();
-        match self.commit(tenure, rollouts, &mut answers).await {
+
+        let mut replies = Vec::new();
+        match self.commit(state, rollouts, &mut replies).await {
             Ok(changes) => {
                 // A read is valid only if this node is still the owner afterward.
-                let is_true = if changes.executions.is_empty() {
+                let term_check = if changes.executions.is_empty() {
                     self.shard.ensure_term(term)
                 } else {
                     Ok(())
                 };
-                let has_more = !answers.is_empty() || self.sweep.1.is_some();
-                tenure.defer(&changes, &mut answers);
-                self.publish(tenure, rollouts, changes);
-                for (asker, outcome) in answers {
-                    drop(asker.send(is_true.and(outcome)));
+                let has_more = !replies.is_empty() || self.sweep.1.is_some();
+
+                state.defer(&changes, &mut replies);
+                self.publish(state, rollouts, changes);
+                for (responder, outcome) in replies {
+                    drop(responder.send(term_check.and(outcome)));
                 }
-                let idle = tenure.tracker.idle_for(self.shard.common.clock.shared());
-                let longest = if has_more {
+
+                let idle = state.tracker.idle_for(self.shard.common.clock.shared());
+                let max_sleep = if has_more {
                     Duration::ZERO
                 } else {
-                    tenure.max_sleep()
+                    state.max_sleep()
                 };
-                Ok(idle.map_or(longest, |idle| idle.min(longest)))
+                Ok(idle.map_or(max_sleep, |idle| idle.min(max_sleep)))
             },
-            Err(why) => {
-                tracing::debug!(shard = %self.shard.id, error = %why, "executions were not committed");
-                *kept = None;
-                for (asker, _) in answers {
-                    drop(asker.send(Err(why)));
+            Err(error) => {
+                tracing::debug!(shard = %self.shard.id, error = %error, "executions were not committed");
+                *cached_state = None;
+                for (responder, _) in replies {
+                    drop(responder.send(Err(error)));
                 }
                 // Back off, because the next batch reloads all rows.
                 sleep(RETRY_AFTER).await;
@@ -178,10 +189,11 @@ impl Executor<'_> {
     }
 
     async fn load(&self, term: Term) -> Result<TermState, Refused> {
-        let _settled = self.writer.lock(self.shard).await?;
+        let _guard = self.writer.lock(self.shard).await?;
         let shard = Arc::clone(self.shard);
         let tracker = umbel_storage::spawn_blocking(move || rows::load(&shard)).await;
         let tracker = tracker.unwrap_or(Err(Refused::Stopping))?;
+
         *self.shard.executions.sites.lock() = SiteIndex::from_executions(tracker.open());
         Ok(TermState {
             term,
@@ -194,19 +206,21 @@ impl Executor<'_> {
 
     async fn commit(
         &mut self,
-        tenure: &mut TermState,
+        state: &mut TermState,
         rollouts: &Rollouts,
-        answers: &mut Vec<(Responder, Outcome)>,
+        replies: &mut Vec<(Responder, Outcome)>,
     ) -> Result<Changes, Refused> {
-        let mut changes = self.decide(tenure, rollouts, answers)?;
+        let mut changes = self.decide(state, rollouts, replies)?;
         self.sweep(&mut changes)?;
+
         let obsolete = std::mem::take(&mut changes.obsolete);
         if !obsolete.is_empty() && !self.shard.common.outbox.drop_obsolete(obsolete).await {
             return Err(Refused::NotOwner);
         }
+
         let writes = rows::writes(&changes)?;
         if !writes.is_empty() {
-            self.propose(tenure.term, writes).await?;
+            self.propose(state.term, writes).await?;
             self.shard.executions.sites.lock().apply(&changes);
         }
         Ok(changes)
@@ -214,61 +228,68 @@ impl Executor<'_> {
 
     fn decide(
         &self,
-        tenure: &mut TermState,
+        state: &mut TermState,
         rollouts: &Rollouts,
-        answers: &mut Vec<(Responder, Outcome)>,
+        replies: &mut Vec<(Responder, Outcome)>,
     ) -> Result<Changes, Refused> {
-        let (inbox, common) = (&self.shard.executions, &self.shard.common);
-        let (plan, now) = (common.configurations.plan(), common.clock.shared());
-        tenure.tracker.follow_clock(now);
+        let inbox = &self.shard.executions;
+        let common = &self.shard.common;
+        let plan = common.configurations.plan();
+        let now = common.clock.shared();
+
+        state.tracker.follow_clock(now);
         for (device, activity) in inbox.take_activities() {
-            tenure.tracker.on_activity(&device, activity, now);
+            state.tracker.on_activity(&device, activity, now);
         }
         for (device, command) in inbox.take_losses() {
-            tenure
+            state
                 .tracker
                 .on_message_lost(&device, command.as_deref(), now);
         }
+
         let context = Context {
             store: self.shard.as_ref(),
             rollouts,
             plan: &plan,
             now,
         };
-        let mut batch = Batch::begin(&mut tenure.tracker, context)?;
-        while let Some(done) = tenure.applying.try_join_next() {
-            let (key, applied) = done.map_err(|_panicked| Refused::Restarting)?;
-            batch.record_effect_outcome(&key, applied)?;
-            answers.extend(tenure.deferred.remove(&key).into_iter().flatten());
+        let mut batch = Batch::begin(&mut state.tracker, context)?;
+        while let Some(joined) = state.applying.try_join_next() {
+            let (key, outcome) = joined.map_err(|_panicked| Refused::Restarting)?;
+            batch.record_effect_outcome(&key, outcome)?;
+            replies.extend(state.deferred.remove(&key).into_iter().flatten());
         }
-        while answers.len() < REQUESTS_MAX
-            && (answers.is_empty() || !batch.is_full())
-            && let Some((work, asker)) = inbox.next()
+
+        while replies.len() < REQUESTS_MAX
+            && (replies.is_empty() || !batch.is_full())
+            && let Some((work, responder)) = inbox.next()
         {
-            let answer = match work {
+            let reply = match work {
                 Work::Request(device, id, request) => batch.serve(&device, id, *request)?,
-                Work::ReleasePresent(rollout, up_to) => {
-                    batch.release_present(rollout, up_to)?;
+                Work::ReleasePresent(rollout, quota) => {
+                    batch.release_present(rollout, quota)?;
                     Ok(Reply::default())
                 },
-                Work::Release(rollout, up_to) => {
-                    batch.release(rollout, up_to)?;
+                Work::Release(rollout, quota) => {
+                    batch.release(rollout, quota)?;
                     Ok(Reply::default())
                 },
             };
-            answers.push((asker, Ok(answer)));
+            replies.push((responder, Ok(reply)));
         }
+
         batch.reconcile_due()?;
         Ok(batch.into_changes())
     }
 
     /// Removes old commands, a page with each batch.
     fn sweep(&mut self, changes: &mut Changes) -> Result<(), Refused> {
-        let (due, after) = &mut self.sweep;
-        if after.is_none() && *due > Instant::now() {
+        let (due_at, after) = &mut self.sweep;
+        if after.is_none() && *due_at > Instant::now() {
             return Ok(());
         }
-        *due = Instant::now() + SWEEP_INTERVAL;
+        *due_at = Instant::now() + SWEEP_INTERVAL;
+
         let page = rows::scan(
             self.shard,
             rows::COMMANDS,
@@ -276,6 +297,7 @@ impl Executor<'_> {
             rows::ROWS,
         )?;
         *after = page.get(rows::ROWS - 1).map(|last| rows::key(&last.key));
+
         let now = self.shard.common.clock.shared();
         for execution in page {
             if !execution.status.is_open() && now.since(execution.updated_at) >= COMMAND_RETENTION {
@@ -299,7 +321,7 @@ impl Executor<'_> {
         Err(Refused::Overloaded)
     }
 
-    fn publish(&self, tenure: &mut TermState, rollouts: &Rollouts, changes: Changes) {
+    fn publish(&self, state: &mut TermState, rollouts: &Rollouts, changes: Changes) {
         let common = &self.shard.common;
         let events = changes
             .events
@@ -309,23 +331,24 @@ impl Executor<'_> {
             .messages
             .into_iter()
             .chain(events.filter_map(jobs::event));
-        let under_way = messages.filter_map(|message| {
-            let mut told = common.outbox.publish(Arc::new(message));
-            (&mut told).now_or_never().is_none().then_some(told)
+        let in_flight = messages.filter_map(|message| {
+            let mut delivery = common.outbox.publish(Arc::new(message));
+            (&mut delivery).now_or_never().is_none().then_some(delivery)
         });
-        let under_way: Vec<_> = under_way.collect();
-        if !under_way.is_empty() {
+        let in_flight: Vec<_> = in_flight.collect();
+        if !in_flight.is_empty() {
             // A slow subscriber must not block devices. The broker times it out after a few
             // seconds.
-            tokio::spawn(join_all(under_way));
+            tokio::spawn(join_all(in_flight));
         }
+
         for execution in changes.events {
             let status = execution.status.as_str();
             counter!(EXECUTIONS, "status" => status).increment(1);
             let kind = FleetEventKind::Execution {
                 command: execution
                     .invocation()
-                    .map(|sent| sent.command.name.to_string()),
+                    .map(|invocation| invocation.command.name.to_string()),
                 name: execution.name.into(),
                 is_rollout: execution.key.rollout().is_some(),
                 status,
@@ -335,21 +358,22 @@ impl Executor<'_> {
                 .feed
                 .publish(execution.updated_at, execution.key.device, kind);
         }
-        tenure.effects.extend(changes.effects);
-        while tenure.applying.len() < EFFECTS_MAX
-            && let Some((key, effect)) = tenure.effects.pop_front()
+
+        state.effects.extend(changes.effects);
+        while state.applying.len() < EFFECTS_MAX
+            && let Some((key, effect)) = state.effects.pop_front()
         {
             let fleet = self.fleet.clone();
             let rollout = key.rollout().and_then(|id| rollouts.get(id));
-            let kind = if tenure.tracker.is_restoring(&key) {
+            let kind = if state.tracker.is_restoring(&key) {
                 AuthorKind::Rollback
             } else {
                 AuthorKind::Rollout
             };
             let author = Author::new(kind, rollout.map_or("", |rollout| rollout.name.as_str()));
-            tenure.applying.spawn(async move {
-                let applied = caller::with_author(author, apply(&fleet, &key, effect)).await;
-                (key, applied)
+            state.applying.spawn(async move {
+                let outcome = caller::with_author(author, apply(&fleet, &key, effect)).await;
+                (key, outcome)
             });
         }
     }
@@ -358,15 +382,15 @@ impl Executor<'_> {
 impl TermState {
     /// Keeps the response to a job update until its firmware version is in the registry. The
     /// device's later reports then cannot be overwritten.
-    fn defer(&mut self, changes: &Changes, answers: &mut Vec<(Responder, Outcome)>) {
+    fn defer(&mut self, changes: &Changes, replies: &mut Vec<(Responder, Outcome)>) {
         for (key, _) in &changes.effects {
-            let updates = answers.extract_if(.., |(_, outcome)| {
+            let updates = replies.extract_if(.., |(_, outcome)| {
                 let Ok(Ok(reply)) = outcome else { return false };
                 let job = reply.executions.first();
                 job.is_some_and(|job| job.task == Task::Job(None) && job.key == *key)
             });
-            for answer in updates {
-                self.deferred.entry(key.clone()).or_default().push(answer);
+            for update in updates {
+                self.deferred.entry(key.clone()).or_default().push(update);
             }
         }
     }
@@ -386,7 +410,8 @@ async fn apply(fleet: &LocalFleet, key: &Key, effect: Effect) -> EffectOutcome {
     let Some(device) = key.device.as_device() else {
         return EffectOutcome::Refused("the client is not a device".to_owned());
     };
-    let refused = match effect {
+
+    let error = match effect {
         Effect::Edit(patch, revision) => {
             let if_match = Some(revision);
             match fleet
@@ -394,8 +419,8 @@ async fn apply(fleet: &LocalFleet, key: &Key, effect: Effect) -> EffectOutcome {
                 .await
             {
                 Ok(_) => return EffectOutcome::Done,
-                Err(EditError::Invalid(why)) => return EffectOutcome::Refused(why),
-                Err(EditError::Refused(why)) => why,
+                Err(EditError::Invalid(error)) => return EffectOutcome::Refused(error),
+                Err(EditError::Refused(error)) => error,
                 Err(
                     EditError::NotFound | EditError::Exists | EditError::PreconditionFailed { .. },
                 ) => return EffectOutcome::Unknown,
@@ -410,18 +435,19 @@ async fn apply(fleet: &LocalFleet, key: &Key, effect: Effect) -> EffectOutcome {
             };
             match fleet.call_shadow(&device, request, None).await {
                 Ok(shadow::Reply::Accepted(_)) => return EffectOutcome::Done,
-                Ok(shadow::Reply::Rejected(why)) => {
+                Ok(shadow::Reply::Rejected(error)) => {
                     return EffectOutcome::Refused(format!(
                         "the shadow rejected the update: {}",
-                        why.error
+                        error.error
                     ));
                 },
-                Err(why) => why,
+                Err(error) => error,
             }
         },
     };
-    if matches!(refused, Refused::Quarantined | Refused::TooLarge) {
-        EffectOutcome::Refused(refused.to_string())
+
+    if matches!(error, Refused::Quarantined | Refused::TooLarge) {
+        EffectOutcome::Refused(error.to_string())
     } else {
         EffectOutcome::Unknown
     }

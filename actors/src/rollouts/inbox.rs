@@ -52,8 +52,8 @@ impl Inbox {
     /// Like `notice`, but also while the executor is not running.
     pub(crate) fn record(&self, device: &ClientId, activity: Activity) {
         let mut activities = self.activities.lock();
-        let noted = activities.entry(device.clone()).or_insert(activity);
-        *noted = activity.max(*noted);
+        let existing = activities.entry(device.clone()).or_insert(activity);
+        *existing = activity.max(*existing);
         self.prompt.notify_one();
     }
 
@@ -84,25 +84,25 @@ impl Inbox {
     }
 
     pub(super) async fn submit(&self, work: Work) -> Outcome {
-        let (asker, answer) = oneshot::channel();
+        let (responder, receiver) = oneshot::channel();
         {
             let mut waiting = self.waiting.lock();
             if waiting.len() >= WAITING_MAX {
                 return Err(Refused::Overloaded);
             }
-            waiting.push_back((work, asker));
+            waiting.push_back((work, responder));
         }
         self.prompt.notify_one();
-        answer.await.unwrap_or(Err(Refused::Restarting))
+        receiver.await.unwrap_or(Err(Refused::Restarting))
     }
 
     pub(super) fn next(&self) -> Option<(Work, Responder)> {
         self.waiting.lock().pop_front()
     }
 
-    pub(super) fn refuse_all(&self, why: Refused) {
-        while let Some((_, asker)) = self.next() {
-            drop(asker.send(Err(why)));
+    pub(super) fn refuse_all(&self, error: Refused) {
+        while let Some((_, responder)) = self.next() {
+            drop(responder.send(Err(error)));
         }
     }
 }

@@ -18,37 +18,37 @@ pub(super) fn progress(
     shards: &[Arc<Shard>],
     rollouts: &[u64],
 ) -> Result<Vec<ShardProgress>, Refused> {
-    let mut all = Vec::new();
+    let mut progress = Vec::new();
     for shard in shards {
         let term = shard.term()?;
         for rollout in rollouts {
-            all.push((*rollout, shard.id, rows::progress(shard, *rollout)?));
+            progress.push((*rollout, shard.id, rows::progress(shard, *rollout)?));
         }
         shard.ensure_term(term)?;
     }
-    Ok(all)
+    Ok(progress)
 }
 
 pub(super) fn page(shards: &[Arc<Shard>], listing: &Listing) -> Result<ExecutionPage, Refused> {
     // Devices are spread evenly, so reading twice each shard's share nearly always fills a page.
-    let portion = 2 * listing.limit.min(PAGE_MAX) / shards.len().max(1) + 8;
+    let shard_limit = 2 * listing.limit.min(PAGE_MAX) / shards.len().max(1) + 8;
     let pages = shards.iter().map(|shard| {
         let term = shard.term()?;
-        let page = scan_shard(shard, listing, portion)?;
+        let page = scan_shard(shard, listing, shard_limit)?;
         shard.ensure_term(term).map(|()| page)
     });
     Ok(merge(pages.collect::<Result<_, _>>()?, listing.limit))
 }
 
-fn scan_shard(shard: &Shard, listing: &Listing, portion: usize) -> Result<ExecutionPage, Refused> {
+fn scan_shard(shard: &Shard, listing: &Listing, limit: usize) -> Result<ExecutionPage, Refused> {
     let mut page = ExecutionPage::default();
     let prefix = match &listing.of {
         ExecutionScope::Commands => rows::COMMANDS.to_owned(),
         ExecutionScope::CommandsOf(device) => rows::command_prefix(device),
         ExecutionScope::Rollout(rollout) => {
             let counts = rows::progress(shard, *rollout)?.counts;
-            let mut wanted = listing.statuses.iter();
-            if !listing.statuses.is_empty() && wanted.all(|status| counts.get(*status) == 0) {
+            let mut statuses = listing.statuses.iter();
+            if !listing.statuses.is_empty() && statuses.all(|status| counts.get(*status) == 0) {
                 return Ok(page);
             }
             rows::rollout_prefix(*rollout)
@@ -63,13 +63,16 @@ fn scan_shard(shard: &Shard, listing: &Listing, portion: usize) -> Result<Execut
             return Ok(page);
         },
     };
-    let at_once = portion.min(rows::ROWS);
+
+    let batch_size = limit.min(rows::ROWS);
     page.next.clone_from(&listing.after);
-    for _ in 0..SCAN_MAX / at_once {
-        let found = rows::scan(shard, &prefix, page.next.as_deref(), at_once)?;
-        page.next = found.get(at_once - 1).map(|last| rows::key(&last.key));
-        push_matching(shard, listing, found, &mut page)?;
-        if page.next.is_none() || page.executions.len() >= portion {
+    for _ in 0..SCAN_MAX / batch_size {
+        let executions = rows::scan(shard, &prefix, page.next.as_deref(), batch_size)?;
+        page.next = executions
+            .get(batch_size - 1)
+            .map(|last| rows::key(&last.key));
+        push_matching(shard, listing, executions, &mut page)?;
+        if page.next.is_none() || page.executions.len() >= limit {
             break;
         }
     }
@@ -79,16 +82,19 @@ fn scan_shard(shard: &Shard, listing: &Listing, portion: usize) -> Result<Execut
 fn push_matching(
     shard: &Shard,
     listing: &Listing,
-    found: impl IntoIterator<Item = Execution>,
+    executions: impl IntoIterator<Item = Execution>,
     page: &mut ExecutionPage,
 ) -> Result<(), Refused> {
     let rollouts = shard.common.rollouts.borrow().clone();
-    for mut execution in found {
-        let command = execution.invocation().map(|one| &one.command.name);
+
+    for mut execution in executions {
+        let command = execution
+            .invocation()
+            .map(|invocation| &invocation.command.name);
         if (listing.statuses.is_empty() || listing.statuses.contains(&execution.status))
             && (listing.command.is_none() || listing.command.as_ref() == command)
-            && listing.among.as_ref().map_or(Ok(true), |among| {
-                shard.matches(among, &execution.key.device)
+            && listing.among.as_ref().map_or(Ok(true), |query| {
+                shard.matches(query, &execution.key.device)
             })?
         {
             if let Some(rollouts) = &rollouts {
@@ -99,6 +105,7 @@ fn push_matching(
             {
                 execution.explain_wait(&record);
             }
+
             page.executions.push(execution);
         }
     }
@@ -117,6 +124,7 @@ pub(crate) fn merge(pages: Vec<ExecutionPage>, limit: usize) -> ExecutionPage {
         key,
         Ord::cmp,
     );
+
     let mut bytes = 0;
     let overflow = executions.iter().position(|execution| {
         let is_full = bytes > PAGE_BYTES_MAX;

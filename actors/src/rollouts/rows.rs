@@ -62,10 +62,11 @@ pub(crate) fn writes(changes: &Changes) -> Result<Vec<Write>, Refused> {
             Some(Err(_)) => Err(Refused::TooLarge),
         }
     }
+
     let executions = changes
         .executions
         .iter()
-        .map(|(of, one)| write(key(of), one.as_ref()));
+        .map(|(id, value)| write(key(id), value.as_ref()));
     let purged = changes
         .purged
         .iter()
@@ -73,7 +74,7 @@ pub(crate) fn writes(changes: &Changes) -> Result<Vec<Write>, Refused> {
     let progress = changes
         .progress
         .iter()
-        .map(|(id, one)| write(progress_key(*id), one.as_ref()));
+        .map(|(id, value)| write(progress_key(*id), value.as_ref()));
     executions.chain(purged).chain(progress).collect()
 }
 
@@ -84,7 +85,7 @@ pub fn decode_command(key: &[u8], value: &[u8]) -> Result<Option<Execution>, cod
 }
 
 fn decode<T: DeserializeOwned>(shard: &Shard, value: &[u8]) -> Result<T, Refused> {
-    codec::decode(FORMAT, value).map_err(|why| shard.rows().unreadable(&why))
+    codec::decode(FORMAT, value).map_err(|error| shard.rows().unreadable(&error))
 }
 
 pub(super) fn get<T: DeserializeOwned>(shard: &Shard, key: &str) -> Result<Option<T>, Refused> {
@@ -138,10 +139,11 @@ fn each(shard: &Shard, prefix: &str, mut visit: impl FnMut(&Execution)) -> Resul
 
 /// Loads the unfinished executions. A finished rollout costs one row.
 pub(super) fn load(shard: &Shard) -> Result<Tracker, Refused> {
-    let (progress, now) = (all_progress(shard)?, shard.common.clock.shared());
+    let progress = all_progress(shard)?;
+    let now = shard.common.clock.shared();
     let unfinished = progress
         .iter()
-        .filter(|(_, one)| one.counts.open() + one.counts.get(Status::Waiting) > 0);
+        .filter(|(_, progress)| progress.counts.open() + progress.counts.get(Status::Waiting) > 0);
     let mut prefixes: Vec<_> = unfinished.map(|(id, _)| rollout_prefix(*id)).collect();
     prefixes.push(COMMANDS.to_owned());
     let mut tracker = Tracker::new(progress);
@@ -165,14 +167,14 @@ impl From<RowReadError> for Refused {
 }
 
 impl Store for Shard {
-    fn execution(&self, of: &Key) -> Result<Option<Execution>, RowReadError> {
-        Ok(get(self, &key(of))?)
+    fn execution(&self, execution_key: &Key) -> Result<Option<Execution>, RowReadError> {
+        Ok(get(self, &key(execution_key))?)
     }
 
     fn devices_of(&self, rollout: u64) -> Result<Vec<ClientId>, RowReadError> {
         let mut devices = Vec::new();
-        each(self, &rollout_prefix(rollout), |one| {
-            devices.push(one.key.device.clone());
+        each(self, &rollout_prefix(rollout), |execution| {
+            devices.push(execution.key.device.clone());
         })?;
         Ok(devices)
     }
@@ -182,8 +184,8 @@ impl Store for Shard {
     }
 
     fn candidates(&self, query: &Query) -> Vec<ClientId> {
-        let found = self.index.read().find(query).page(None, usize::MAX);
-        found.into_iter().map(ClientId::from).collect()
+        let devices = self.index.read().find(query).page(None, usize::MAX);
+        devices.into_iter().map(ClientId::from).collect()
     }
 
     fn matches(&self, query: &Query, device: &ClientId) -> Result<bool, RowReadError> {
@@ -218,12 +220,13 @@ impl Store for Shard {
         record: &DeviceRecord,
         shadow: Option<&ShadowKind>,
     ) -> Result<bool, RowReadError> {
-        let party = self.sites.party(record.attributes.site.as_deref());
-        let party = party.filter(|party| party.end == SyncSide::Cloud);
-        let (Some(party), Some(device)) = (party, device.as_device()) else {
+        let link = self.sites.party(record.attributes.site.as_deref());
+        let link = link.filter(|link| link.end == SyncSide::Cloud);
+        let (Some(link), Some(device)) = (link, device.as_device()) else {
             return Ok(false);
         };
-        let outbox = sites::rows::SiteWrites::new(self.rows(), &party, self.common.clock.shared());
+
+        let outbox = sites::rows::SiteWrites::new(self.rows(), &link, self.common.clock.shared());
         let shadow = shadow.map(|kind| SyncItem::Shadow(device.clone(), kind.clone()));
         for item in shadow.into_iter().chain([SyncItem::Device(device)]) {
             if outbox.is_queued(&outbox.load(&item)?)? {

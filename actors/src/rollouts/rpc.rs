@@ -131,8 +131,8 @@ impl Rpc for ReleaseDevices {
     type Reply = ();
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        release(fleet, self.quotas, |up_to| {
-            Work::Release(self.rollout, up_to)
+        release(fleet, self.quotas, |quota| {
+            Work::Release(self.rollout, quota)
         })
         .await
     }
@@ -181,8 +181,8 @@ impl Rpc for ReleasePresentDevices {
     type Reply = ();
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        release(fleet, self.quotas, |up_to| {
-            Work::ReleasePresent(self.rollout, up_to)
+        release(fleet, self.quotas, |quota| {
+            Work::ReleasePresent(self.rollout, quota)
         })
         .await
     }
@@ -239,13 +239,13 @@ async fn release(
     quotas: Vec<(ShardId, u64)>,
     work: impl Fn(u64) -> Work,
 ) -> Result<(), Refused> {
-    let works: Vec<_> = quotas
+    let commands: Vec<_> = quotas
         .into_iter()
-        .map(|(shard, up_to)| (shard, work(up_to)))
+        .map(|(shard, quota)| (shard, work(quota)))
         .collect();
-    let released = works.into_iter().map(|(shard, work)| async move {
+    let releases = commands.into_iter().map(|(shard, work)| async move {
         let shard = fleet.shard_by_id(shard).ok_or(Refused::NotOwner)?;
         shard.executions.submit(work).await
     });
-    try_join_all(released).await.map(drop)
+    try_join_all(releases).await.map(drop)
 }

@@ -41,6 +41,7 @@ impl SiteIndex {
         }
         self.0
             .retain(|_, site| !site.commands.is_empty() || !site.jobs.is_empty());
+
         for execution in changes.executions.values().flatten() {
             self.insert(execution);
         }
@@ -73,20 +74,22 @@ impl SiteIndex {
     fn devices(
         &self,
         listing: &SiteListing,
-        open: fn(&SiteKeys) -> &BTreeSet<Key>,
+        open_keys: fn(&SiteKeys) -> &BTreeSet<Key>,
     ) -> Vec<ClientId> {
         let Some(site) = self.0.get(&listing.site) else {
             return Vec::new();
         };
+
         let keys = if listing.is_only_unconfirmed {
             &site.unconfirmed
         } else {
-            open(site)
+            open_keys(site)
         };
         let keys = match &listing.after {
             Some(after) => keys.range(Key::for_rollout(0, after.clone())..),
             None => keys.range::<Key, _>(..),
         };
+
         let mut last = listing.after.as_ref();
         let devices = keys.map(|key| &key.device);
         let distinct = devices.filter(|device| last.replace(*device) != Some(*device));

@@ -80,13 +80,15 @@ async fn a_command_is_published_only_after_a_successful_commit() {
         world.invoke("d", "c").await.unwrap(),
         Err(Refused::StorageFull)
     );
+
     world.ledger.refuse(None);
     world.ledger.hold();
-    let asked = world.invoke("d", "c");
+    let invocation = world.invoke("d", "c");
     eventually("it is proposed", || world.ledger.held() == 1).await;
-    assert!(world.outbox.topics().is_empty() && !asked.is_finished());
+    assert!(world.outbox.topics().is_empty() && !invocation.is_finished());
+
     world.ledger.release();
-    assert_eq!(asked.await.unwrap(), Ok(true));
+    assert_eq!(invocation.await.unwrap(), Ok(true));
     assert!(
         world
             .outbox
@@ -99,18 +101,19 @@ async fn a_command_is_published_only_after_a_successful_commit() {
 async fn commands_are_batched_and_paginated_without_duplicates() {
     let world = Fixture::with_executions().await;
     let devices: Vec<_> = (100..400).map(|n| format!("d{n}")).collect();
-    let asked: Vec<_> = devices
+    let invocations: Vec<_> = devices
         .iter()
         .map(|device| world.invoke(device, "c"))
         .collect();
-    for asked in asked {
-        assert_eq!(asked.await.unwrap(), Ok(true));
+    for invocations in invocations {
+        assert_eq!(invocations.await.unwrap(), Ok(true));
     }
     assert!(
         world.ledger.proposals() < 30,
         "{}",
         world.ledger.proposals()
     );
+
     let (mut listing, mut listed) = (listing(ExecutionScope::Commands), Vec::new());
     loop {
         let page = world
@@ -120,7 +123,11 @@ async fn commands_are_batched_and_paginated_without_duplicates() {
             .list(listing.clone())
             .await
             .unwrap();
-        listed.extend(page.executions.iter().map(|one| one.key.device.to_string()));
+        listed.extend(
+            page.executions
+                .iter()
+                .map(|execution| execution.key.device.to_string()),
+        );
         listing.after = page.next;
         if listing.after.is_none() {
             break;
@@ -192,17 +199,18 @@ fn execution_rpc_encoding_is_stable() {
         reason: None,
         result: None,
     };
-    let of_device = |request| {
+    let device_request = |request| {
         RolloutRequest::Device(ExecutionCall {
             device: client("d"),
             id: [1, 2, 3],
             request,
         })
     };
-    let asked = [
-        of_device(execution::Request::Update(update)),
-        of_device(execution::Request::Respond(response)),
-        of_device(execution::Request::Delete {
+
+    let requests = [
+        device_request(execution::Request::Update(update)),
+        device_request(execution::Request::Respond(response)),
+        device_request(execution::Request::Delete {
             source: Source::Rollout(3),
             force: true,
         }),
@@ -224,7 +232,7 @@ fn execution_rpc_encoding_is_stable() {
         }),
     ];
     assert_eq!(
-        asked
+        requests
             .map(|ask| hex(&FleetRequest::Rollouts(Box::new(ask))))
             .to_vec(),
         [
@@ -237,19 +245,22 @@ fn execution_rpc_encoding_is_stable() {
             "1b0403010405"
         ]
     );
-    let told = [
+
+    let responses = [
         RolloutResponse::Reply(Ok(execution::Reply::default())),
         RolloutResponse::Reply(Err(Code::InternalError.with_message("m"))),
         RolloutResponse::Page(ExecutionPage::default()),
     ];
     assert_eq!(
-        told.map(|told| hex(&FleetResponse::Rollouts(Box::new(told))))
+        responses
+            .map(|responses| hex(&FleetResponse::Rollouts(Box::new(responses))))
             .to_vec(),
         ["1800000000", "18000109016d00", "18030000"]
     );
-    let order =
+
+    let verb =
         umbel_core::catalog::Verb::Steer(RolloutOperation::Abort(Cancel::All).with_reason("r"));
-    assert_eq!(hex(&order), "06040201017200");
+    assert_eq!(hex(&verb), "06040201017200");
 }
 
 #[test]

@@ -52,9 +52,10 @@ impl FleetRouter {
                 .await
             {
                 Err(EditError::Refused(Refused::NotOwner)) => {},
-                done => return done,
+                result => return result,
             }
         }
+
         self.route_edit(device, Edit::Delete { if_match })
             .await
             .map(drop)
@@ -70,9 +71,10 @@ impl FleetRouter {
         if fleet.shard(&device.clone().into()).term().is_ok() {
             match self.0.await_local(fleet.edit(device, input, None)).await {
                 Err(EditError::Refused(Refused::NotOwner)) => {},
-                done => return done,
+                result => return result,
             }
         }
+
         let view = self.route_edit(device, edit).await?;
         view.ok_or(EditError::Refused(Refused::Unknown))
     }

@@ -84,11 +84,11 @@ impl Timing {
     /// Adapts the timeouts to the round-trip time.
     #[must_use]
     pub fn scaled(self, scale: TimeoutScale) -> Self {
-        let deadline = scale.apply(self.deadline);
+        let request_timeout = scale.apply(self.deadline);
         Self {
-            deadline,
+            deadline: request_timeout,
             nobody_within: scale.apply(self.nobody_within),
-            sure_after: self.sure_after.max(deadline * 3),
+            sure_after: self.sure_after.max(request_timeout * 3),
             ..self
         }
     }
@@ -160,6 +160,7 @@ impl FleetRouter {
         let common = Arc::clone(&fleet.common);
         let nodes = Arc::clone(&common.nodes);
         let shards = fleet.shards.len();
+
         let router = Self(Arc::new(Inner {
             me: nodes.me(),
             boot: nodes.boot().0,
@@ -186,10 +187,11 @@ impl FleetRouter {
             meters: ForwardMeters::new(),
             fleet,
         }));
+
         let gateways: Weak<Inner> = Arc::downgrade(&router.0);
         common.attach_router(gateways);
-        let rounds = GatewayTasks::start(Arc::clone(&router.0));
-        (router, rounds)
+        let gateway_tasks = GatewayTasks::start(Arc::clone(&router.0));
+        (router, gateway_tasks)
     }
 
     /// Returns the devices that this node owns.
@@ -225,12 +227,16 @@ impl FleetRouter {
     ) -> Result<Result<OpenedSession, Superseded>, Refused> {
         let inner = &self.0;
         let shard = inner.fleet.shard(client);
-        let opening = inner.gateway.begin_connect(shard.id, client);
-        let ended = opening.previous_disconnect();
+        let guard = inner.gateway.begin_connect(shard.id, client);
+        let last_disconnect = guard.previous_disconnect();
+
         let local = match shard.term() {
-            Ok(_) => match self.connect_local(client, connect.clone(), ended).await {
+            Ok(_) => match self
+                .connect_local(client, connect.clone(), last_disconnect)
+                .await
+            {
                 Err(Refused::NotOwner) => None,
-                done => Some(done),
+                result => Some(result),
             },
             Err(_elsewhere) => None,
         };
@@ -242,39 +248,42 @@ impl FleetRouter {
                 call: inner.new_call(),
                 client: client.clone(),
                 connect,
-                ended,
+                ended: last_disconnect,
             });
             inner.call_shard(shard, request, FailoverWait::Short).await
         };
+
         let mut is_superseded = false;
-        let held = opened.and_then(|opened| {
+        let completed = opened.and_then(|opened| {
             let now = inner.fleet.common.clock.tick();
-            let beat = opening.complete(opened.epoch, now);
-            beat.map(|beat| (opened, beat))
+            let last_activity = guard.complete(opened.epoch, now);
+            last_activity
+                .map(|last_activity| (opened, last_activity))
                 .map_err(|ConnectionNotHeld| {
                     is_superseded = true; // a newer connection took over
                     Refused::Unknown
                 })
         });
-        match held {
-            Ok((opened, beat)) => {
+
+        match completed {
+            Ok((opened, last_activity)) => {
                 let slot = is_local.then(|| inner.fleet.touched_slot(client)).flatten();
                 Ok(Ok(OpenedSession::new(
                     opened,
-                    ActivityHandle::new(slot, beat),
+                    ActivityHandle::new(slot, last_activity),
                 )))
             },
-            Err(why) => {
+            Err(error) => {
                 // The owner may have recorded the client as connected to this node.
-                let is_in_doubt = matches!(why, Refused::Unknown | Refused::Restarting);
-                if is_in_doubt && !opening.abandon(Instant::now()) {
-                    drop(opening);
+                let is_in_doubt = matches!(error, Refused::Unknown | Refused::Restarting);
+                if is_in_doubt && !guard.abandon(Instant::now()) {
+                    drop(guard);
                     inner.mark_dirty(shard.id);
                 }
                 if is_superseded {
                     Ok(Err(Superseded))
                 } else {
-                    Err(why)
+                    Err(error)
                 }
             },
         }
@@ -284,13 +293,13 @@ impl FleetRouter {
         &self,
         client: &ClientId,
         connect: Connect,
-        ended: Option<Disconnect>,
+        last_disconnect: Option<Disconnect>,
     ) -> Result<umbel_core::device::Opened, Refused> {
         let fleet = &self.0.fleet;
-        let _turn = self.0.connect_permit(fleet.shard(client).id).await?;
-        if let Some(end) = ended {
+        let _permit = self.0.connect_permit(fleet.shard(client).id).await?;
+        if let Some(disconnect) = last_disconnect {
             self.0
-                .await_local(fleet.record_disconnect(client, end))
+                .await_local(fleet.record_disconnect(client, disconnect))
                 .await?;
         }
         self.0.await_local(fleet.open(client, connect, None)).await
@@ -307,16 +316,17 @@ impl FleetRouter {
         with_will: bool,
     ) -> Result<(), Refused> {
         let inner = &self.0;
-        let end = Disconnect {
+        let disconnect = Disconnect {
             epoch,
             reason,
             expiry,
             with_will,
         };
         let shard = inner.fleet.shard(client);
-        if !inner.gateway.queue_disconnect(shard.id, client, end) {
+        if !inner.gateway.queue_disconnect(shard.id, client, disconnect) {
             return Ok(());
         }
+
         let permit = inner.ends.try_acquire(shard.id);
         let Some(_permit) = permit.filter(|_| !inner.gateway.has_disconnect_backlog(shard.id))
         else {
@@ -326,18 +336,19 @@ impl FleetRouter {
             }
             return Ok(());
         };
-        let told = match shard.term() {
+
+        let result = match shard.term() {
             Ok(_) => {
                 inner
-                    .await_local(inner.fleet.record_disconnect(client, end))
+                    .await_local(inner.fleet.record_disconnect(client, disconnect))
                     .await
             },
             Err(_elsewhere) => {
-                let ends = vec![(client.clone(), end)];
+                let disconnects = vec![(client.clone(), disconnect)];
                 let shard_id = shard.id;
                 let request = RecordDisconnects {
                     shard: shard_id,
-                    ends,
+                    ends: disconnects,
                 };
                 match inner.call_shard(shard, request, FailoverWait::Short).await {
                     Ok(recorded) if recorded.is_empty() => Err(Refused::Overloaded),
@@ -345,10 +356,11 @@ impl FleetRouter {
                 }
             },
         };
-        if told.is_ok() {
+
+        if result.is_ok() {
             inner.gateway.clear_disconnect(shard.id, client, epoch);
         }
-        told
+        result
     }
 
     /// Drops a connection of this node without recording a disconnect. The client becomes stale,
@@ -359,8 +371,8 @@ impl FleetRouter {
         let shard = inner.fleet.shard(client);
         inner.gateway.drain_connection(shard.id, client, epoch);
         let client = client.clone();
-        let marked = inner.call(MarkConnectionLost { client, epoch }).await;
-        marked.inspect_err(|_| inner.mark_dirty(shard.id))
+        let result = inner.call(MarkConnectionLost { client, epoch }).await;
+        result.inspect_err(|_| inner.mark_dirty(shard.id))
     }
 
     /// Schedules reconciliation of the client's shard. Called when an owner evicts a connection
@@ -409,7 +421,7 @@ impl FleetRouter {
         let inner = &self.0;
         match inner.fleet.client(client) {
             Err(Refused::NotOwner) => {},
-            read => return read,
+            result => return result,
         }
         let client = client.clone();
         Ok(inner.call(GetClient { client }).await?.map(|view| *view))
@@ -425,8 +437,9 @@ impl FleetRouter {
         let inner = &self.0;
         match inner.fleet.list_named(device, after, limit) {
             Err(Refused::NotOwner) => {},
-            read => return read,
+            result => return result,
         }
+
         let request = ListNamedShadows {
             device: device.clone(),
             after: after.cloned(),

@@ -44,14 +44,15 @@ impl FleetRouter {
         &self,
         device: &DeviceId,
         request: Request,
-        patience: FailoverWait,
+        failover_wait: FailoverWait,
     ) -> Result<shadow::Reply, Refused> {
-        let kept = request.origin.is_mqtt().then(|| request.clone());
-        let refused = match self.0.call_shadow(device, request, patience).await {
+        let mqtt_request = request.origin.is_mqtt().then(|| request.clone());
+        let error = match self.0.call_shadow(device, request, failover_wait).await {
             Ok(reply) => return Ok(reply),
-            Err(why) => why,
+            Err(error) => error,
         };
-        if refused == Refused::Overloaded {
+
+        if error == Refused::Overloaded {
             self.0
                 .fleet
                 .common
@@ -59,10 +60,10 @@ impl FleetRouter {
                 .shedder
                 .record(Cause::ShadowRate, 1);
         }
-        if let Some(request) = kept {
-            self.0.fleet.reject(device, &request, refused).await;
+        if let Some(request) = mqtt_request {
+            self.0.fleet.reject(device, &request, error).await;
         }
-        Err(refused)
+        Err(error)
     }
 
     /// Counts a request that was [not admitted](Self::admit_shadow), and returns its response.
@@ -88,7 +89,7 @@ impl FleetRouter {
         let inner = &self.0;
         match inner.fleet.stale_read(device, &request) {
             Err(Refused::NotOwner) => inner.stale_read_remote(device, request).await,
-            told => told,
+            result => result,
         }
     }
 }
@@ -105,13 +106,14 @@ impl Inner {
             device: device.clone(),
             request,
         };
+
         let peers = self.nodes.peers();
         for peer in peers
             .iter()
             .filter(|peer| peer.reach == Reachability::Connected)
         {
-            let within = deadline.saturating_duration_since(Instant::now());
-            if let Ok(Ok(reply)) = self.call_node(peer.node, request.clone(), within).await {
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            if let Ok(Ok(reply)) = self.call_node(peer.node, request.clone(), timeout).await {
                 return Ok(reply);
             }
         }
@@ -122,20 +124,21 @@ impl Inner {
         &self,
         device: &DeviceId,
         mut request: Request,
-        patience: FailoverWait,
+        failover_wait: FailoverWait,
     ) -> Result<shadow::Reply, Refused> {
         let client = ClientId::from(device.clone());
         let shard = self.fleet.shard(&client);
         if shard.term().is_ok() {
             let is_read = request.verb == shadow::Verb::Get;
-            let asked = self.fleet.call_shadow(device, request.clone(), None);
-            match self.await_local(asked).await {
+            let reply = self.fleet.call_shadow(device, request.clone(), None);
+            match self.await_local(reply).await {
                 Err(Refused::NotOwner) => {},
                 // A read has no effect, so it is safe to retry.
                 Err(Refused::Unknown) if is_read => return Err(Refused::Unavailable),
-                done => return done,
+                result => return result,
             }
         }
+
         if matches!(request.origin, shadow::Origin::Rule { .. })
             && self.nodes.oldest_release() < Release::V0_4
         {
@@ -146,6 +149,6 @@ impl Inner {
             device: device.clone(),
             request,
         };
-        self.call_shard(shard, request, patience).await
+        self.call_shard(shard, request, failover_wait).await
     }
 }

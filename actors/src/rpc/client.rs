@@ -31,11 +31,11 @@ impl Inner {
     pub(crate) async fn call_with<R: WireRequest>(
         &self,
         request: R,
-        patience: FailoverWait,
+        failover_wait: FailoverWait,
     ) -> Result<R::Reply, Refused> {
         self.require::<R>()?;
         R::reply(
-            self.route_to_target(request.into_request(), patience)
+            self.route_to_target(request.into_request(), failover_wait)
                 .await?,
         )
     }
@@ -45,10 +45,13 @@ impl Inner {
         &self,
         shard: &Arc<Shard>,
         request: R,
-        patience: FailoverWait,
+        failover_wait: FailoverWait,
     ) -> Result<R::Reply, Refused> {
         self.require::<R>()?;
-        R::reply(self.route(shard, request.into_request(), patience).await?)
+        R::reply(
+            self.route(shard, request.into_request(), failover_wait)
+                .await?,
+        )
     }
 
     /// Calls another node once. The outer error is that of the link.
@@ -58,8 +61,8 @@ impl Inner {
         request: R,
         timeout: Duration,
     ) -> Result<Result<R::Reply, Refused>, PeerError> {
-        if let Err(why) = self.require::<R>() {
-            return Ok(Err(why));
+        if let Err(error) = self.require::<R>() {
+            return Ok(Err(error));
         }
         let response = self.call_peer(node, &request.into_request(), timeout);
         Ok(response.await?.into_reply::<R>())
@@ -112,8 +115,8 @@ impl Inner {
 impl FleetResponse {
     /// The reply to a request of type `R`, or the reason why the node rejected it.
     pub(crate) fn into_reply<R: WireRequest>(self) -> Result<R::Reply, Refused> {
-        if let Self::Refused(why) = self {
-            return Err(why);
+        if let Self::Refused(error) = self {
+            return Err(error);
         }
         if matches!(self, Self::NotOwner(_)) {
             return Err(Refused::NotOwner);

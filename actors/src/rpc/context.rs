@@ -50,12 +50,13 @@ impl Inner {
         let has_quota = matches!(request, FleetRequest::Shadow(_) | FleetRequest::Events(_));
         let is_logged = matches!(request, FleetRequest::Shadow(_) | FleetRequest::Edit(_))
             && request.is_write();
-        let is_needed = context.id.is_some()
+        let needs_context = context.id.is_some()
             || (context.is_trusted && has_quota)
             || ((context.author.is_some() || context.registry_events != 0) && is_logged);
-        if !is_needed || !self.supports::<Box<WithContext>>() {
+        if !needs_context || !self.supports::<Box<WithContext>>() {
             return self.peers.call(node, request, timeout);
         }
+
         let wrapped = Box::new(WithContext {
             context,
             request: request.clone(),
@@ -75,6 +76,7 @@ pub(super) fn rpc_span(request: &FleetRequest) -> Span {
     if id.is_none() && call.is_none() {
         return Span::none();
     }
+
     debug_span!(
         target: LOG_TARGET,
         "rpc",

@@ -18,7 +18,8 @@ pub(crate) fn trim_page<T, K>(
     if let Some(end) = &cursor {
         keyed.retain(|(key, _)| order(key, end).is_le());
     }
-    keyed.sort_by(|(one, _), (other, _)| order(one, other));
+
+    keyed.sort_by(|(a, _), (b, _)| order(a, b));
     if keyed.len() > limit {
         keyed.truncate(limit);
         cursor = keyed.last().map(|(_, last)| key(last));

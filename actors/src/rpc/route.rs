@@ -37,8 +37,8 @@ pub(crate) enum FailoverWait {
 }
 
 impl Timing {
-    const fn timeout_for(&self, patience: FailoverWait) -> Duration {
-        match patience {
+    const fn timeout_for(&self, failover_wait: FailoverWait) -> Duration {
+        match failover_wait {
             FailoverWait::Short => self.deadline,
             FailoverWait::Long => self.patient_deadline,
         }
@@ -69,11 +69,11 @@ enum NextStep {
 impl NextStep {
     /// Releases the permit. Only connects have one, and they may wait for an overloaded owner,
     /// because rejected clients would just reconnect.
-    fn release_permit(self, turn: Option<WindowPermit>, began: Instant) -> Self {
-        match (self, turn) {
-            (Self::Refuse(Refused::Overloaded), Some(mut turn)) => {
-                turn.refused();
-                if began.elapsed() < QUEUE_TIMEOUT {
+    fn release_permit(self, permit: Option<WindowPermit>, started_at: Instant) -> Self {
+        match (self, permit) {
+            (Self::Refuse(Refused::Overloaded), Some(mut permit)) => {
+                permit.refused();
+                if started_at.elapsed() < QUEUE_TIMEOUT {
                     Self::Busy
                 } else {
                     Self::Refuse(Refused::Overloaded)
@@ -100,8 +100,8 @@ impl Inner {
     /// Returns the shards that have no reachable owner.
     pub(crate) fn unreachable_shards(&self) -> Vec<ShardId> {
         let shards = self.fleet.shards.iter();
-        let lost = shards.filter(|shard| self.find_route(shard) == Route::Unavailable);
-        lost.map(|shard| shard.id).collect()
+        let unreachable = shards.filter(|shard| self.find_route(shard) == Route::Unavailable);
+        unreachable.map(|shard| shard.id).collect()
     }
 
     fn is_connected(&self, owner: Owner) -> bool {
@@ -117,11 +117,11 @@ impl Inner {
     pub(super) fn route_to_target(
         &self,
         request: FleetRequest,
-        patience: FailoverWait,
+        failover_wait: FailoverWait,
     ) -> BoxFuture<'_, Result<FleetResponse, Refused>> {
         Box::pin(async move {
             let shard = request.target().shard(&self.fleet);
-            self.route(shard.ok_or(Refused::Unavailable)?, request, patience)
+            self.route(shard.ok_or(Refused::Unavailable)?, request, failover_wait)
                 .await
         })
     }
@@ -132,47 +132,50 @@ impl Inner {
         &self,
         shard: &Arc<Shard>,
         mut request: FleetRequest,
-        patience: FailoverWait,
+        failover_wait: FailoverWait,
     ) -> Result<FleetResponse, Refused> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let label = request.label();
-        let mut deadline = began + self.timing.timeout_for(patience);
+        let mut deadline = started_at + self.timing.timeout_for(failover_wait);
         let mut is_in_doubt = false;
         let mut hint = None;
-        let mut sendings = 0_u32;
+        let mut attempts = 0_u32;
+
         let outcome = loop {
             // Subscribe before the lookup, so that no change is missed.
-            let news = OwnerWatch::new(self);
-            let way = hint.take().map_or_else(
+            let owner_watch = OwnerWatch::new(self);
+            let route = hint.take().map_or_else(
                 || self.find_route(shard),
                 |owner| self.route_for_hint(owner),
             );
-            let permit = self.acquire_connect_permit(shard, &request, way, &mut deadline);
-            let turn = match permit.await {
-                Ok(turn) => turn,
+            let acquire = self.acquire_connect_permit(shard, &request, route, &mut deadline);
+            let permit = match acquire.await {
+                Ok(permit) => permit,
                 Err(_) if is_in_doubt => break Err(Refused::Unavailable),
-                Err(why) => break Err(why),
+                Err(error) => break Err(error),
             };
-            let next = match way {
+
+            let step = match route {
                 Route::Unavailable => {
-                    if self.should_fail_fast(shard.id, deadline, patience) {
+                    if self.should_fail_fast(shard.id, deadline, failover_wait) {
                         break Err(Refused::Unavailable);
                     }
                     NextStep::Redirect(None)
                 },
                 Route::Local if self.fleet.common.is_stopping() => break Err(Refused::Stopping),
-                Route::Local | Route::Remote(_) if sendings >= ATTEMPTS_MAX => {
+                Route::Local | Route::Remote(_) if attempts >= ATTEMPTS_MAX => {
                     break Err(Refused::Unavailable);
                 },
                 Route::Local | Route::Remote(_) => {
-                    sendings += 1;
-                    classify_response(self.send(shard, way, &request, deadline).await)
+                    attempts += 1;
+                    classify_response(self.send(shard, route, &request, deadline).await)
                 },
             };
-            match next.release_permit(turn, began) {
+
+            match step.release_permit(permit, started_at) {
                 NextStep::Busy => {
                     sleep(BUSY_RETRY_DELAY).await;
-                    deadline = Instant::now() + self.timing.timeout_for(patience);
+                    deadline = Instant::now() + self.timing.timeout_for(failover_wait);
                 },
                 NextStep::Return(response) => {
                     self.orphans.mark_owned(shard.id);
@@ -180,28 +183,32 @@ impl Inner {
                 },
                 // Only the owner knows the outcome of the earlier attempt.
                 NextStep::Refuse(Refused::Overloaded)
-                    if is_in_doubt && patience == FailoverWait::Long =>
+                    if is_in_doubt && failover_wait == FailoverWait::Long =>
                 {
-                    sleep(BUSY_RETRY_DELAY * sendings).await;
+                    sleep(BUSY_RETRY_DELAY * attempts).await;
                 },
-                NextStep::Refuse(why) => break Err(why),
-                NextStep::Redirect(better) if sendings < 2 && better.is_some() => hint = better,
-                NextStep::Redirect(_) => news.wait(self, (shard, way), deadline).await,
+                NextStep::Refuse(error) => break Err(error),
+                NextStep::Redirect(new_owner) if attempts < 2 && new_owner.is_some() => {
+                    hint = new_owner
+                },
+                NextStep::Redirect(_) => owner_watch.wait(self, (shard, route), deadline).await,
                 NextStep::InDoubt => {
                     is_in_doubt = true;
                     request.mark_retry();
-                    news.wait(self, (shard, way), deadline).await;
+                    owner_watch.wait(self, (shard, route), deadline).await;
                 },
             }
             if Instant::now() >= deadline {
                 break Err(Refused::Unavailable);
             }
         };
-        if sendings > 1 {
-            self.meters.retries.increment(u64::from(sendings - 1));
+
+        if attempts > 1 {
+            self.meters.retries.increment(u64::from(attempts - 1));
         }
-        let outcome = outcome.map_err(|why| final_error(why, is_in_doubt && request.is_write()));
-        metrics::count_forward(label, outcome.as_ref().err().copied(), began.elapsed());
+        let outcome =
+            outcome.map_err(|error| final_error(error, is_in_doubt && request.is_write()));
+        metrics::count_forward(label, outcome.as_ref().err().copied(), started_at.elapsed());
         outcome
     }
 
@@ -209,35 +216,40 @@ impl Inner {
     async fn send(
         &self,
         shard: &Shard,
-        way: Route,
+        route: Route,
         request: &FleetRequest,
         deadline: Instant,
     ) -> Result<FleetResponse, PeerError> {
-        let left = deadline.saturating_duration_since(Instant::now());
-        if let Route::Remote(owner) = way {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if let Route::Remote(owner) = route {
             if let FleetRequest::Connect(connect) = request
-                && self.should_batch(shard.id, connect, left)
+                && self.should_batch(shard.id, connect, remaining)
             {
                 return self
                     .send_batched(shard.id, owner.node, connect, deadline)
                     .await;
             }
-            let mut response = self.call_peer(owner.node, request, left);
-            if left <= self.timing.deadline {
+
+            let mut response = self.call_peer(owner.node, request, remaining);
+            if remaining <= self.timing.deadline {
                 return response.await;
             }
+
             // A slow owner still has the request, and a second copy would only add to its load.
             let mut interval = self.timing.deadline;
             loop {
                 match timeout(interval, &mut response).await {
                     Ok(response) => return response,
-                    Err(_slow) if self.find_route(shard) == way => interval = RETRY_DELAY,
+                    Err(_slow) if self.find_route(shard) == route => interval = RETRY_DELAY,
                     Err(_moved) => return Err(PeerError::Unknown(owner.node)),
                 }
             }
         }
-        let response =
-            caller::with_timeout(left, server::serve(&self.fleet, self.me, request.clone()));
+
+        let response = caller::with_timeout(
+            remaining,
+            server::serve(&self.fleet, self.me, request.clone()),
+        );
         let response = timeout_at(deadline, response).await;
         response.map_err(|_late| PeerError::Unknown(self.me))
     }
@@ -252,7 +264,7 @@ impl Inner {
     ) -> Result<T, E> {
         let command = caller::with_timeout(self.timing.patient_deadline, command);
         match timeout(self.timing.patient_deadline, command).await {
-            Ok(done) => done,
+            Ok(result) => result,
             Err(_late) => {
                 self.fleet.common.meters.refused(Refused::Unknown);
                 Err(Refused::Unknown.into())
@@ -266,16 +278,16 @@ impl Inner {
         &self,
         shard: &Shard,
         request: &FleetRequest,
-        way: Route,
+        route: Route,
         deadline: &mut Instant,
     ) -> Result<Option<WindowPermit>, Refused> {
-        if !matches!(request, FleetRequest::Connect(_)) || way == Route::Unavailable {
+        if !matches!(request, FleetRequest::Connect(_)) || route == Route::Unavailable {
             return Ok(None);
         }
-        let began = Instant::now();
-        let turn = self.connect_permit(shard.id).await?;
-        *deadline += began.elapsed();
-        Ok(turn)
+        let started_at = Instant::now();
+        let permit = self.connect_permit(shard.id).await?;
+        *deadline += started_at.elapsed();
+        Ok(permit)
     }
 
     pub(crate) async fn connect_permit(
@@ -298,35 +310,40 @@ impl Inner {
 
     /// Whether the shard has had no owner for so long that the request should fail without further
     /// waiting.
-    fn should_fail_fast(&self, shard: ShardId, deadline: Instant, patience: FailoverWait) -> bool {
+    fn should_fail_fast(
+        &self,
+        shard: ShardId,
+        deadline: Instant,
+        failover_wait: FailoverWait,
+    ) -> bool {
         let now = Instant::now();
-        let since = self.orphans.mark_ownerless(shard, now);
+        let ownerless_since = self.orphans.mark_ownerless(shard, now);
         self.fleet.common.is_stopping()
-            || (patience == FailoverWait::Short
-                && now.duration_since(since) >= self.timing.nobody_within)
+            || (failover_wait == FailoverWait::Short
+                && now.duration_since(ownerless_since) >= self.timing.nobody_within)
             || now >= deadline
     }
 }
 
 /// An earlier attempt may have been applied, whatever the result of the last one.
-const fn final_error(why: Refused, may_be_applied: bool) -> Refused {
-    if may_be_applied && !is_final(why) {
+const fn final_error(error: Refused, may_be_applied: bool) -> Refused {
+    if may_be_applied && !is_final(error) {
         Refused::Unknown
     } else {
-        why
+        error
     }
 }
 
 /// Whether this error proves that the command was never applied and never will be.
-const fn is_final(why: Refused) -> bool {
+const fn is_final(error: Refused) -> bool {
     matches!(
-        why,
+        error,
         Refused::NotListed | Refused::TooLarge | Refused::Superseded
     )
 }
 
-fn classify_response(told: Result<FleetResponse, PeerError>) -> NextStep {
-    match told {
+fn classify_response(result: Result<FleetResponse, PeerError>) -> NextStep {
+    match result {
         Ok(FleetResponse::NotOwner(hint)) => NextStep::Redirect(hint),
         // A stopping node hands its shards over.
         Ok(FleetResponse::Refused(Refused::NotOwner | Refused::Stopping))
@@ -334,7 +351,7 @@ fn classify_response(told: Result<FleetResponse, PeerError>) -> NextStep {
         Ok(FleetResponse::Refused(Refused::Unknown)) | Err(PeerError::Unknown(_)) => {
             NextStep::InDoubt
         },
-        Ok(FleetResponse::Refused(why)) => NextStep::Refuse(why),
+        Ok(FleetResponse::Refused(error)) => NextStep::Refuse(error),
         Ok(response) => NextStep::Return(response),
         Err(PeerError::Busy(_)) => NextStep::Refuse(Refused::Overloaded),
     }
@@ -355,16 +372,16 @@ impl OwnerWatch {
     }
 
     /// Waits until the shard's route changes, or for a short delay.
-    async fn wait(mut self, inner: &Inner, (shard, way): (&Shard, Route), deadline: Instant) {
-        let until = deadline.min(Instant::now() + RETRY_DELAY);
+    async fn wait(mut self, inner: &Inner, (shard, route): (&Shard, Route), deadline: Instant) {
+        let retry_at = deadline.min(Instant::now() + RETRY_DELAY);
         loop {
             tokio::select! {
                 // A closed channel disables its branch.
                 Ok(()) = self.nodes.changed() => {},
                 Ok(()) = self.shards.changed() => {},
-                () = tokio::time::sleep_until(until) => return,
+                () = tokio::time::sleep_until(retry_at) => return,
             }
-            if inner.find_route(shard) != way {
+            if inner.find_route(shard) != route {
                 return;
             }
         }

@@ -19,37 +19,39 @@ impl Inner {
     #[inline(never)]
     pub(super) fn fan_out<'a>(
         self: &'a Arc<Self>,
-        mut left: Vec<ShardId>,
+        mut remaining: Vec<ShardId>,
         request: &'a (dyn Fn(Vec<ShardId>) -> FleetRequest + Sync),
     ) -> BoxFuture<'a, Result<Gathered, Refused>> {
         Box::pin(async move {
             let deadline = Instant::now() + self.timing.deadline;
             let mut responses = Vec::new();
-            while !left.is_empty() {
-                let mut asked: JoinSet<(Vec<ShardId>, Result<FleetResponse, PeerError>)> =
+
+            while !remaining.is_empty() {
+                let mut calls: JoinSet<(Vec<ShardId>, Result<FleetResponse, PeerError>)> =
                     JoinSet::new();
-                let mut nowhere = Vec::new();
-                for (node, shards) in self.by_owner(&left, &mut nowhere) {
+                let mut ownerless = Vec::new();
+                for (node, shards) in self.by_owner(&remaining, &mut ownerless) {
                     let request = request(shards.clone());
-                    let within = deadline.saturating_duration_since(Instant::now());
+                    let timeout = deadline.saturating_duration_since(Instant::now());
                     if node == self.me {
                         let inner = Arc::clone(self);
-                        asked.spawn(async move {
+                        calls.spawn(async move {
                             let response = server::serve(&inner.fleet, inner.me, request).await;
                             (shards, Ok(response))
                         });
                     } else {
-                        let told = self.call_peer(node, &request, within);
-                        asked.spawn(async move { (shards, told.await) });
+                        let call = self.call_peer(node, &request, timeout);
+                        calls.spawn(async move { (shards, call.await) });
                     }
                 }
-                left = nowhere;
-                while let Some(told) = asked.join_next().await {
-                    match told {
+
+                remaining = ownerless;
+                while let Some(call) = calls.join_next().await {
+                    match call {
                         Ok((shards, Ok(FleetResponse::NotOwner(_)) | Err(_))) => {
-                            left.extend(shards);
+                            remaining.extend(shards);
                         },
-                        Ok((_, Ok(FleetResponse::Refused(why)))) => return Err(why),
+                        Ok((_, Ok(FleetResponse::Refused(error)))) => return Err(error),
                         Ok((shards, Ok(response))) => {
                             // Otherwise requests would fail fast during the shard's next failover.
                             for shard in shards {
@@ -60,38 +62,40 @@ impl Inner {
                         Err(_panicked) => return Err(Refused::Unavailable),
                     }
                 }
-                if left.is_empty() {
+                if remaining.is_empty() {
                     break;
                 }
+
                 let now = Instant::now();
-                let is_hopeless = left.iter().any(|shard| {
-                    let since = self.orphans.mark_ownerless(*shard, now);
-                    now.duration_since(since) >= self.timing.nobody_within
+                let should_fail_fast = remaining.iter().any(|shard| {
+                    let ownerless_since = self.orphans.mark_ownerless(*shard, now);
+                    now.duration_since(ownerless_since) >= self.timing.nobody_within
                 });
-                if now >= deadline || is_hopeless {
+                if now >= deadline || should_fail_fast {
                     break;
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-            Ok((responses, left))
+
+            Ok((responses, remaining))
         })
     }
 
     pub(crate) fn by_owner(
         &self,
         shards: &[ShardId],
-        nowhere: &mut Vec<ShardId>,
+        ownerless: &mut Vec<ShardId>,
     ) -> BTreeMap<NodeId, Vec<ShardId>> {
         let mut owners: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
         for id in shards {
-            let way = self
+            let route = self
                 .fleet
                 .shard_by_id(*id)
                 .map(|shard| self.find_route(&shard));
-            match way {
+            match route {
                 Some(Route::Local) => owners.entry(self.me).or_default().push(*id),
                 Some(Route::Remote(owner)) => owners.entry(owner.node).or_default().push(*id),
-                Some(Route::Unavailable) | None => nowhere.push(*id),
+                Some(Route::Unavailable) | None => ownerless.push(*id),
             }
         }
         owners

@@ -35,19 +35,21 @@ pub(crate) fn serve(
             Some(shard) => ready(shard, &request).await,
             None => Ok(()),
         };
-        let handled = match readiness {
+
+        let result = match readiness {
             Ok(()) if is_shed(fleet, from, &request) => Err(Refused::Overloaded),
             Ok(()) => request.handle(fleet, from).await,
-            Err(why) => Err(why),
+            Err(error) => Err(error),
         };
-        match handled {
+        match result {
             Ok(response) => response,
             Err(Refused::NotOwner) => {
                 FleetResponse::NotOwner(shard.and_then(|shard| fleet.common.nodes.owner(shard.id)))
             },
-            Err(why) => FleetResponse::Refused(why),
+            Err(error) => FleetResponse::Refused(error),
         }
     });
+
     if span.is_none() {
         return response;
     }
@@ -88,6 +90,7 @@ async fn ready(shard: &Shard, request: &FleetRequest) -> Result<(), Refused> {
         // Connects would overtake the waiting list, and the sweep would then mark them as lost.
         return Err(Refused::NotOwner);
     }
+
     let client = single_client(request);
     let term = || {
         client
@@ -106,6 +109,7 @@ async fn ready(shard: &Shard, request: &FleetRequest) -> Result<(), Refused> {
             progress.await;
         }
     };
+
     let _elapsed = tokio::time::timeout(READY_TIMEOUT, loaded).await;
     term().map(drop)
 }

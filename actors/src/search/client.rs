@@ -35,17 +35,18 @@ impl FleetRouter {
         limit: usize,
     ) -> Result<Page, Refused> {
         let limit = limit.clamp(1, PAGE_MAX);
-        let asked = u32::try_from(limit).unwrap_or(u32::MAX);
+        let wire_limit = u32::try_from(limit).unwrap_or(u32::MAX);
+
         // Release 0.1 does not support queries, so its results are filtered here.
-        let takes_queries = self.0.supports::<Box<QueryDevices>>();
-        let pages = if let Some(query) = filter.query.as_ref().filter(|_| takes_queries) {
+        let supports_queries = self.0.supports::<Box<QueryDevices>>();
+        let pages = if let Some(query) = filter.query.as_ref().filter(|_| supports_queries) {
             let request = |shards| {
                 Box::new(QueryDevices {
                     shards,
                     filter: filter.clone(),
                     query: query.clone(),
                     after: after.clone(),
-                    limit: asked,
+                    limit: wire_limit,
                 })
             };
             self.0.scatter(request).await?
@@ -54,10 +55,11 @@ impl FleetRouter {
                 shards,
                 filter: filter.clone(),
                 after: after.clone(),
-                limit: asked,
+                limit: wire_limit,
             };
             self.0.scatter(request).await?
         };
+
         let cursors: Vec<_> = pages
             .iter()
             .filter_map(|page| page.next.clone().map(ClientId::from))
@@ -71,8 +73,9 @@ impl FleetRouter {
             Ord::cmp,
         );
         let next = next.and_then(|id| id.as_device());
+
         let mut page = Page { devices, next };
-        if let Some(query) = filter.query.as_ref().filter(|_| !takes_queries) {
+        if let Some(query) = filter.query.as_ref().filter(|_| !supports_queries) {
             page.devices.retain(|device| query.matches(device));
         }
         Ok(page)
@@ -97,9 +100,9 @@ impl FleetRouter {
             shards,
             sites: sites.clone(),
         };
-        for some in self.0.scatter(request).await? {
-            for (total, more) in total.iter_mut().zip(some) {
-                *total += more;
+        for counts in self.0.scatter(request).await? {
+            for (total, count) in total.iter_mut().zip(counts) {
+                *total += count;
             }
         }
         Ok(total)
@@ -112,25 +115,26 @@ impl FleetRouter {
             // Configurations require release 0.2.
             return Ok(total);
         }
-        for some in self
+
+        for progress in self
             .0
             .scatter(|shards| GetConfigurationProgress { shards })
             .await?
         {
-            total += some;
+            total += progress;
         }
         Ok(total)
     }
 
     /// Lists the cluster's quarantined devices in ID order.
     pub async fn quarantined(&self) -> Result<Vec<Quarantined>, Refused> {
-        let mut all = self
+        let mut quarantined = self
             .0
             .scatter(|shards| ListQuarantined { shards })
             .await?
             .concat();
-        all.sort_by(|one, other| one.device.cmp(&other.device));
-        Ok(all)
+        quarantined.sort_by(|a, b| a.device.cmp(&b.device));
+        Ok(quarantined)
     }
 
     /// Returns the locations of the devices that match the filter, and the shards that were
@@ -149,6 +153,7 @@ impl FleetRouter {
             })
         };
         let (responses, missing) = self.0.gather(request).await?;
+
         let mut map = DeviceMap::default();
         for part in responses {
             map += *part;
@@ -167,6 +172,7 @@ impl FleetRouter {
         if !self.0.supports::<Box<ListSortedDevices>>() {
             return Ok(None);
         }
+
         let limit = limit.clamp(1, PAGE_MAX);
         let request = |shards| {
             Box::new(ListSortedDevices {
@@ -179,28 +185,35 @@ impl FleetRouter {
             })
         };
         let pages = self.0.scatter(request).await?;
+
         let cursors: Vec<_> = pages.iter().filter_map(|page| page.next.clone()).collect();
         let mut devices: Vec<_> = pages.into_iter().flat_map(|page| page.devices).collect();
-        let order = |one: &SortKey, other: &SortKey| sort.compare(one, other);
+        let order = |a: &SortKey, b: &SortKey| sort.compare(a, b);
         let next = trim_page(&mut devices, cursors, limit, |(key, _)| key.clone(), order);
         Ok(Some(SortedPage { devices, next }))
     }
 
     /// Counts the devices that match the filter, optionally grouped by the field `by`, and lists
     /// the unavailable shards. Fails if [`Field::parse_grouping`] rejects the field name.
-    pub async fn tally(&self, filter: Filter, by: Option<String>) -> Result<ClusterTally, Refused> {
+    pub async fn tally(
+        &self,
+        filter: Filter,
+        group_by: Option<String>,
+    ) -> Result<ClusterTally, Refused> {
         if !self.0.supports::<Box<CountDevices>>() {
-            return self.tally_by_pages(filter, by).await;
+            return self.tally_by_pages(filter, group_by).await;
         }
+
         let request = |shards| {
             Box::new(CountDevices {
                 shards,
                 filter: filter.clone(),
                 query: filter.query.clone(),
-                by: by.clone(),
+                by: group_by.clone(),
             })
         };
         let (responses, missing) = self.0.gather(request).await?;
+
         let mut tally = Tally::default();
         for part in responses {
             tally += *part;
@@ -212,22 +225,26 @@ impl FleetRouter {
     async fn tally_by_pages(
         &self,
         filter: Filter,
-        by: Option<String>,
+        group_by: Option<String>,
     ) -> Result<ClusterTally, Refused> {
-        let by = by.map(|name| Field::parse_grouping(&name)).transpose();
-        let by = by.map_err(|_unknown| Refused::Unavailable)?;
+        let group_by = group_by
+            .map(|name| Field::parse_grouping(&name))
+            .transpose();
+        let group_by = group_by.map_err(|_unknown| Refused::Unavailable)?;
+
         let mut tally = Tally::default();
         let mut after = None;
         loop {
             let page = self.devices(filter.clone(), after, PAGE_MAX).await?;
             for device in &page.devices {
-                tally.add(device, by.as_ref());
+                tally.add(device, group_by.as_ref());
             }
             after = page.next;
             if after.is_none() {
                 break;
             }
         }
+
         tally.truncate(Tally::VALUES_MAX);
         Ok(ClusterTally {
             tally,

@@ -29,16 +29,19 @@ impl LocalFleet {
         &self,
         shards: &[ShardId],
         filter: Filter,
-        by: Option<String>,
+        group_by: Option<String>,
     ) -> Result<Tally, Refused> {
         let shards = self.owned(shards)?;
         // An unknown field comes from a newer node. A retry succeeds once all nodes are upgraded.
-        let by = by.map(|name| Field::parse_grouping(&name)).transpose();
-        let by = by.map_err(|_unknown| Refused::Unavailable)?;
+        let group_by = group_by
+            .map(|name| Field::parse_grouping(&name))
+            .transpose();
+        let group_by = group_by.map_err(|_unknown| Refused::Unavailable)?;
+
         let read = move || {
             let mut total = Tally::default();
             for shard in &shards {
-                total += tally_shard(shard, &filter, by.as_ref())?;
+                total += tally_shard(shard, &filter, group_by.as_ref())?;
             }
             total.truncate(Tally::VALUES_MAX);
             Ok(total)
@@ -49,14 +52,18 @@ impl LocalFleet {
     }
 }
 
-fn tally_shard(shard: &Arc<Shard>, filter: &Filter, by: Option<&Field>) -> Result<Tally, Refused> {
+fn tally_shard(
+    shard: &Arc<Shard>,
+    filter: &Filter,
+    group_by: Option<&Field>,
+) -> Result<Tally, Refused> {
     let term = shard.term()?;
-    let (mut tally, doubt) = filter.find(shard, &shard.index.read()).tally(by);
-    for device in doubt {
+    let (mut tally, undecided) = filter.find(shard, &shard.index.read()).tally(group_by);
+    for device in undecided {
         if let Some(view) =
             query::read_device(shard, device)?.filter(|view| filter.matches(shard, view))
         {
-            tally.add(&view, by);
+            tally.add(&view, group_by);
         }
     }
     shard.ensure_term(term)?;

@@ -33,17 +33,17 @@ fn add_shard(
     view: &MapView,
 ) -> Result<(), Refused> {
     let term = shard.term()?;
-    let doubt = filter.find(shard, &shard.index.read()).draw(view, map);
-    for device in doubt {
-        if let Some(seen) =
-            query::read_device(shard, device.clone())?.filter(|seen| filter.matches(shard, seen))
+    let undecided = filter.find(shard, &shard.index.read()).draw(view, map);
+    for device in undecided {
+        if let Some(device_view) = query::read_device(shard, device.clone())?
+            .filter(|device_view| filter.matches(shard, device_view))
         {
-            let known = QueryableDevice {
+            let queryable = QueryableDevice {
                 id: device.as_str(),
-                record: &seen.record,
-                flapping: seen.flapping,
+                record: &device_view.record,
+                flapping: device_view.flapping,
             };
-            map.add(view, &device, &known);
+            map.add(view, &device, &queryable);
         }
     }
     shard.ensure_term(term)

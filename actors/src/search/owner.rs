@@ -19,15 +19,16 @@ impl LocalFleet {
             awake: self.common.awake.taken(),
             ..Counts::default()
         };
+
         for shard in &shards {
             for slot in shard.slots_after(None, usize::MAX) {
                 if let Some((is_device, presence)) = slot.census_bucket() {
-                    let by = if is_device {
+                    let by_presence = if is_device {
                         &mut counts.devices
                     } else {
                         &mut counts.apps
                     };
-                    by.count(presence);
+                    by_presence.count(presence);
                 }
             }
             counts.quarantined += shard.troubles.lock().quarantined_count();

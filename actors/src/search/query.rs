@@ -28,48 +28,55 @@ pub(crate) const SCAN_MAX: usize = 5_000;
 impl Filter {
     /// Finds candidates in the index. Where the index is inconclusive, the records decide.
     pub(crate) fn find<'a>(&self, shard: &Shard, index: &'a Index) -> IndexMatches<'a> {
-        let mut found = match &self.query {
+        let mut candidates = match &self.query {
             Some(query) => index.find_with(query, &|device, metric| shard.metric(device, metric)),
             None => index.all(),
         };
         if !self.presences.is_empty() {
-            found = found.filter_field(&Field::State, &|value| {
-                let mut wanted = self.presences.iter();
-                wanted.any(|presence| value == Value::Text(presence.as_str()))
+            candidates = candidates.filter_field(&Field::State, &|value| {
+                let mut expected = self.presences.iter();
+                expected.any(|presence| value == Value::Text(presence.as_str()))
             });
         }
-        let flapping = self.flapping.map(|wanted| wanted.to_string());
+
+        let flapping = self.flapping.map(|expected| expected.to_string());
         let texts = [
             (Field::Flapping, &flapping),
             (Field::Type, &self.device_type),
             (Field::Site, &self.site),
             (Field::Region, &self.region),
         ];
-        for (field, wanted) in texts {
-            if let Some(wanted) = wanted {
-                found = found.filter_field(&field, &|value| value == Value::Text(wanted));
+        for (field, expected) in texts {
+            if let Some(expected) = expected {
+                candidates =
+                    candidates.filter_field(&field, &|value| value == Value::Text(expected));
             }
         }
-        for (name, wanted) in &self.tags {
+
+        for (name, expected) in &self.tags {
             let tag = Field::Tag(name.as_str().into());
-            found = found.filter_field(&tag, &|value| value == Value::Text(wanted));
+            candidates = candidates.filter_field(&tag, &|value| value == Value::Text(expected));
         }
-        found
+        candidates
     }
 
     pub(crate) fn matches(&self, shard: &Shard, view: &DeviceView) -> bool {
-        let said = &view.record.attributes;
-        let fits = |wanted: &Option<String>, is: &Option<String>| wanted.is_none() || wanted == is;
+        let attributes = &view.record.attributes;
+        let field_matches = |expected: &Option<String>, actual: &Option<String>| {
+            expected.is_none() || expected == actual
+        };
         view.record.kind == Kind::Device
             && (self.presences.is_empty() || self.presences.contains(&view.record.presence))
-            && self.flapping.is_none_or(|wanted| wanted == view.flapping)
-            && fits(&self.device_type, &said.device_type)
-            && fits(&self.site, &said.site)
-            && fits(&self.region, &said.region)
+            && self
+                .flapping
+                .is_none_or(|expected| expected == view.flapping)
+            && field_matches(&self.device_type, &attributes.device_type)
+            && field_matches(&self.site, &attributes.site)
+            && field_matches(&self.region, &attributes.region)
             && self
                 .tags
                 .iter()
-                .all(|(name, value)| said.tags.get(name) == Some(value))
+                .all(|(name, value)| attributes.tags.get(name) == Some(value))
             && self
                 .query
                 .as_ref()
@@ -84,15 +91,15 @@ struct DeviceWithMetrics<'a> {
 }
 
 impl FieldValues for DeviceWithMetrics<'_> {
-    fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
+    fn any(&self, field: &Field, predicate: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
         if *field == Field::LastSeen {
-            return Some(self.view.last_seen.is_some_and(|at| passes(at.into())));
+            return Some(self.view.last_seen.is_some_and(|at| predicate(at.into())));
         }
         let Field::Metric(metric) = field else {
-            return self.view.any(field, passes);
+            return self.view.any(field, predicate);
         };
         let value = self.shard.metric(&self.view.id.as_device()?, metric);
-        Some(value.is_some_and(|value| passes(Value::Number(value))))
+        Some(value.is_some_and(|value| predicate(Value::Number(value))))
     }
 }
 
@@ -111,6 +118,7 @@ fn view(shard: &Shard, id: &ClientId, slot: Option<&Slot>) -> Result<Option<Devi
     let Some(record) = shard.load_device(id)? else {
         return Ok(None);
     };
+
     let now = common.clock.shared();
     let last_seen = seen_at(slot, common.clock.as_ref()).max(record.last_seen);
     let flapping = record.is_flapping(now, &common.config.rules.flapping);
@@ -124,11 +132,11 @@ fn view(shard: &Shard, id: &ClientId, slot: Option<&Slot>) -> Result<Option<Devi
 
 /// Converts the last-seen tick to wall time. Ticks are exact, but the wall clock may have jumped.
 pub(crate) fn seen_at(slot: Option<&Slot>, clock: &dyn Clock) -> Option<Timestamp> {
-    let seen: Tick = slot.and_then(Slot::last_seen)?;
-    let ago = clock.tick() - seen;
-    let ago = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
+    let last_seen: Tick = slot.and_then(Slot::last_seen)?;
+    let age = clock.tick() - last_seen;
+    let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
     Some(Timestamp::from_millis(
-        clock.shared().millis().saturating_sub(ago),
+        clock.shared().millis().saturating_sub(age),
     ))
 }
 
@@ -143,11 +151,13 @@ pub(crate) fn devices(
     if common.is_stopping() {
         return Err(Refused::Stopping);
     }
+
     let limit = limit.clamp(1, PAGE_MAX);
-    let mut walk = MergeScan::new(shards, filter, after, limit);
+    let mut scan = MergeScan::new(shards, filter, after, limit);
     let mut page = Page::default();
+
     for _ in 0..SCAN_MAX {
-        let Some((shard, device)) = walk.next() else {
+        let Some((shard, device)) = scan.next() else {
             page.next = None;
             return Ok(page);
         };
@@ -162,7 +172,8 @@ pub(crate) fn devices(
             page.devices.push(view);
         }
     }
-    if walk.next().is_none() {
+
+    if scan.next().is_none() {
         page.next = None;
     }
     Ok(page)
@@ -185,18 +196,20 @@ pub(super) fn shorten(page: &mut Page) {
         bytes += weight(view);
         bytes <= PAGE_BYTES_MAX
     };
-    let kept = page.devices.iter().take_while(|view| fits(view)).count();
-    if kept < page.devices.len() {
-        page.devices.truncate(kept.max(1));
+    let fitting_count = page.devices.iter().take_while(|view| fits(view)).count();
+    if fitting_count < page.devices.len() {
+        page.devices.truncate(fitting_count.max(1));
         page.next = page.devices.last().and_then(|view| view.id.as_device());
     }
 }
 
 pub(crate) fn weight(view: &DeviceView) -> usize {
-    let said = &view.record.attributes;
-    let pairs = said.tags.iter().chain(&said.free);
-    let groups = said.groups.iter().map(|group| group.as_str().len());
-    let facts = said.facts().map(|(name, value)| name.len() + value.len());
+    let attributes = &view.record.attributes;
+    let pairs = attributes.tags.iter().chain(&attributes.free);
+    let groups = attributes.groups.iter().map(|group| group.as_str().len());
+    let facts = attributes
+        .facts()
+        .map(|(name, value)| name.len() + value.len());
     1_024
         + facts.sum::<usize>()
         + groups.sum::<usize>()
@@ -207,12 +220,12 @@ pub(crate) fn weight(view: &DeviceView) -> usize {
 
 /// The devices in quarantine of some shards, in id order.
 pub(crate) fn quarantined(shards: &[Arc<Shard>]) -> Vec<Quarantined> {
-    let mut all: Vec<_> = shards
+    let mut quarantined: Vec<_> = shards
         .iter()
         .flat_map(|shard| shard.troubles.lock().quarantined().collect::<Vec<_>>())
         .collect();
-    all.sort_by(|one, other| one.device.cmp(&other.device));
-    all
+    quarantined.sort_by(|a, b| a.device.cmp(&b.device));
+    quarantined
 }
 
 /// Merges the matches of all shards in ID order, reading each index in chunks.
@@ -236,7 +249,7 @@ impl<'a> MergeScan<'a> {
         after: Option<&DeviceId>,
         limit: usize,
     ) -> Self {
-        let lanes = shards
+        let cursors = shards
             .iter()
             .map(|shard| ShardCursor {
                 shard,
@@ -245,36 +258,40 @@ impl<'a> MergeScan<'a> {
                 is_at_end: false,
             })
             .collect();
+
         Self {
-            lanes,
+            lanes: cursors,
             filter,
             piece: 2 * limit / shards.len().max(1) + 16,
         }
     }
 
     fn next(&mut self) -> Option<(&'a Shard, DeviceId)> {
-        for lane in &mut self.lanes {
-            lane.fill(self.filter, self.piece);
+        for cursor in &mut self.lanes {
+            cursor.fill(self.filter, self.piece);
         }
-        let lane = self
+        let cursor = self
             .lanes
             .iter_mut()
-            .filter(|lane| !lane.devices.is_empty())
-            .min_by(|one, other| one.devices.front().cmp(&other.devices.front()))?;
-        let device = lane.devices.pop_front()?;
-        Some((lane.shard, device))
+            .filter(|cursor| !cursor.devices.is_empty())
+            .min_by(|a, b| a.devices.front().cmp(&b.devices.front()))?;
+        let device = cursor.devices.pop_front()?;
+        Some((cursor.shard, device))
     }
 }
 
 impl ShardCursor<'_> {
-    fn fill(&mut self, filter: &Filter, piece: usize) {
+    fn fill(&mut self, filter: &Filter, batch_size: usize) {
         if !self.devices.is_empty() || self.is_at_end {
             return;
         }
         let index = self.shard.index.read();
         let after = self.after.as_ref().map(DeviceId::as_str);
-        self.devices = filter.find(self.shard, &index).page(after, piece).into();
-        self.is_at_end = self.devices.len() < piece;
+        self.devices = filter
+            .find(self.shard, &index)
+            .page(after, batch_size)
+            .into();
+        self.is_at_end = self.devices.len() < batch_size;
         if let Some(last) = self.devices.back() {
             self.after = Some(last.clone());
         }
@@ -296,10 +313,11 @@ pub(crate) fn named(
         Some(name) => records::shadow_key(device, &ShadowKind::Named(name.clone())),
         None => prefix.clone(),
     };
-    let stored = shard.rows();
+
+    let shard_rows = shard.rows();
     let mut page = NamedPage::default();
     loop {
-        let rows = stored.scan(Table::Shadow, &prefix, Some(&cursor), limit + 1)?;
+        let rows = shard_rows.scan(Table::Shadow, &prefix, Some(&cursor), limit + 1)?;
         let is_last = rows.len() <= limit;
         for (key, value) in rows {
             let name = key
@@ -308,8 +326,9 @@ pub(crate) fn named(
             let Some(name) = name.and_then(|name| ShadowName::parse(name).ok()) else {
                 return Err(Refused::Unreadable);
             };
+
             // Skip tombstones.
-            if stored.decode_shadow(&value)?.document.is_some() {
+            if shard_rows.decode_shadow(&value)?.document.is_some() {
                 if page.names.len() == limit {
                     page.next = page.names.last().cloned();
                     shard.ensure_term(term)?;
@@ -319,6 +338,7 @@ pub(crate) fn named(
             }
             cursor = key;
         }
+
         if is_last {
             shard.ensure_term(term)?;
             return Ok(page);

@@ -30,19 +30,22 @@ impl LocalFleet {
         let state = (self.clone(), vec![None; self.shards.len()]);
         Task::new("shadow_reindex")
             .every(POLL_INTERVAL)
-            .spawn(state, |(fleet, done)| Box::pin(fleet.reindex(done)))
+            .spawn(state, |(fleet, indexed_terms)| {
+                Box::pin(fleet.reindex(indexed_terms))
+            })
     }
 
-    async fn reindex(&self, done: &mut [Option<Term>]) -> TaskResult {
+    async fn reindex(&self, indexed: &mut [Option<Term>]) -> TaskResult {
         if self.common.config.rules.shadow_fields.is_empty() {
             return Ok(Next::Stop);
         }
+
         let mut result = Ok(Next::Scheduled);
-        for (shard, done) in self.shards.iter().zip(done) {
-            if shard.term().is_ok_and(|term| Some(term) != *done) {
+        for (shard, indexed) in self.shards.iter().zip(indexed) {
+            if shard.term().is_ok_and(|term| Some(term) != *indexed) {
                 match self.reindex_shard(shard).await {
-                    Ok(term) => *done = Some(term),
-                    Err(why) => result = Err(why.into()),
+                    Ok(term) => *indexed = Some(term),
+                    Err(error) => result = Err(error.into()),
                 }
             }
         }
@@ -57,23 +60,25 @@ impl LocalFleet {
                 shard
                     .rows()
                     .scan(Table::Shadow, &[], after.as_deref(), SCAN_BATCH_SIZE)?;
-            let mut work = Vec::new();
+
+            let mut updates = Vec::new();
             for (key, _) in &rows {
                 if let Ok(Some((client, shadow))) = outdated(shard, key) {
-                    work.push(async move {
+                    updates.push(async move {
                         match self
                             .call_actor(&client, CommandKind::Timer, Work::Expire(shadow), None)
                             .await
                         {
-                            Err(why) if shard.may_retry(why) => Err(why),
+                            Err(error) if shard.may_retry(error) => Err(error),
                             // A failing device does not block the others.
                             Ok(_) | Err(_) => Ok(()),
                         }
                     });
                 }
             }
-            try_join_all(work).await?;
+            try_join_all(updates).await?;
             shard.ensure_term(term)?;
+
             if rows.len() < SCAN_BATCH_SIZE {
                 return Ok(term);
             }

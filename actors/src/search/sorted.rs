@@ -37,6 +37,7 @@ fn read_page(shards: &[Arc<Shard>], request: &ListSortedDevices) -> Result<Sorte
         devices: Vec::new(),
         next: candidates.get(SCAN_MAX - 1).map(|(key, _)| key.clone()),
     };
+
     let mut bytes = 0;
     for (key, shard) in candidates {
         let view = query::read_device(shard, key.id.clone())?;
@@ -47,6 +48,7 @@ fn read_page(shards: &[Arc<Shard>], request: &ListSortedDevices) -> Result<Sorte
             page.next = page.devices.last().map(|(key, _)| key.clone());
             break;
         }
+
         // Shows the time that decided the position.
         if let (SortField::LastSeen, Some(SortValue::Time(at))) = (request.sort.field, &key.value) {
             view.last_seen = Some(*at);
@@ -62,9 +64,12 @@ fn candidates<'a>(
     shards: &'a [Arc<Shard>],
     request: &ListSortedDevices,
 ) -> Vec<(SortKey, &'a Shard)> {
-    let (filter, sort, after) = (&request.filter, request.sort, request.after.as_ref());
-    let order = |one: &(SortKey, &Shard), other: &(SortKey, &Shard)| sort.compare(&one.0, &other.0);
-    let mut first = Vec::new();
+    let filter = &request.filter;
+    let sort = request.sort;
+    let after = request.after.as_ref();
+    let order = |a: &(SortKey, &Shard), b: &(SortKey, &Shard)| sort.compare(&a.0, &b.0);
+
+    let mut candidates = Vec::new();
     for shard in shards {
         let mut keys = filter
             .find(shard, &shard.index.read())
@@ -73,15 +78,16 @@ fn candidates<'a>(
             add_recent_activity(shard, &mut keys);
         }
         keys.retain(|key| after.is_none_or(|after| sort.compare(key, after).is_gt()));
-        first.extend(keys.into_iter().map(|key| (key, shard.as_ref())));
-        if first.len() > 2 * SCAN_MAX {
-            first.select_nth_unstable_by(SCAN_MAX, order);
-            first.truncate(SCAN_MAX);
+        candidates.extend(keys.into_iter().map(|key| (key, shard.as_ref())));
+        if candidates.len() > 2 * SCAN_MAX {
+            candidates.select_nth_unstable_by(SCAN_MAX, order);
+            candidates.truncate(SCAN_MAX);
         }
     }
-    first.sort_unstable_by(order);
-    first.truncate(SCAN_MAX);
-    first
+
+    candidates.sort_unstable_by(order);
+    candidates.truncate(SCAN_MAX);
+    candidates
 }
 
 /// Raises the recorded `last_seen` to the latest packet or heartbeat, which only the device's slot knows.
@@ -104,9 +110,9 @@ fn tick_origin(shard: &Shard) -> u64 {
         .shared()
         .millis()
         .saturating_sub(clock.tick().millis());
-    let kept = shard.tick_origin.load(Ordering::Relaxed);
-    if kept.abs_diff(current) <= DRIFT_MILLIS_MAX {
-        return kept;
+    let stored = shard.tick_origin.load(Ordering::Relaxed);
+    if stored.abs_diff(current) <= DRIFT_MILLIS_MAX {
+        return stored;
     }
     shard.tick_origin.store(current, Ordering::Relaxed);
     current

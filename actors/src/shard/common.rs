@@ -228,8 +228,8 @@ impl Common {
     /// Acquires a permit to wake an actor, evicting an idle actor if necessary.
     pub(crate) fn acquire_awake_permit(&self) -> Option<PoolPermit> {
         for _ in 0..EVICTION_ATTEMPTS_MAX {
-            if let Some(place) = self.awake.try_acquire() {
-                return Some(place);
+            if let Some(permit) = self.awake.try_acquire() {
+                return Some(permit);
             }
             let idle = self.idle.lock().pop_front()?;
             idle.shard.sleep_if_idle(&idle.slot, idle.actor, None);

@@ -72,31 +72,32 @@ impl Shard {
     ) -> Result<oneshot::Receiver<CommandResult>, Refused> {
         // No caller awaits or retries disconnects and timers, so they are queued instead of
         // rejected.
-        let is_asked = !matches!(kind, CommandKind::Disconnect | CommandKind::Timer);
-        let settled = if is_asked {
+        let is_awaited = !matches!(kind, CommandKind::Disconnect | CommandKind::Timer);
+        let admission = if is_awaited {
             self.unsettled.admit(id)
         } else {
             Ok(())
         };
-        let sent = settled.and_then(|()| self.admit(id, kind, work, call));
-        if let Err(why) = sent {
-            self.common.meters.refused(why);
+
+        let result = admission.and_then(|()| self.admit(id, kind, work, call));
+        if let Err(error) = result {
+            self.common.meters.refused(error);
         }
-        sent
+        result
     }
 
     /// Sends an alarm to the device without awaiting the result. The actor reschedules the alarm if
     /// it is rejected. If this node does not own the shard, the alarm is dropped and recovery
     /// schedules it again.
     pub(crate) fn send_alarm(self: &Arc<Self>, device: &ClientId, alarm: Alarm) {
-        if let Err(why) = self.send(device, CommandKind::Timer, Work::Alarm(alarm)) {
-            self.retry_alarm(device, alarm, why);
+        if let Err(error) = self.send(device, CommandKind::Timer, Work::Alarm(alarm)) {
+            self.retry_alarm(device, alarm, error);
         }
     }
 
     /// Reschedules a rejected alarm if the error is retryable.
-    pub(crate) fn retry_alarm(&self, device: &ClientId, alarm: Alarm, why: Refused) {
-        if self.may_retry(why) {
+    pub(crate) fn retry_alarm(&self, device: &ClientId, alarm: Alarm, error: Refused) {
+        if self.may_retry(error) {
             self.reschedule_alarm(device, RETRY, alarm);
         }
     }
@@ -129,47 +130,52 @@ impl Shard {
         if self.is_overloaded_for(kind, call) {
             return Err(Refused::Overloaded);
         }
-        let node = self
+
+        let node_permit = self
             .common
             .in_flight
             .try_acquire()
             .ok_or(Refused::Overloaded)?;
-        let shard = self.in_flight.try_acquire().ok_or(Refused::Overloaded)?;
+        let shard_permit = self.in_flight.try_acquire().ok_or(Refused::Overloaded)?;
+
         let is_request = matches!(kind, CommandKind::Shadow | CommandKind::Registry);
-        let mut place = None;
+        let mut awake_permit = None;
         loop {
             let slot = self.slot(id);
             let mut gate = slot.gate.lock();
             if !gate.check(is_request, self.common.config.device_in_flight_max)? {
                 continue;
             }
-            if gate.awake.is_none() && place.is_none() {
+            if gate.awake.is_none() && awake_permit.is_none() {
                 drop(gate);
                 // Eviction locks other gates, so this one must be unlocked.
-                place = self.common.acquire_awake_permit();
-                if place.is_none() {
+                awake_permit = self.common.acquire_awake_permit();
+                if awake_permit.is_none() {
                     self.remove_if_unused(&slot);
                     return Err(Refused::Overloaded);
                 }
                 continue;
             }
+
             // The gate stays locked until the send, so the worker cannot change in between.
-            let sleeps = gate.awake.is_none();
-            if sleeps {
-                let place = place.ok_or(Refused::Overloaded)?;
-                self.wake(&slot, &mut gate, place, &work)?;
+            let was_asleep = gate.awake.is_none();
+            if was_asleep {
+                let awake_permit = awake_permit.ok_or(Refused::Overloaded)?;
+                self.wake(&slot, &mut gate, awake_permit, &work)?;
             }
+
             gate.enter(is_request);
             let permit = Permit {
                 shard: Arc::clone(self),
                 slot: Arc::clone(&slot),
                 is_request,
                 is_counted: true,
-                _node: node,
-                _shard: shard,
+                _node: node_permit,
+                _shard: shard_permit,
                 _timer: self.count_timer(kind),
             };
-            let (reply, answer) = oneshot::channel();
+
+            let (reply, receiver) = oneshot::channel();
             let command = Command {
                 work,
                 kind,
@@ -181,9 +187,10 @@ impl Shard {
                 context: caller::RequestContext::current(),
                 span: debug_span!(target: caller::LOG_TARGET, "command", device = %id, ?kind),
             };
+
             let sent = match gate.awake.as_mut().map(|awake| &mut awake.worker) {
                 Some(Worker::Actor(actor)) => actor.send_message(command),
-                Some(Worker::Task(waiting)) if !sleeps => {
+                Some(Worker::Task(waiting)) if !was_asleep => {
                     waiting.push_back(command);
                     Ok(())
                 },
@@ -195,7 +202,7 @@ impl Shard {
             };
             // Dropping an unsent command releases its permit, which locks the gate.
             drop(gate);
-            return sent.map(|()| answer).map_err(|_dead| Refused::Restarting);
+            return sent.map(|()| receiver).map_err(|_dead| Refused::Restarting);
         }
     }
 
@@ -205,7 +212,7 @@ impl Shard {
         self: &Arc<Self>,
         slot: &Arc<Slot>,
         gate: &mut Gate,
-        place: PoolPermit,
+        permit: PoolPermit,
         work: &Work,
     ) -> Result<(), Refused> {
         let worker = if matches!(work, Work::Shadow(_)) {
@@ -221,26 +228,33 @@ impl Shard {
         } else {
             Worker::Task(VecDeque::new())
         };
+
         gate.awake = Some(Box::new(Awake {
             worker,
             last_used: self.common.clock.tick(),
             is_queued: false,
-            place,
+            place: permit,
         }));
         Ok(())
     }
 
     /// Releases the permit of a completed command. Puts the actor to sleep if it has no queued
     /// commands and no cached state.
-    pub(crate) fn finish(self: &Arc<Self>, mut permit: Permit, actor: ActorId, is_hot: bool) {
+    pub(crate) fn finish(
+        self: &Arc<Self>,
+        mut permit: Permit,
+        actor: ActorId,
+        has_cached_state: bool,
+    ) {
         let slot = Arc::clone(&permit.slot);
         let mut gate = slot.gate.lock();
         permit.is_counted = false;
         gate.leave(permit.is_request);
+
         if !gate.is_idle(actor) {
             return;
         }
-        if is_hot {
+        if has_cached_state {
             self.queue_if_idle(&slot, gate);
         } else {
             self.put_to_sleep(&slot, gate);
@@ -254,15 +268,17 @@ impl Shard {
         let mut gate = slot.gate.lock();
         permit.is_counted = false;
         gate.leave(permit.is_request);
+
         let worker = gate.awake.as_mut().map(|awake| &mut awake.worker);
         if let Some(Worker::Task(waiting)) = worker
             && let Some(next) = waiting.pop_front()
         {
             return Some(next);
         }
-        let over = gate.awake.take();
+
+        let awake = gate.awake.take();
         drop(gate);
-        drop(over);
+        drop(awake);
         self.remove_if_unused(&slot);
         None
     }
@@ -273,6 +289,7 @@ impl Shard {
         if gate.in_flight > 0 {
             return;
         }
+
         let now = self.common.clock.tick();
         let Some(awake) = gate.awake.as_mut() else {
             return;
@@ -283,15 +300,17 @@ impl Shard {
             return;
         }
         drop(gate);
+
         let sleep_after = self.common.config.sleep_after;
-        let due = if sleep_after.is_zero() {
+        let due_at = if sleep_after.is_zero() {
             Tick::from_millis(u64::MAX)
         } else {
             now + sleep_after
         };
-        let (slot, shard) = (Arc::clone(slot), Arc::clone(self));
+        let slot = Arc::clone(slot);
+        let shard = Arc::clone(self);
         self.common.queue_idle(IdleActor {
-            due,
+            due: due_at,
             actor,
             slot,
             shard,
@@ -313,15 +332,17 @@ impl Shard {
         let Some(awake) = awake.filter(|awake| awake.id() == Some(actor)) else {
             return;
         };
-        let due = awake.last_used + sleep_after;
+
+        let due_at = awake.last_used + sleep_after;
         if !is_idle {
             // The actor requeues itself when it becomes idle.
             awake.is_queued = false;
-        } else if now.is_some_and(|now| now < due) {
+        } else if now.is_some_and(|now| now < due_at) {
             drop(gate);
-            let (slot, shard) = (Arc::clone(slot), Arc::clone(self));
+            let slot = Arc::clone(slot);
+            let shard = Arc::clone(self);
             self.common.queue_idle(IdleActor {
-                due,
+                due: due_at,
                 actor,
                 slot,
                 shard,
@@ -350,14 +371,15 @@ impl Shard {
         if slot.is_stored() || slot.is_in_doubt() {
             return;
         }
+
         let mut table = self.table.write();
         let mut gate = slot.gate.lock();
-        let is_bare = gate.awake.is_none()
+        let is_unused = gate.awake.is_none()
             && gate.in_flight == 0
             && gate.mode == GateMode::Open
             && !slot.is_stored()
             && !slot.is_in_doubt();
-        if is_bare {
+        if is_unused {
             gate.mode = GateMode::Removed;
             table.remove(slot.id());
         }

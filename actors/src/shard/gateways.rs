@@ -24,7 +24,7 @@ pub(crate) trait Gateways: Send + Sync {
     /// not respond.
     fn query_hold_status<'a>(
         &'a self,
-        life: Incarnation,
+        incarnation: Incarnation,
         client: &'a ClientId,
         epoch: SessionEpoch,
     ) -> BoxFuture<'a, Option<HoldStatus>>;

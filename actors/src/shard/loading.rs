@@ -85,10 +85,10 @@ impl Loader<'_> {
     }
 
     /// Starts to serve the clients up to `cursor`, and those in `ahead`.
-    pub(crate) fn advance(&self, cursor: Option<ClientId>, ahead: BTreeSet<ClientId>) {
+    pub(crate) fn advance(&self, cursor: Option<ClientId>, loaded_ahead: BTreeSet<ClientId>) {
         let mut state = self.0.state.lock();
         state.cursor = cursor;
-        state.ahead.extend(ahead);
+        state.ahead.extend(loaded_ahead);
         drop(state);
         self.0.progress.notify_waiters();
     }

@@ -208,8 +208,8 @@ impl Shard {
 
     /// Whether the owner should retry background work after this error. After a brief lease lapse
     /// or a canceled handover the term stays the same, so no recovery reschedules the work.
-    pub(crate) fn may_retry(&self, why: Refused) -> bool {
-        why.is_transient() || (why == Refused::NotOwner && self.loaded_term().is_some())
+    pub(crate) fn may_retry(&self, error: Refused) -> bool {
+        error.is_transient() || (error == Refused::NotOwner && self.loaded_term().is_some())
     }
 
     pub(crate) fn is_recovered(&self, term: Term) -> bool {
@@ -262,17 +262,17 @@ impl Shard {
     /// cheap.
     pub(crate) fn clients_of(
         &self,
-        life: u32,
+        incarnation_id: u32,
         after: Option<&ClientId>,
         limit: usize,
     ) -> (Vec<ClientId>, Option<ClientId>) {
         let table = self.table.read();
         let mut clients = Vec::new();
-        for (looked, slot) in (1..).zip(table.after(after)) {
-            if slot.incarnation_id() == life {
+        for (scanned, slot) in (1..).zip(table.after(after)) {
+            if slot.incarnation_id() == incarnation_id {
                 clients.push(slot.id().clone());
             }
-            if looked == limit {
+            if scanned == limit {
                 return (clients, Some(slot.id().clone()));
             }
         }
@@ -322,15 +322,15 @@ impl Shard {
             .set_state(slot.configuration_state(), SyncState::None);
     }
 
-    pub(crate) fn set_alarm(&self, device: &ClientId, after: Duration, alarm: Alarm) {
-        let at = self.common.clock.tick() + after;
-        self.alarms.lock().set(device.clone(), at, alarm);
+    pub(crate) fn set_alarm(&self, device: &ClientId, delay: Duration, alarm: Alarm) {
+        let due_at = self.common.clock.tick() + delay;
+        self.alarms.lock().set(device.clone(), due_at, alarm);
     }
 
     /// Reschedules an alarm that could not be delivered.
-    pub(crate) fn reschedule_alarm(&self, device: &ClientId, after: Duration, alarm: Alarm) {
-        let at = self.common.clock.tick() + after;
-        self.alarms.lock().set_again(device.clone(), at, alarm);
+    pub(crate) fn reschedule_alarm(&self, device: &ClientId, delay: Duration, alarm: Alarm) {
+        let due_at = self.common.clock.tick() + delay;
+        self.alarms.lock().set_again(device.clone(), due_at, alarm);
     }
 
     pub(crate) fn take_due_alarms(&self, now: Tick, limit: usize) -> Vec<(ClientId, Alarm)> {
@@ -340,20 +340,23 @@ impl Shard {
     /// Rejects commands until the table is recovered for the new term. Clears the previous state,
     /// which another node may have changed.
     pub(crate) fn begin_recovery(&self, term: Term) -> Vec<Arc<Slot>> {
-        let shown = self.recovered.swap(0, Ordering::AcqRel);
+        let successor_term = self.recovered.swap(0, Ordering::AcqRel);
         self.taken_up
             .store(self.common.clock.shared().millis(), Ordering::Release);
+
         // Keep in-memory state only for the directly following term. Otherwise another owner may
         // have had newer state.
-        if shown != term.0 {
+        if successor_term != term.0 {
             self.volatile.lock().clear();
             self.last_words.clear();
             self.reset_latest_values();
         }
+
         self.rolls.clear();
         *self.index.write() = Index::default();
         self.configured.forget();
         *self.alarms.lock() = Alarms::new(self.common.clock.tick());
+
         let slots = self.slots_after(None, usize::MAX);
         for slot in &slots {
             self.untrack(slot);
@@ -362,19 +365,20 @@ impl Shard {
     }
 
     /// Marks the table as recovered for this term and starts accepting commands.
-    pub(crate) fn end_recovery(&self, term: Term, before: Vec<Arc<Slot>>) {
-        for slot in before {
+    pub(crate) fn end_recovery(&self, term: Term, old_slots: Vec<Arc<Slot>>) {
+        for slot in old_slots {
             self.remove_if_unused(&slot);
         }
         // Gateways could not respond during recovery, which takes seconds for a large shard.
         self.rolls
             .prolong_all(self.common.clock.tick() + self.common.config.resync_within);
+
         let now = self.common.clock.shared().millis();
         self.taken_up.store(now, Ordering::Release);
         self.has_served.store(true, Ordering::Release);
         self.recovered
             .store(term.0.saturating_add(1), Ordering::Release);
-        self.common.moves.send_modify(|moves| *moves += 1);
+        self.common.moves.send_modify(|count| *count += 1);
     }
 
     /// When this node took the shard over.
@@ -384,8 +388,8 @@ impl Shard {
 
     /// Whether a change recorded at this time is known to be published. A previous owner may have
     /// crashed between commit and publish.
-    pub(crate) fn has_published(&self, recorded: Timestamp) -> bool {
-        recorded.millis() > self.taken_up.load(Ordering::Acquire)
+    pub(crate) fn has_published(&self, recorded_at: Timestamp) -> bool {
+        recorded_at.millis() > self.taken_up.load(Ordering::Acquire)
     }
 
     /// Drops the in-memory state after another node takes the shard over. Busy actors finish and
@@ -393,6 +397,7 @@ impl Shard {
     pub(crate) fn unload(self: &Arc<Self>) {
         self.recovered.store(0, Ordering::Release);
         self.has_served.store(false, Ordering::Release);
+
         self.volatile.lock().clear();
         self.last_words.clear();
         self.reset_latest_values();
@@ -402,23 +407,25 @@ impl Shard {
         *self.index.write() = Index::default();
         *self.alarms.lock() = Alarms::new(self.common.clock.tick());
         *self.troubles.lock() = FailureTable::default();
+
         for slot in self.slots_after(None, usize::MAX) {
             self.untrack(&slot);
-            let mode = {
+            let worker = {
                 let mut gate = slot.gate.lock();
                 if matches!(gate.mode, GateMode::BackingOff | GateMode::Quarantined) {
                     gate.mode = GateMode::Open;
                 }
                 gate.awake.as_ref().map(|awake| awake.id())
             };
-            match mode {
+            match worker {
                 Some(Some(actor)) => self.sleep_if_idle(&slot, actor, None),
                 // A transient task exits without being stopped.
                 Some(None) => {},
                 None => self.remove_if_unused(&slot),
             }
         }
-        self.common.moves.send_modify(|moves| *moves += 1);
+
+        self.common.moves.send_modify(|count| *count += 1);
     }
 
     /// Whether this node has no owner state for the shard.

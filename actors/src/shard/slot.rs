@@ -152,6 +152,7 @@ impl Slot {
             requests: 0,
             mode: GateMode::Open,
         };
+
         Arc::new(Self {
             id,
             gate: Mutex::new(gate),
@@ -187,8 +188,8 @@ impl Slot {
 
     /// Sets or clears the heartbeat timeout. Returns `true` if the caller must schedule a check for
     /// it.
-    pub(crate) fn set_heartbeat_timeout(&self, longest: Option<Duration>) -> bool {
-        let seconds = longest.map_or(0, |longest| longest.as_millis().div_ceil(1000));
+    pub(crate) fn set_heartbeat_timeout(&self, timeout: Option<Duration>) -> bool {
+        let seconds = timeout.map_or(0, |timeout| timeout.as_millis().div_ceil(1000));
         let seconds = u32::try_from(seconds).unwrap_or(u32::MAX);
         let before = self.silence_max.swap(seconds, Ordering::AcqRel);
         seconds > 0 && seconds != before
@@ -255,8 +256,8 @@ impl Slot {
     }
 
     /// Sets whether the outcome of the last write is unknown.
-    pub(crate) fn set_in_doubt(&self, doubt: bool) {
-        if doubt {
+    pub(crate) fn set_in_doubt(&self, is_in_doubt: bool) {
+        if is_in_doubt {
             self.flags.fetch_or(IN_DOUBT, Ordering::AcqRel);
         } else {
             self.flags.fetch_and(!IN_DOUBT, Ordering::AcqRel);
@@ -268,14 +269,20 @@ impl Slot {
     }
 
     /// Updates the slot from a committed record. Returns the client's previous census bucket.
-    pub(crate) fn update_from(&self, record: &DeviceRecord, life: u32) -> Option<CensusBucket> {
+    pub(crate) fn update_from(
+        &self,
+        record: &DeviceRecord,
+        incarnation_id: u32,
+    ) -> Option<CensusBucket> {
         let before = self.census_bucket();
-        self.life.store(life, Ordering::Release);
+        self.life.store(incarnation_id, Ordering::Release);
+
         let session = record.session.as_ref();
         let online = session
             .filter(|session| session.link == Link::Up && record.presence == Presence::Online);
         let epoch = online.map_or(0, |session| session.epoch.0);
         self.online_epoch.store(epoch, Ordering::Release);
+
         let mut flags = STORED;
         if record.kind == Kind::Device {
             flags |= DEVICE;

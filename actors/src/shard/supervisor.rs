@@ -39,8 +39,8 @@ impl Actor for Supervisor {
         (): &mut (),
     ) -> Result<(), ActorProcessingErr> {
         match event {
-            SupervisionEvent::ActorFailed(child, why) => {
-                on_actor_failed(&self.0, child.get_id(), &why.to_string());
+            SupervisionEvent::ActorFailed(child, error) => {
+                on_actor_failed(&self.0, child.get_id(), &error.to_string());
             },
             SupervisionEvent::ActorTerminated(child, _, _) => {
                 on_actor_terminated(&self.0, child.get_id());
@@ -67,20 +67,22 @@ pub(crate) fn restart_or_quarantine(shard: &Arc<Shard>, slot: &Arc<Slot>, messag
         .troubles
         .lock()
         .record_failure(slot.id(), message, policy, times);
+
     let mode = match directive {
         Directive::RestartAfter(_) => GateMode::BackingOff,
         Directive::Quarantine => GateMode::Quarantined,
     };
-    let dead = {
+    let failed_worker = {
         let mut gate = slot.gate.lock();
         gate.mode = mode;
         gate.awake.take()
     };
-    drop(dead);
+    drop(failed_worker);
+
     match directive {
-        Directive::RestartAfter(rest) => {
-            warn!(device = %slot.id(), shard = %shard.id, error = message, ?rest, "device actor failed");
-            shard.set_alarm(slot.id(), rest, Alarm::Restart);
+        Directive::RestartAfter(backoff) => {
+            warn!(device = %slot.id(), shard = %shard.id, error = message, rest = ?backoff, "device actor failed");
+            shard.set_alarm(slot.id(), backoff, Alarm::Restart);
             // The actor may have failed between a commit and its delta.
             if let Some(device) = slot.id().as_device() {
                 common.outbox.schedule_resend(device, Missed::AllDeltas);
@@ -132,16 +134,19 @@ impl Actor for RootSupervisor {
         event: SupervisionEvent,
         supervisors: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
-        let (child, why) = match event {
-            SupervisionEvent::ActorFailed(child, why) => (child, why.to_string()),
-            SupervisionEvent::ActorTerminated(child, _, why) => (child, why.unwrap_or_default()),
+        let (child, reason) = match event {
+            SupervisionEvent::ActorFailed(child, reason) => (child, reason.to_string()),
+            SupervisionEvent::ActorTerminated(child, _, reason) => {
+                (child, reason.unwrap_or_default())
+            },
             SupervisionEvent::ActorStarted(_) | SupervisionEvent::ProcessGroupChanged(_) => {
                 return Ok(());
             },
         };
+
         for (supervisor, shard) in supervisors {
             if *supervisor == child.get_id() && !shard.common.is_stopping() {
-                error!(shard = %shard.id, error = why, "the shard's supervisor stopped; restarting it");
+                error!(shard = %shard.id, error = reason, "the shard's supervisor stopped; restarting it");
                 let restart = async {
                     shard.set_supervisor(None);
                     shard.unregister_all_actors();

@@ -56,6 +56,7 @@ impl<C: Default> ShardWriter<C> {
     ) -> Result<WriteGuard<'a, C>, Refused> {
         let permit = self.queue.as_ref().map(Semaphore::try_acquire).transpose();
         let _permit = permit.map_err(|_full| Refused::Overloaded)?;
+
         let mut state = self.state.lock().await;
         let term = shard.term()?;
         if state.term != Some(term) {
@@ -103,7 +104,7 @@ impl<C> WriteGuard<'_, C> {
         let ledger = &self.shard.common.ledger;
         let outcome = ledger.propose(self.shard.id, self.term, writes).await;
         self.state.is_in_doubt =
-            outcome.is_err_and(|why| was_in_doubt || why == ProposeError::Unknown);
+            outcome.is_err_and(|error| was_in_doubt || error == ProposeError::Unknown);
         Ok(outcome?)
     }
 

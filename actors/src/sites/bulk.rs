@@ -29,25 +29,30 @@ const DEVICE_CONCURRENCY: usize = 64;
 /// finished.
 pub(crate) async fn run_site_task(
     shard: Arc<Shard>,
-    party: LinkedSite,
+    link: LinkedSite,
     task: Task,
 ) -> Result<bool, Refused> {
     let term = shard.term()?;
-    let Ok(turn) = Arc::clone(&shard.sites.walk).try_lock_owned() else {
+    let Ok(guard) = Arc::clone(&shard.sites.walk).try_lock_owned() else {
         return Ok(false);
     };
-    let walking = tokio::spawn(async move {
-        let _turn = turn;
-        let walk = SiteTaskRunner { shard, party, term };
+
+    let handle = tokio::spawn(async move {
+        let _guard = guard;
+        let runner = SiteTaskRunner {
+            shard,
+            party: link,
+            term,
+        };
         match task {
-            Task::Fill(generation) => walk.queue_full_sync(generation).await,
-            Task::Show(is_silent) => walk.set_silent(is_silent).await,
-            Task::Forget => walk.remove_site().await,
+            Task::Fill(generation) => runner.queue_full_sync(generation).await,
+            Task::Show(is_silent) => runner.set_silent(is_silent).await,
+            Task::Forget => runner.remove_site().await,
             Task::Collect(_) | Task::Settle(_) | Task::Conflicts(..) => Ok(()),
         }
     });
-    match timeout(TASK_WAIT_TIMEOUT, walking).await {
-        Ok(done) => done.unwrap_or(Err(Refused::Stopping)).map(|()| true),
+    match timeout(TASK_WAIT_TIMEOUT, handle).await {
+        Ok(result) => result.unwrap_or(Err(Refused::Stopping)).map(|()| true),
         Err(_still_at_work) => Ok(false),
     }
 }
@@ -71,18 +76,23 @@ impl SiteTaskRunner {
         if mark.filled == generation {
             return Ok(());
         }
+
         // From here on, every change queues its own outbox entry.
         self.cache_mark(Some(mark));
         self.store(mark).await?;
-        let (shard, party, devices) = (Arc::clone(&self.shard), self.party.clone(), self.devices());
-        let everything =
-            umbel_storage::spawn_blocking(move || build_full_sync(&shard, &party, devices)).await;
+
+        let shard = Arc::clone(&self.shard);
+        let link = self.party.clone();
+        let devices = self.devices();
+        let writes =
+            umbel_storage::spawn_blocking(move || build_full_sync(&shard, &link, devices)).await;
         commit(
             &self.shard,
             self.term,
-            everything.unwrap_or(Err(Refused::Stopping))?,
+            writes.unwrap_or(Err(Refused::Stopping))?,
         )
         .await?;
+
         let filled = generation;
         self.store(SiteMark { filled, ..mark }).await
     }
@@ -92,11 +102,14 @@ impl SiteTaskRunner {
         let Some(mut mark) = self.mark().filter(is_due) else {
             return Ok(());
         };
-        (mark.is_silent, mark.is_shown) = (is_silent, false);
+
+        mark.is_silent = is_silent;
+        mark.is_shown = false;
         // Even if the commit's outcome is unknown, the next run must not consider this one
         // complete.
         self.cache_mark(Some(mark));
         self.store(mark).await?;
+
         self.refresh_devices().await?;
         mark.is_shown = true;
         self.store(mark).await
@@ -114,9 +127,11 @@ impl SiteTaskRunner {
         {
             return Ok(());
         }
+
         self.cache_mark(None);
         // Visit the shard's devices too: an in-flight change may still write a replica.
         self.refresh_devices().await?;
+
         let writes = vec![
             Write::delete_prefix(Table::Replica, rows::replica_prefix(site, None)),
             Write::delete_prefix(Table::Outbox, rows::site_prefix(site)),
@@ -126,15 +141,15 @@ impl SiteTaskRunner {
     }
 
     async fn refresh_devices(&self) -> Result<(), Refused> {
-        for some in Vec::from_iter(self.devices()).chunks(DEVICE_CONCURRENCY) {
-            let asked = some.iter().map(|device| async move {
+        for batch in Vec::from_iter(self.devices()).chunks(DEVICE_CONCURRENCY) {
+            let jobs = batch.iter().map(|device| async move {
                 match sync::run_sync_job(&self.shard, device, Job::Show(self.party.clone())).await {
                     // A quarantined device does not block the others.
                     Ok(_) | Err(Refused::Quarantined) => Ok(()),
-                    Err(why) => Err(why),
+                    Err(error) => Err(error),
                 }
             });
-            try_join_all(asked).await?;
+            try_join_all(jobs).await?;
         }
         Ok(())
     }
@@ -147,11 +162,11 @@ impl SiteTaskRunner {
         let mut devices: BTreeSet<_> = busy.filter_map(|slot| slot.id().as_device()).collect();
         let index = self.shard.index.read();
         let is_site = |value: Value<'_>| value == Value::Text(&self.party.site);
-        let found = match self.party.end {
+        let matching = match self.party.end {
             SyncSide::Site => index.all(),
             SyncSide::Cloud => index.all().filter_field(&Field::Site, &is_site),
         };
-        devices.extend(found.page(None, usize::MAX));
+        devices.extend(matching.page(None, usize::MAX));
         devices
     }
 
@@ -180,22 +195,29 @@ impl SiteTaskRunner {
 /// Builds the outbox entries that send the peer all of a shard's data for a site.
 fn build_full_sync(
     shard: &Shard,
-    party: &LinkedSite,
+    link: &LinkedSite,
     devices: BTreeSet<DeviceId>,
 ) -> Result<Vec<Write>, Refused> {
-    let (stored, now) = (shard.rows(), shard.common.clock.shared());
-    let mut changes = SiteWrites::new(stored, party, now);
-    let entries = lists::replication::entries(stored, &party.site)?;
+    let shard_rows = shard.rows();
+    let now = shard.common.clock.shared();
+    let mut changes = SiteWrites::new(shard_rows, link, now);
+    let entries = lists::replication::entries(shard_rows, &link.site)?;
     let mut items = devices.into_iter().map(SyncItem::Device).chain(entries);
     items.try_for_each(|item| changes.review(item))?;
     changes.resend(None)?;
+
     let mut writes = changes.writes;
-    let log = rows::site_prefix(&party.site);
-    rows::scan_while(stored, (Table::Conflict, &log), None, |position, _| {
-        let unsent = OutboxEntry::Conflict(String::from_utf8_lossy(position).into_owned());
-        writes.push(unsent.queue(&party.site, now.millis())?);
-        Ok(true)
-    })?;
+    let conflict_prefix = rows::site_prefix(&link.site);
+    rows::scan_while(
+        shard_rows,
+        (Table::Conflict, &conflict_prefix),
+        None,
+        |position, _| {
+            let entry = OutboxEntry::Conflict(String::from_utf8_lossy(position).into_owned());
+            writes.push(entry.queue(&link.site, now.millis())?);
+            Ok(true)
+        },
+    )?;
     Ok(writes)
 }
 
@@ -203,27 +225,32 @@ fn build_full_sync(
 /// which stays.
 pub(crate) async fn apply_receipts(
     shard: Arc<Shard>,
-    party: &LinkedSite,
+    link: &LinkedSite,
     receipts: &[(Ticket, Verdict)],
 ) -> Result<(), Refused> {
-    let (stored, term) = (shard.rows(), shard.term()?);
-    let mut changes = SiteWrites::new(stored, party, shard.common.clock.shared());
-    let (prefix, mut unknown) = (rows::site_prefix(&party.site), BTreeSet::new());
-    for (ticket, verdict) in receipts.iter().filter(|(one, _)| one.shard == shard.id) {
+    let shard_rows = shard.rows();
+    let term = shard.term()?;
+    let mut changes = SiteWrites::new(shard_rows, link, shard.common.clock.shared());
+    let prefix = rows::site_prefix(&link.site);
+    let mut unknown = BTreeSet::new();
+
+    for (ticket, verdict) in receipts.iter().filter(|(value, _)| value.shard == shard.id) {
         let key = [prefix.as_bytes(), &ticket.key].concat();
         match verdict {
             Verdict::Settled => changes.writes.push(Write::delete(Table::Outbox, key)),
             Verdict::Later => {},
             Verdict::Unknown => {
-                let entry = stored.get(Table::Outbox, &key)?;
-                if let Some(OutboxEntry::Item(item)) =
-                    entry.map(|one| rows::decode(stored, &one)).transpose()?
+                let entry = shard_rows.get(Table::Outbox, &key)?;
+                if let Some(OutboxEntry::Item(item)) = entry
+                    .map(|value| rows::decode(shard_rows, &value))
+                    .transpose()?
                 {
                     unknown.extend(item.device().cloned());
                 }
             },
         }
     }
+
     unknown
         .iter()
         .try_for_each(|device| changes.resend(Some(device)))?;
@@ -233,11 +260,11 @@ pub(crate) async fn apply_receipts(
 
 /// Commits small rows, split over as many log entries as needed.
 pub(crate) async fn commit(shard: &Shard, term: Term, writes: Vec<Write>) -> Result<(), Refused> {
-    for some in writes.chunks(WRITES_MAX) {
+    for batch in writes.chunks(WRITES_MAX) {
         shard
             .common
             .ledger
-            .propose(shard.id, term, some.to_vec())
+            .propose(shard.id, term, batch.to_vec())
             .await?;
     }
     Ok(())

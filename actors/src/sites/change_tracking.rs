@@ -39,37 +39,40 @@ pub(crate) fn party_of(
     if let Some(record) = filter_device_record(record) {
         return Ok(shard.sites.party(record.attributes.site.as_deref()));
     }
-    let home: Option<String> = rows::get(shard.rows(), Table::Replica, &rows::home_key(device))?;
-    Ok(home.and_then(|site| shard.sites.party(Some(&site))))
+    let home_site: Option<String> =
+        rows::get(shard.rows(), Table::Replica, &rows::home_key(device))?;
+    Ok(home_site.and_then(|site| shard.sites.party(Some(&site))))
 }
 
 /// Builds the sync rows for a decision in a shard that tracks sites.
 pub(crate) fn writes(
     shard: &Shard,
-    step: &PendingChange<'_>,
+    change: &PendingChange<'_>,
     now: Timestamp,
 ) -> Result<Vec<Write>, Refused> {
-    let before = filter_device_record(step.before);
-    let after = match step.record {
+    let before = filter_device_record(change.before);
+    let after = match change.record {
         RecordChange::Keep => before,
         RecordChange::Put(record) => filter_device_record(Some(record)),
         RecordChange::Remove => None,
     };
-    let is_of_app = before.is_none() && after.is_none() && step.shadow.is_none();
-    let Some(device) = step.client.as_device().filter(|_| !is_of_app) else {
+    let is_app = before.is_none() && after.is_none() && change.shadow.is_none();
+    let Some(device) = change.client.as_device().filter(|_| !is_app) else {
         return Ok(Vec::new());
     };
+
     let from = party_of(shard, &device, before)?;
     let to = match after {
         Some(_) => party_of(shard, &device, after)?,
         None => from.clone(),
     };
+
     let mut writes = Vec::new();
     if let Some(from) = &from {
-        let home = rows::home_key(&device);
+        let home_key = rows::home_key(&device);
         match (before, after) {
-            (Some(_), None) => writes.push(rows::put(Table::Replica, home, &from.site)?),
-            (None, Some(_)) => writes.push(Write::delete(Table::Replica, home)),
+            (Some(_), None) => writes.push(rows::put(Table::Replica, home_key, &from.site)?),
+            (None, Some(_)) => writes.push(Write::delete(Table::Replica, home_key)),
             (Some(_), Some(_)) | (None, None) => {},
         }
         if to.as_ref() != Some(from) {
@@ -78,15 +81,16 @@ pub(crate) fn writes(
             writes.append(&mut changes.writes);
         }
     }
-    if let Some(party) = &to {
-        let mut changes = SiteWrites::new(shard.rows(), party, now);
+
+    if let Some(link) = &to {
+        let mut changes = SiteWrites::new(shard.rows(), link, now);
         // In the cloud, the presence that the site reports applies again once the device is no
         // longer directly connected.
-        let is_here = |record: Option<&DeviceRecord>| record.is_some_and(DeviceRecord::is_local);
-        if from != to || (party.end == SyncSide::Cloud && is_here(before) && !is_here(after)) {
+        let is_local = |record: Option<&DeviceRecord>| record.is_some_and(DeviceRecord::is_local);
+        if from != to || (link.end == SyncSide::Cloud && is_local(before) && !is_local(after)) {
             changes.review(SyncItem::Device(device.clone()))?;
         }
-        observe(&mut changes, step, (&device, party.end), (before, after))?;
+        observe(&mut changes, change, (&device, link.end), (before, after))?;
         writes.append(&mut changes.writes);
     }
     Ok(writes)
@@ -94,28 +98,33 @@ pub(crate) fn writes(
 
 fn observe(
     changes: &mut SiteWrites<'_>,
-    step: &PendingChange<'_>,
-    (device, end): (&DeviceId, SyncSide),
+    change: &PendingChange<'_>,
+    (device, side): (&DeviceId, SyncSide),
     (before, after): (Option<&DeviceRecord>, Option<&DeviceRecord>),
 ) -> Result<(), Refused> {
     let mut items = Vec::new();
-    if before.map(|one| one.revision) != after.map(|one| one.revision) {
+    if before.map(|record| record.revision) != after.map(|record| record.revision) {
         items.push((
             SyncItem::Device(device.clone()),
             after.map(content::encode_record),
         ));
     }
+
     // A stale device soon reconnects or goes offline, so the stale state is not recorded.
-    let presence = |one: &DeviceRecord| (one.presence, one.reason, one.since);
-    let is_sure = after.is_none_or(|after| after.presence != Presence::Stale);
-    if end == SyncSide::Site && is_sure && before.map(presence) != after.map(presence) {
-        let seen = after.and_then(content::encode_presence);
-        items.push((SyncItem::Presence(device.clone()), seen));
+    let presence = |record: &DeviceRecord| (record.presence, record.reason, record.since);
+    let is_stable = after.is_none_or(|after| after.presence != Presence::Stale);
+    if side == SyncSide::Site && is_stable && before.map(presence) != after.map(presence) {
+        let encoded = after.and_then(content::encode_presence);
+        items.push((SyncItem::Presence(device.clone()), encoded));
     }
-    if let Some((kind, shadow)) = step.shadow {
+
+    if let Some((kind, shadow)) = change.shadow {
         let item = SyncItem::Shadow(device.clone(), kind.clone());
         items.push((item, content::encode_shadow(shadow)));
     }
-    let mut own = items.iter().filter(|(item, _)| step.received != Some(item));
-    own.try_for_each(|(item, content)| changes.observe(item, content.as_ref()))
+
+    let mut local_items = items
+        .iter()
+        .filter(|(item, _)| change.received != Some(item));
+    local_items.try_for_each(|(item, content)| changes.observe(item, content.as_ref()))
 }

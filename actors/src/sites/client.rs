@@ -43,8 +43,8 @@ impl SiteStore {
 
     /// Whether this node drives the site links, which the owner of the first shard does.
     pub fn is_driver(&self) -> bool {
-        let home = self.0.local().shard_by_id(LINK_SHARD);
-        home.is_some_and(|home| home.term().is_ok())
+        let shard = self.0.local().shard_by_id(LINK_SHARD);
+        shard.is_some_and(|shard| shard.term().is_ok())
     }
 
     /// Returns the link of `site`, or all links, and a number that changes when this cluster is
@@ -73,6 +73,7 @@ impl SiteStore {
             let before = self.link(site).await?;
             let mut after = before.clone();
             let outcome = change(&mut after);
+
             let is_same = before == after;
             let swap = SwapLink {
                 site: site.to_owned(),
@@ -89,91 +90,92 @@ impl SiteStore {
     pub async fn backlogs(
         &self,
         site: Option<&str>,
-        most: u32,
+        limit: u32,
     ) -> Result<BTreeMap<String, Backlog>, Refused> {
         let request = |shards| CountBacklog {
             shards,
             site: site.map(str::to_owned),
-            limit: most,
+            limit,
         };
-        let mut all = BTreeMap::<_, Backlog>::new();
-        for some in self.0.0.scatter(request).await? {
-            for (site, backlog) in some {
-                *all.entry(site).or_default() += backlog;
+
+        let mut backlogs = BTreeMap::<_, Backlog>::new();
+        for reply in self.0.0.scatter(request).await? {
+            for (site, backlog) in reply {
+                *backlogs.entry(site).or_default() += backlog;
             }
         }
-        Ok(all)
+        Ok(backlogs)
     }
 
     /// Returns the backlog of one site, counting at most `most` entries per shard.
-    pub async fn backlog(&self, site: &str, most: u32) -> Result<Backlog, Refused> {
-        let mut all = self.backlogs(Some(site), most).await?;
-        Ok(all.remove(site).unwrap_or_default())
+    pub async fn backlog(&self, site: &str, limit: u32) -> Result<Backlog, Refused> {
+        let mut backlogs = self.backlogs(Some(site), limit).await?;
+        Ok(backlogs.remove(site).unwrap_or_default())
     }
 
     /// Runs a scan task on every shard and returns whether all have finished. Unfinished shards
     /// continue, so call again.
-    pub async fn run_scan(&self, party: &LinkedSite, task: &Task) -> Result<bool, Refused> {
-        let all = self.call_all(party, task).await?;
-        Ok(!all.contains(&false))
+    pub async fn run_scan(&self, link: &LinkedSite, task: &Task) -> Result<bool, Refused> {
+        let results = self.call_all(link, task).await?;
+        Ok(!results.contains(&false))
     }
 
     /// Collects the next batch for the peer, of about `bytes` bytes.
-    pub async fn collect(&self, party: &LinkedSite, bytes: u32) -> Result<OutboxBatch, Refused> {
-        let mut all = OutboxBatch::default();
-        for some in self.call_all(party, &Task::Collect(bytes)).await? {
-            all.add(some, bytes as usize);
+    pub async fn collect(&self, link: &LinkedSite, bytes: u32) -> Result<OutboxBatch, Refused> {
+        let mut batch = OutboxBatch::default();
+        for part in self.call_all(link, &Task::Collect(bytes)).await? {
+            batch.add(part, bytes as usize);
         }
-        Ok(all)
+        Ok(batch)
     }
 
     /// Records the outcomes of changes and reviews.
     pub async fn record_receipts(
         &self,
-        party: &LinkedSite,
+        link: &LinkedSite,
         receipts: Vec<(Ticket, Verdict)>,
     ) -> Result<(), Refused> {
         if receipts.is_empty() {
             return Ok(());
         }
-        self.call_all::<bool>(party, &Task::Settle(receipts))
+        self.call_all::<bool>(link, &Task::Settle(receipts))
             .await
             .map(drop)
     }
 
     /// Queues all state of a device that the peer may lack. Returns whether the device belongs to
     /// the site.
-    pub async fn review(&self, party: &LinkedSite, device: &DeviceId) -> Result<bool, Refused> {
-        let review = RunDeviceJob {
+    pub async fn review(&self, link: &LinkedSite, device: &DeviceId) -> Result<bool, Refused> {
+        let request = RunDeviceJob {
             device: device.clone(),
-            job: Job::Review(party.clone()),
+            job: Job::Review(link.clone()),
         };
-        extract(self.0.0.call(review).await?)
+        extract(self.0.0.call(request).await?)
     }
 
     /// Whether the device was moved away from the site and the site has not acknowledged the move.
     /// Called in the cloud for a device that does not belong to the site.
-    pub async fn is_leaving(&self, party: &LinkedSite, device: &DeviceId) -> Result<bool, Refused> {
-        let question = RunDeviceJob {
+    pub async fn is_leaving(&self, link: &LinkedSite, device: &DeviceId) -> Result<bool, Refused> {
+        let request = RunDeviceJob {
             device: device.clone(),
-            job: Job::IsLeaving(party.clone()),
+            job: Job::IsLeaving(link.clone()),
         };
-        extract(self.0.0.call(question).await?)
+        extract(self.0.0.call(request).await?)
     }
 
     /// Applies an incoming item other than a list entry. For a certificate or a ban, returns the
     /// resulting state, which the caller must apply.
     pub async fn receive(
         &self,
-        party: &LinkedSite,
+        link: &LinkedSite,
         incoming: Incoming,
     ) -> Result<(Verdict, Option<Content>), Refused> {
         let device = incoming.item.device().cloned();
-        let job = Job::Receive(party.clone(), Box::new(incoming));
+        let job = Job::Receive(link.clone(), Box::new(incoming));
         if let Some(device) = device {
             return extract(self.0.0.call(RunDeviceJob { device, job }).await?);
         }
-        let site = party.site.clone();
+        let site = link.site.clone();
         self.0.0.call(RunSiteJob { site, job }).await
     }
 
@@ -190,12 +192,12 @@ impl SiteStore {
     /// Appends a conflict to the log, and also to the peer's log if it was detected here.
     pub async fn log(
         &self,
-        party: &LinkedSite,
+        link: &LinkedSite,
         conflict: Conflict,
         was_found_here: bool,
     ) -> Result<(), Refused> {
         let request = LogConflict {
-            party: party.clone(),
+            party: link.clone(),
             conflict,
             was_found_here,
         };
@@ -211,11 +213,15 @@ impl SiteStore {
         limit: usize,
     ) -> Result<ConflictPage, Refused> {
         // Reading the log is the same on both sides, even after the link is removed.
-        let (site, end) = (site.to_owned(), SyncSide::Cloud);
+        let site = site.to_owned();
+        let side = SyncSide::Cloud;
         let task = Task::Conflicts(after, device, u32::try_from(limit).unwrap_or(u32::MAX));
         let mut page = ConflictPage::default();
-        for some in self.call_all(&LinkedSite { site, end }, &task).await? {
-            page.add(some, limit);
+        for part in self
+            .call_all(&LinkedSite { site, end: side }, &task)
+            .await?
+        {
+            page.add(part, limit);
         }
         Ok(page)
     }
@@ -256,10 +262,10 @@ impl SiteStore {
     pub(crate) async fn certificate_changed(
         &self,
         certificate: &Certificate,
-        is_followed: bool,
+        has_linked_sites: bool,
     ) -> Result<(), Refused> {
         if let Some(device) = &certificate.device {
-            if is_followed {
+            if has_linked_sites {
                 let item = SyncItem::Certificate(Some(device.clone()), certificate.id);
                 self.observe(device, item, content::encode_certificate(certificate))
                     .await?;
@@ -278,12 +284,12 @@ impl SiteStore {
 
     async fn call_all<T: Variant<SiteResponse>>(
         &self,
-        party: &LinkedSite,
+        link: &LinkedSite,
         task: &Task,
     ) -> Result<Vec<T>, Refused> {
         let request = |shards| RunShardTask {
             shards,
-            party: party.clone(),
+            party: link.clone(),
             task: task.clone(),
         };
         let responses = self.0.0.scatter(request).await?;

@@ -11,16 +11,17 @@ use super::rpc::Incoming;
 
 /// Merges an item from the peer with the local replica.
 pub(crate) fn reconcile_incoming(
-    mine: &Replica,
+    local: &Replica,
     incoming: &Incoming,
-    (end, now): (SyncSide, Timestamp),
+    (side, now): (SyncSide, Timestamp),
     shadow_bytes_max: usize,
 ) -> ReconcileResult {
-    let (item, theirs) = (&incoming.item, &incoming.replica);
+    let item = &incoming.item;
+    let remote = &incoming.replica;
     let admits = |path: &str, text: Option<&str>| match item {
         SyncItem::Device(_) => {
             text.is_none_or(|text| content::is_valid_record_field(path, text))
-                && !(end == SyncSide::Cloud && incoming.guarded.contains(path))
+                && !(side == SyncSide::Cloud && incoming.guarded.contains(path))
         },
         SyncItem::Shadow(..) => text.is_none_or(|text| content::is_valid_shadow_field(path, text)),
         SyncItem::Presence(_)
@@ -29,16 +30,17 @@ pub(crate) fn reconcile_incoming(
         | SyncItem::Entry(..)
         | SyncItem::Resource(..) => true,
     };
+
     // A shadow that one side accepted is not truncated because the other side has a lower limit.
     let was_accepted = |bytes| {
-        let mut sizes = [mine, theirs]
+        let mut sizes = [local, remote]
             .into_iter()
-            .filter_map(|one| content::shadow_bytes(&one.content()?));
+            .filter_map(|replica| content::shadow_bytes(&replica.content()?));
         sizes.any(|size| bytes <= size)
     };
-    let fits = |all: &Content| match item {
-        SyncItem::Device(_) => content::decode_record(all).is_some(),
-        SyncItem::Shadow(..) => content::shadow_bytes(all)
+    let fits = |fields: &Content| match item {
+        SyncItem::Device(_) => content::decode_record(fields).is_some(),
+        SyncItem::Shadow(..) => content::shadow_bytes(fields)
             .is_some_and(|bytes| bytes <= shadow_bytes_max || was_accepted(bytes)),
         SyncItem::Presence(_)
         | SyncItem::Certificate(..)
@@ -46,11 +48,12 @@ pub(crate) fn reconcile_incoming(
         | SyncItem::Entry(..)
         | SyncItem::Resource(..) => true,
     };
-    let terms = MergeConstraints {
-        end,
+
+    let constraints = MergeConstraints {
+        end: side,
         now,
         admits: &admits,
         fits: &fits,
     };
-    reconcile(mine, theirs, &terms)
+    reconcile(local, remote, &constraints)
 }

@@ -24,15 +24,17 @@ pub(super) fn links(
     shard: &Shard,
     site: Option<String>,
 ) -> Result<(BTreeMap<String, Link>, u64), Refused> {
-    let (stored, term) = (shard.rows(), shard.term()?);
+    let shard_rows = shard.rows();
+    let term = shard.term()?;
     let links = match site {
         Some(site) => {
-            let link = rows::get(stored, Table::Replica, &format!("{LINK}{site}"))?;
+            let link = rows::get(shard_rows, Table::Replica, &format!("{LINK}{site}"))?;
             link.map(|link| (site, link)).into_iter().collect()
         },
-        None => rows::by_site(stored, LINK)?,
+        None => rows::by_site(shard_rows, LINK)?,
     };
-    let restores = stored.skipped_versions()?;
+
+    let restores = shard_rows.skipped_versions()?;
     shard.ensure_term(term).map(|()| (links, restores))
 }
 
@@ -48,6 +50,7 @@ pub(super) async fn swap(
         // A retry after a lost response finds the new value already stored.
         return guard.ensure_term().map(|()| stored == after);
     }
+
     let write = match after {
         Some(link) => rows::put(Table::Replica, key, &link)?,
         None => Write::delete(Table::Replica, key),
@@ -58,21 +61,22 @@ pub(super) async fn swap(
 pub(super) async fn each(
     fleet: &LocalFleet,
     shards: &[ShardId],
-    party: LinkedSite,
+    link: LinkedSite,
     task: Task,
 ) -> Result<SiteResponse, Refused> {
     match task {
         Task::Collect(bytes) => {
-            let collect = move |all: &[Arc<Shard>]| queries::collect(all, &party, bytes as usize);
+            let collect =
+                move |owned: &[Arc<Shard>]| queries::collect(owned, &link, bytes as usize);
             fleet
                 .read_all(shards, collect)
                 .await
                 .map(SiteResponse::Collected)
         },
         Task::Conflicts(after, device, limit) => {
-            let find = move |all: &[Arc<Shard>]| {
-                let whose = (party.site.as_str(), device.as_ref());
-                queries::conflicts(all, whose, after.as_deref(), limit as usize)
+            let find = move |owned: &[Arc<Shard>]| {
+                let scope = (link.site.as_str(), device.as_ref());
+                queries::conflicts(owned, scope, after.as_deref(), limit as usize)
             };
             fleet
                 .read_all(shards, find)
@@ -80,17 +84,17 @@ pub(super) async fn each(
                 .map(SiteResponse::Conflicts)
         },
         Task::Settle(receipts) => {
-            let all = fleet.owned(shards)?.into_iter();
-            try_join_all(all.map(|shard| bulk::apply_receipts(shard, &party, &receipts))).await?;
+            let owned = fleet.owned(shards)?.into_iter();
+            try_join_all(owned.map(|shard| bulk::apply_receipts(shard, &link, &receipts))).await?;
             Ok(SiteResponse::Done(true))
         },
         Task::Fill(_) | Task::Show(_) | Task::Forget => {
-            let all = fleet.owned(shards)?.into_iter();
-            let done = try_join_all(
-                all.map(|shard| bulk::run_site_task(shard, party.clone(), task.clone())),
+            let owned = fleet.owned(shards)?.into_iter();
+            let results = try_join_all(
+                owned.map(|shard| bulk::run_site_task(shard, link.clone(), task.clone())),
             )
             .await?;
-            Ok(SiteResponse::Done(!done.contains(&false)))
+            Ok(SiteResponse::Done(!results.contains(&false)))
         },
     }
 }
@@ -103,19 +107,20 @@ pub(super) async fn run_unassigned_job(
 ) -> Result<(Verdict, Option<Content>), Refused> {
     let mut guard = shard.sites.writer.lock(shard).await?;
     let now = shard.common.clock.shared();
-    let Some(party) = shard.sites.party(Some(site)) else {
+    let Some(link) = shard.sites.party(Some(site)) else {
         return Ok((Verdict::Later, None));
     };
+
     let (writes, content) = match job {
         Job::Observe(item, content) => (
-            sync::observe_elsewhere(shard, &party, &item, &content)?,
+            sync::observe_elsewhere(shard, &link, &item, &content)?,
             None,
         ),
-        Job::Receive(_, incoming) if incoming.item.is_writable_by(party.end.other()) => {
-            let mut changes = SiteWrites::new(shard.rows(), &party, now);
+        Job::Receive(_, incoming) if incoming.item.is_writable_by(link.end.other()) => {
+            let mut changes = SiteWrites::new(shard.rows(), &link, now);
             let mut stored = changes.load(&incoming.item)?;
             stored.replica =
-                merge_rules::reconcile_incoming(&stored.replica, &incoming, (party.end, now), 0)
+                merge_rules::reconcile_incoming(&stored.replica, &incoming, (link.end, now), 0)
                     .replica;
             let content = stored.replica.content();
             changes.store(stored, false)?;
@@ -123,6 +128,7 @@ pub(super) async fn run_unassigned_job(
         },
         Job::Receive(..) | Job::Review(_) | Job::Show(_) | Job::IsLeaving(_) => (Vec::new(), None),
     };
+
     guard.commit(writes).await?;
     Ok((Verdict::Settled, content))
 }

@@ -30,6 +30,7 @@ impl OutboxBatch {
         self.has_more |= other.has_more;
         self.reviews.extend(other.reviews);
         self.changes.extend(other.changes);
+
         let mut bytes = 0;
         let fitting = self.changes.iter().take_while(|(_, change)| {
             bytes += change.weight();
@@ -45,13 +46,16 @@ impl OutboxBatch {
 /// Collects the next batch from a site's outboxes.
 pub(crate) fn collect(
     shards: &[Arc<Shard>],
-    party: &LinkedSite,
+    link: &LinkedSite,
     bytes_max: usize,
 ) -> Result<OutboxBatch, Refused> {
-    let (mut all, mut bytes) = (OutboxBatch::default(), 0);
-    let prefix = rows::site_prefix(&party.site);
+    let mut batch = OutboxBatch::default();
+    let mut bytes = 0;
+    let prefix = rows::site_prefix(&link.site);
+
     for shard in shards {
-        let (mut gone, mut has_reviews) = (delete_expired_conflicts(shard, &prefix)?, false);
+        let mut deletions = delete_expired_conflicts(shard, &prefix)?;
+        let mut has_reviews = false;
         rows::scan_while(
             shard.rows(),
             (Table::Outbox, &prefix),
@@ -61,23 +65,23 @@ pub(crate) fn collect(
                     shard: shard.id,
                     key: key.to_vec(),
                 };
-                let is_full = bytes >= bytes_max || all.changes.len() >= CHANGES_MAX;
+                let is_full = bytes >= bytes_max || batch.changes.len() >= CHANGES_MAX;
                 match rows::decode(shard.rows(), value)? {
-                    OutboxEntry::Review(item) if all.reviews.len() < REVIEWS_MAX => {
+                    OutboxEntry::Review(item) if batch.reviews.len() < REVIEWS_MAX => {
                         has_reviews = true;
-                        all.reviews.push((ticket, item));
+                        batch.reviews.push((ticket, item));
                     },
-                    unsent @ (OutboxEntry::Item(_)
+                    entry @ (OutboxEntry::Item(_)
                     | OutboxEntry::Conflict(_)
                     | OutboxEntry::Moved(_))
                         if !has_reviews && !is_full =>
                     {
-                        match load_change(shard, party, unsent)? {
+                        match load_change(shard, link, entry)? {
                             Some(change) => {
                                 bytes += change.weight();
-                                all.changes.push((ticket, change));
+                                batch.changes.push((ticket, change));
                             },
-                            None => gone.push(Write::delete(
+                            None => deletions.push(Write::delete(
                                 Table::Outbox,
                                 [prefix.as_bytes(), key].concat(),
                             )),
@@ -87,45 +91,53 @@ pub(crate) fn collect(
                     | OutboxEntry::Item(_)
                     | OutboxEntry::Conflict(_)
                     | OutboxEntry::Moved(_) => {
-                        all.has_more = true;
+                        batch.has_more = true;
                         return Ok(false);
                     },
                 }
-                Ok(gone.len() < 2 * PAGE)
+                Ok(deletions.len() < 2 * PAGE)
             },
         )?;
-        if !gone.is_empty() {
+
+        if !deletions.is_empty() {
             // Not awaited: if the proposal fails, the next scan finds the rows again.
-            drop(shard.common.ledger.propose(shard.id, shard.term()?, gone));
+            drop(
+                shard
+                    .common
+                    .ledger
+                    .propose(shard.id, shard.term()?, deletions),
+            );
         }
     }
-    Ok(all)
+    Ok(batch)
 }
 
 /// Loads the change for an outbox entry. Returns `None` if it no longer exists or cannot be sent.
 fn load_change(
     shard: &Shard,
-    party: &LinkedSite,
-    unsent: OutboxEntry,
+    link: &LinkedSite,
+    entry: OutboxEntry,
 ) -> Result<Option<Change>, Refused> {
-    let stored = shard.rows();
-    let item = match unsent {
+    let shard_rows = shard.rows();
+    let item = match entry {
         OutboxEntry::Review(item) | OutboxEntry::Item(item) | OutboxEntry::Moved(item) => item,
         OutboxEntry::Conflict(position) => {
-            let key = rows::site_prefix(&party.site) + &position;
-            return Ok(rows::get(stored, Table::Conflict, &key)?.map(Change::Conflict));
+            let key = rows::site_prefix(&link.site) + &position;
+            return Ok(rows::get(shard_rows, Table::Conflict, &key)?.map(Change::Conflict));
         },
     };
-    let replica = SiteWrites::new(stored, party, Timestamp::default())
+
+    let replica = SiteWrites::new(shard_rows, link, Timestamp::default())
         .load(&item)?
         .replica;
     let mut version = 0;
     if let SyncItem::Shadow(device, kind) = &item {
         let key = records::shadow_key(&ClientId::from(device.clone()), kind);
-        if let Some(row) = stored.get(Table::Shadow, &key)? {
-            version = stored.decode_shadow(&row)?.version;
+        if let Some(row) = shard_rows.get(Table::Shadow, &key)? {
+            version = shard_rows.decode_shadow(&row)?.version;
         }
     }
+
     let change = Change::Item {
         item,
         replica,
@@ -133,7 +145,7 @@ fn load_change(
     };
     if change.weight() > CHANGE_BYTES_MAX {
         metrics::counter!(SITE_SKIPPED).increment(1);
-        tracing::warn!(site = party.site, item = ?change.item(), "site sync skips an item that is too large");
+        tracing::warn!(site = link.site, item = ?change.item(), "site sync skips an item that is too large");
         return Ok(None);
     }
     Ok(Some(change))
@@ -141,43 +153,51 @@ fn load_change(
 
 /// Returns deletes for one page of conflicts that are older than the audit log retention.
 fn delete_expired_conflicts(shard: &Shard, prefix: &str) -> Result<Vec<Write>, Refused> {
-    let kept = u64::try_from(shard.common.config.audit_kept.as_millis()).unwrap_or(u64::MAX);
-    if kept == 0 {
+    let retention_millis =
+        u64::try_from(shard.common.config.audit_kept.as_millis()).unwrap_or(u64::MAX);
+    if retention_millis == 0 {
         return Ok(Vec::new());
     }
-    let oldest = shard.common.clock.shared().millis().saturating_sub(kept);
-    let after = prefix.to_owned() + &Conflict::position_at(Timestamp::from_millis(oldest));
-    let old = shard.rows().scan(
+
+    let cutoff = shard
+        .common
+        .clock
+        .shared()
+        .millis()
+        .saturating_sub(retention_millis);
+    let after = prefix.to_owned() + &Conflict::position_at(Timestamp::from_millis(cutoff));
+    let expired = shard.rows().scan(
         Table::Conflict,
         prefix.as_bytes(),
         Some(after.as_bytes()),
         PAGE,
     )?;
-    let gone = old
+    let deletions = expired
         .into_iter()
         .map(|(key, _)| Write::delete(Table::Conflict, key));
-    Ok(gone.collect())
+    Ok(deletions.collect())
 }
 
 /// Returns the outbox backlog of one site, or of all sites.
 pub(crate) fn backlog(
     shards: &[Arc<Shard>],
     site: Option<&str>,
-    most: u64,
+    limit: u64,
 ) -> Result<BTreeMap<String, Backlog>, Refused> {
-    let mut all = BTreeMap::<String, Backlog>::new();
+    let mut backlogs = BTreeMap::<String, Backlog>::new();
     for shard in shards {
         for site in site.map_or_else(|| shard.sites.sites(), |site| vec![site.to_owned()]) {
-            let (prefix, mut here) = (rows::site_prefix(&site), Backlog::default());
+            let prefix = rows::site_prefix(&site);
+            let mut backlog = Backlog::default();
             rows::scan_while(shard.rows(), (Table::Outbox, &prefix), None, |key, _| {
                 let oldest = OutboxEntry::queued_at(key);
-                here += Backlog { count: 1, oldest };
-                Ok(here.count < most)
+                backlog += Backlog { count: 1, oldest };
+                Ok(backlog.count < limit)
             })?;
-            *all.entry(site).or_default() += here;
+            *backlogs.entry(site).or_default() += backlog;
         }
     }
-    Ok(all)
+    Ok(backlogs)
 }
 
 impl ConflictPage {
@@ -189,6 +209,7 @@ impl ConflictPage {
         if let Some(next) = &self.next {
             self.conflicts.retain(|position, _| position <= next);
         }
+
         let mut bytes = 0;
         let fitting = self.conflicts.values().take_while(|conflict| {
             bytes += conflict.estimated_size();
@@ -209,13 +230,15 @@ pub(crate) fn conflicts(
     after: Option<&str>,
     limit: usize,
 ) -> Result<ConflictPage, Refused> {
-    let (mut all, prefix) = (ConflictPage::default(), rows::site_prefix(site));
+    let mut merged = ConflictPage::default();
+    let prefix = rows::site_prefix(site);
     for shard in shards {
-        let home =
+        let device_shard =
             device.map(|device| ShardId::for_key(device.as_str(), shard.common.ledger.shards()));
-        if home.is_some_and(|home| home != shard.id) {
+        if device_shard.is_some_and(|device_shard| device_shard != shard.id) {
             continue;
         }
+
         let mut page = ConflictPage::default();
         rows::scan_while(
             shard.rows(),
@@ -231,7 +254,7 @@ pub(crate) fn conflicts(
                 Ok(page.conflicts.len() <= limit)
             },
         )?;
-        all.add(page, limit);
+        merged.add(page, limit);
     }
-    Ok(all)
+    Ok(merged)
 }

@@ -63,7 +63,7 @@ pub(crate) fn put(
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(rows: Rows<'_>, value: &[u8]) -> Result<T, Refused> {
-    codec::decode(FORMAT, value).map_err(|why| rows.unreadable(&why))
+    codec::decode(FORMAT, value).map_err(|error| rows.unreadable(&error))
 }
 
 pub(crate) fn get<T: DeserializeOwned>(
@@ -81,7 +81,7 @@ pub(crate) fn scan_while(
     rows: Rows<'_>,
     (table, prefix): (Table, &str),
     after: Option<&str>,
-    mut wants_more: impl FnMut(&[u8], &[u8]) -> Result<bool, Refused>,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, Refused>,
 ) -> Result<(), Refused> {
     let mut after = after.map(|after| format!("{prefix}{after}").into_bytes());
     // Start small: many callers only need the first row.
@@ -89,14 +89,16 @@ pub(crate) fn scan_while(
     loop {
         let mut page = rows.scan(table, prefix.as_bytes(), after.as_deref(), limit)?;
         for (key, value) in &page {
-            if !wants_more(key.get(prefix.len()..).unwrap_or_default(), value)? {
+            if !visit(key.get(prefix.len()..).unwrap_or_default(), value)? {
                 return Ok(());
             }
         }
+
         if page.len() < limit {
             return Ok(());
         }
-        (after, limit) = (page.pop().map(|(key, _)| key), PAGE);
+        after = page.pop().map(|(key, _)| key);
+        limit = PAGE;
     }
 }
 
@@ -105,15 +107,15 @@ pub(crate) fn by_site<T: DeserializeOwned>(
     rows: Rows<'_>,
     kind: &str,
 ) -> Result<BTreeMap<String, T>, Refused> {
-    let mut all = BTreeMap::new();
+    let mut by_site = BTreeMap::new();
     scan_while(rows, (Table::Replica, kind), None, |site, value| {
-        all.insert(
+        by_site.insert(
             String::from_utf8_lossy(site).into_owned(),
             decode(rows, value)?,
         );
         Ok(true)
     })?;
-    Ok(all)
+    Ok(by_site)
 }
 
 /// Loads the sites that a shard tracks.
@@ -156,24 +158,25 @@ pub(crate) fn item_key(item: &SyncItem) -> String {
 impl OutboxEntry {
     /// Builds the outbox key. Reviews sort first and device records second, because the peer must
     /// know a device before its other items.
-    fn key(&self, site: &str, at: u64) -> Vec<u8> {
+    fn key(&self, site: &str, queued_at: u64) -> Vec<u8> {
         let (rank, name) = match self {
             Self::Review(item) => (0, item_key(item)),
             Self::Item(item @ SyncItem::Device(_)) | Self::Moved(item) => (1, item_key(item)),
             Self::Item(item) => (2, item_key(item)),
             Self::Conflict(position) => (2, format!("x{position}")),
         };
+
         [
             site_prefix(site).as_bytes(),
             &[rank],
-            &at.to_be_bytes(),
+            &queued_at.to_be_bytes(),
             name.as_bytes(),
         ]
         .concat()
     }
 
-    pub(crate) fn queue(&self, site: &str, at: u64) -> Result<Write, Refused> {
-        put(Table::Outbox, self.key(site, at), self)
+    pub(crate) fn queue(&self, site: &str, queued_at: u64) -> Result<Write, Refused> {
+        put(Table::Outbox, self.key(site, queued_at), self)
     }
 
     /// Extracts the enqueue time from an outbox key.
@@ -192,10 +195,10 @@ pub(crate) struct SiteWrites<'a> {
 }
 
 impl<'a> SiteWrites<'a> {
-    pub(crate) const fn new(rows: Rows<'a>, party: &'a LinkedSite, now: Timestamp) -> Self {
+    pub(crate) const fn new(rows: Rows<'a>, link: &'a LinkedSite, now: Timestamp) -> Self {
         Self {
             rows,
-            party,
+            party: link,
             now,
             writes: Vec::new(),
         }
@@ -232,7 +235,8 @@ impl<'a> SiteWrites<'a> {
     pub(crate) fn is_leaving(&self, device: &DeviceId) -> Result<bool, Refused> {
         let stored = self.load(&SyncItem::Device(device.clone()))?;
         let entry = self.rows.get(Table::Outbox, &self.entry_key(&stored))?;
-        let entry: Option<OutboxEntry> = entry.map(|one| decode(self.rows, &one)).transpose()?;
+        let entry: Option<OutboxEntry> =
+            entry.map(|value| decode(self.rows, &value)).transpose()?;
         // The replica exists until the device is reviewed.
         Ok(stored.replica.exists() || matches!(entry, Some(OutboxEntry::Moved(_))))
     }
@@ -248,30 +252,31 @@ impl<'a> SiteWrites<'a> {
 
     /// Stores the replica of a record that the site must delete because the device moved.
     pub(crate) fn store_moved(&mut self, stored: StoredReplica) -> Result<(), Refused> {
-        let unsent = OutboxEntry::Moved(stored.item.clone());
-        self.store_with(stored, Some(&unsent))
+        let entry = OutboxEntry::Moved(stored.item.clone());
+        self.store_with(stored, Some(&entry))
     }
 
     /// Stores a replica, and queues it for the peer if `is_news` is set.
-    pub(crate) fn store(&mut self, stored: StoredReplica, is_news: bool) -> Result<(), Refused> {
-        let unsent = is_news.then(|| OutboxEntry::Item(stored.item.clone()));
-        self.store_with(stored, unsent.as_ref())
+    pub(crate) fn store(&mut self, stored: StoredReplica, must_send: bool) -> Result<(), Refused> {
+        let entry = must_send.then(|| OutboxEntry::Item(stored.item.clone()));
+        self.store_with(stored, entry.as_ref())
     }
 
     fn store_with(
         &mut self,
         mut stored: StoredReplica,
-        unsent: Option<&OutboxEntry>,
+        entry: Option<&OutboxEntry>,
     ) -> Result<(), Refused> {
         if stored.queued > 0 {
-            let before = self.entry_key(&stored);
-            self.writes.push(Write::delete(Table::Outbox, before));
+            let old_key = self.entry_key(&stored);
+            self.writes.push(Write::delete(Table::Outbox, old_key));
         }
         stored.queued = self.now.millis().max(stored.queued + 1);
-        if let Some(unsent) = unsent {
+        if let Some(entry) = entry {
             self.writes
-                .push(unsent.queue(&self.party.site, stored.queued)?);
+                .push(entry.queue(&self.party.site, stored.queued)?);
         }
+
         let row = put(Table::Replica, self.key(&stored.item), &stored)?;
         self.writes.push(row);
         Ok(())
@@ -305,14 +310,15 @@ impl<'a> SiteWrites<'a> {
     /// Requeues all replicas of one device or of the whole site. A replica that changes
     /// concurrently is sent twice.
     pub(crate) fn resend(&mut self, device: Option<&DeviceId>) -> Result<(), Refused> {
-        let (rows, party) = (self.rows, self.party);
-        let prefix = replica_prefix(&party.site, device);
+        let rows = self.rows;
+        let link = self.party;
+        let prefix = replica_prefix(&link.site, device);
         scan_while(rows, (Table::Replica, &prefix), None, |_, value| {
             let StoredReplica { item, queued, .. } = decode(rows, value)?;
             // The cloud echoes presence, so that a restored site can correct what it no longer knows.
-            if item.is_writable_by(party.end) || matches!(item, SyncItem::Presence(_)) {
+            if item.is_writable_by(link.end) || matches!(item, SyncItem::Presence(_)) {
                 self.writes
-                    .push(OutboxEntry::Item(item).queue(&party.site, queued)?);
+                    .push(OutboxEntry::Item(item).queue(&link.site, queued)?);
             }
             Ok(true)
         })
@@ -322,17 +328,18 @@ impl<'a> SiteWrites<'a> {
     pub(crate) fn log_conflicts(
         &mut self,
         item: &SyncItem,
-        clashes: Vec<FieldConflict>,
+        field_conflicts: Vec<FieldConflict>,
     ) -> Result<(), Refused> {
         let now = self.now;
-        let mut conflicts = clashes
+        let mut conflicts = field_conflicts
             .into_iter()
-            .map(|clash| Conflict::new(item, clash, now));
+            .map(|conflict| Conflict::new(item, conflict, now));
         conflicts.try_for_each(|conflict| self.log(&conflict, true))
     }
 
     pub(crate) fn log(&mut self, conflict: &Conflict, was_found_here: bool) -> Result<(), Refused> {
-        let (site, position) = (&self.party.site, conflict.position());
+        let site = &self.party.site;
+        let position = conflict.position();
         metrics::counter!(SITE_CONFLICTS).increment(1);
         let row = put(Table::Conflict, site_prefix(site) + &position, conflict)?;
         self.writes.push(row);

@@ -57,11 +57,11 @@ impl SiteMarks {
         if self.is_empty() {
             return None;
         }
-        let all = self.all.read();
-        let own = all
+        let marks = self.all.read();
+        let local = marks
             .first_key_value()
-            .filter(|(_, one)| one.end == SyncSide::Site);
-        own.map(|(site, _)| site.clone())
+            .filter(|(_, mark)| mark.end == SyncSide::Site);
+        local.map(|(site, _)| site.clone())
     }
 
     /// Returns the link for a device in `site`. At an edge site, devices without a site belong to
@@ -71,17 +71,17 @@ impl SiteMarks {
             return None;
         }
         let Some(site) = site else {
-            let end = SyncSide::Site;
-            return self.local_site().map(|site| LinkedSite { site, end });
+            let side = SyncSide::Site;
+            return self.local_site().map(|site| LinkedSite { site, end: side });
         };
-        let end = self.get(site)?.end;
+        let side = self.get(site)?.end;
         let site = site.to_owned();
-        Some(LinkedSite { site, end })
+        Some(LinkedSite { site, end: side })
     }
 
     pub(crate) fn change(&self, change: impl FnOnce(&mut BTreeMap<String, SiteMark>)) {
-        let mut all = self.all.write();
-        change(&mut all);
-        self.has_any.store(!all.is_empty(), Ordering::SeqCst);
+        let mut marks = self.all.write();
+        change(&mut marks);
+        self.has_any.store(!marks.is_empty(), Ordering::SeqCst);
     }
 }

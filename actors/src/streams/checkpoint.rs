@@ -50,8 +50,8 @@ pub(crate) struct Checkpoints {
 }
 
 pub(crate) fn spawn(inner: Arc<Inner>) -> TaskHandle {
-    let moves = inner.fleet.common.moves.subscribe();
-    let task = Task::new("latest_values").every(INTERVAL).on(moves);
+    let owner_changes = inner.fleet.common.moves.subscribe();
+    let task = Task::new("latest_values").every(INTERVAL).on(owner_changes);
     task.spawn(inner, |inner| {
         Box::pin(async move {
             let owned = inner.fleet.shards.iter().filter(|shard| shard.is_owned());
@@ -64,12 +64,12 @@ pub(crate) fn spawn(inner: Arc<Inner>) -> TaskHandle {
 
 impl FleetRouter {
     /// Saves all changed latest values of this node, or hands them to their owners. For shutdown.
-    pub async fn save_latest_values(&self, within: Duration) {
-        let saved = timeout(within, self.0.checkpoint_all(None)).await;
-        let error = match saved {
+    pub async fn save_latest_values(&self, time_limit: Duration) {
+        let result = timeout(time_limit, self.0.checkpoint_all(None)).await;
+        let error = match result {
             Ok(Ok(())) => return,
-            Ok(Err(why)) => why.to_string(),
-            Err(_late) => format!("timed out after {within:?}"),
+            Ok(Err(error)) => error.to_string(),
+            Err(_late) => format!("timed out after {time_limit:?}"),
         };
         tracing::warn!(
             error,
@@ -82,9 +82,11 @@ impl Inner {
     /// Saves up to `limit` devices of each shard. Returns the first error.
     fn checkpoint_all(&self, limit: Option<usize>) -> BoxFuture<'_, Result<(), Refused>> {
         let shards = self.fleet.shards.iter();
-        let rounds: Vec<_> = shards.map(|shard| self.checkpoint(shard, limit)).collect();
-        let results = stream::iter(rounds).buffer_unordered(CONCURRENT_SHARDS);
-        Box::pin(results.fold(Ok(()), |all, one| std::future::ready(all.and(one))))
+        let checkpoints: Vec<_> = shards.map(|shard| self.checkpoint(shard, limit)).collect();
+        let results = stream::iter(checkpoints).buffer_unordered(CONCURRENT_SHARDS);
+        Box::pin(results.fold(Ok(()), |combined, result| {
+            std::future::ready(combined.and(result))
+        }))
     }
 
     fn checkpoint<'a>(
@@ -99,11 +101,13 @@ impl Inner {
                 shard.latest.write().take_removed(usize::MAX);
                 return Ok(());
             }
+
             // At shutdown, the shard may have moved without being unloaded yet.
             if limit.is_none() && !shard.is_owned() {
                 shard.queue_unsaved_values();
             }
             self.hand_over_latest(shard).await?;
+
             if shard.term().is_ok() {
                 // A row must be loaded before it is overwritten, or its other metrics would be lost.
                 load(shard).await?;
@@ -119,16 +123,17 @@ impl Inner {
             let Some(devices) = outbox.lock().pop() else {
                 return Ok(());
             };
+
             let request = HandOverLatest {
                 shard: shard.id,
                 devices: devices.clone(),
             };
             // Waiting for an owner would delay the other shards.
-            let sent = match self.find_route(shard) {
+            let result = match self.find_route(shard) {
                 Route::Unavailable => Err(Refused::Unavailable),
                 Route::Local | Route::Remote(_) => self.call(request).await,
             };
-            sent.inspect_err(|_| outbox.lock().push(devices))?;
+            result.inspect_err(|_| outbox.lock().push(devices))?;
         }
     }
 }
@@ -152,7 +157,9 @@ impl Shard {
 
 /// Takes up to `limit` devices of the current pass.
 fn next_chunk(shard: &Shard, limit: usize, saved_at: Timestamp) -> Chunk {
-    let (mut table, mut chunk, mut bytes) = (shard.latest.write(), Chunk::new(), 0);
+    let mut table = shard.latest.write();
+    let mut chunk = Chunk::new();
+    let mut bytes = 0;
     while chunk.len() < limit
         && bytes < CHUNK_BYTES
         && let Some((device, saved)) = table.next_unsaved(saved_at)
@@ -172,8 +179,9 @@ fn put_row(device: &DeviceId, saved: &SavedValues) -> Result<Write, Refused> {
 async fn save(shard: &Shard, limit: Option<usize>, keeps_evicted: bool) -> Result<(), Refused> {
     let mut guard = shard.checkpoints.writer.lock(shard).await?;
     shard.latest.write().begin_pass(limit.is_none());
-    let mut left = limit.unwrap_or(usize::MAX);
-    while left > 0 {
+
+    let mut remaining = limit.unwrap_or(usize::MAX);
+    while remaining > 0 {
         // If a deletion is lost, the next owner discards the row when it loads it.
         let removed = shard.latest.write().take_removed(PAGE);
         let mut writes = Vec::new();
@@ -184,14 +192,16 @@ async fn save(shard: &Shard, limit: Option<usize>, keeps_evicted: bool) -> Resul
                 _ => Write::delete(Table::Latest, device.as_str()),
             });
         }
-        let chunk = next_chunk(shard, left, shard.common.clock.shared());
-        left -= chunk.len();
+
+        let chunk = next_chunk(shard, remaining, shard.common.clock.shared());
+        remaining -= chunk.len();
         for (device, saved) in &chunk {
             writes.push(put_row(device, saved)?);
         }
         if writes.is_empty() {
             break;
         }
+
         let committed = guard.commit(writes).await;
         committed.inspect_err(|_| shard.checkpoints.outbox.lock().push(chunk))?;
     }
@@ -201,7 +211,8 @@ async fn save(shard: &Shard, limit: Option<usize>, keeps_evicted: bool) -> Resul
 /// Merges the shard's rows into its table. The shard already serves requests meanwhile, so that a
 /// failover takes no longer.
 pub(super) async fn load(shard: &Shard) -> Result<(), Refused> {
-    let (term, rows) = (shard.term()?, shard.rows());
+    let term = shard.term()?;
+    let rows = shard.rows();
     loop {
         // An erasure must not run between the scan and the merge.
         let _guard = shard.checkpoints.writer.lock_cache(shard).await?;
@@ -212,15 +223,18 @@ pub(super) async fn load(shard: &Shard) -> Result<(), Refused> {
             }
             table.loaded_until.clone()
         };
+
         let mut pairs = rows.scan(Table::Latest, &[], after.as_deref(), PAGE)?;
         let mut page = Vec::with_capacity(pairs.len());
         for (key, value) in &pairs {
             let device = parse_client_key(key).and_then(|client| client.as_device());
             let device = device.ok_or(Refused::Unreadable)?;
-            let mut saved = codec::decode(FORMAT, value).map_err(|why| rows.unreadable(&why))?;
+            let mut saved =
+                codec::decode(FORMAT, value).map_err(|error| rows.unreadable(&error))?;
             let is_valid = validate(shard, &device, &mut saved)?;
             page.push((device, saved, is_valid));
         }
+
         {
             let mut table = shard.latest.write();
             if !shard.is_recovered(term) {
@@ -246,7 +260,7 @@ pub(super) fn read(shard: &Shard, device: &DeviceId) -> Result<Vec<(String, Late
     let Some(row) = rows.get(Table::Latest, device.as_str().as_bytes())? else {
         return Ok(Vec::new());
     };
-    let mut saved = codec::decode(FORMAT, &row).map_err(|why| rows.unreadable(&why))?;
+    let mut saved = codec::decode(FORMAT, &row).map_err(|error| rows.unreadable(&error))?;
     let is_valid = validate(shard, device, &mut saved)?;
     Ok(if is_valid { saved.metrics } else { Vec::new() })
 }
@@ -258,6 +272,7 @@ pub(super) fn accept(shard: &Shard, devices: Chunk) -> Result<(), Refused> {
         let marker = Marker::get(shard.rows(), device.as_str())?;
         let is_erased =
             marker.is_some_and(|marker| saved.saved_at < marker.cutoff.max(marker.cleared_at));
+
         if !is_erased && validate(shard, &device, &mut saved)? {
             let mut table = shard.latest.write();
             // The log covers an erasure whose marker is not committed yet, or has expired.

@@ -74,39 +74,43 @@ impl FleetRouter {
 
     fn tap_into(&self, message: &Message, author: Author<'_>, writes: Writes) -> TapOutcome {
         let inner = &self.0;
-        let mut tapped = TapOutcome {
+        let mut outcome = TapOutcome {
             writes,
             ..TapOutcome::default()
         };
+
         let streams = inner.fleet.common.streams.all();
-        for running in streams.iter().filter(|one| !one.stream.is_disabled) {
+        for running in streams.iter().filter(|running| !running.stream.is_disabled) {
             if let Some(decoded) = running.stream.decode_message(message, author) {
-                tapped.is_taken = true;
-                inner.dispatch_decoded(running, message, decoded, None, &mut tapped.writes);
+                outcome.is_taken = true;
+                inner.dispatch_decoded(running, message, decoded, None, &mut outcome.writes);
             }
         }
-        self.interpret(message, author, &mut tapped);
-        if tapped.writes.is_retry() {
-            return tapped;
+        self.interpret(message, author, &mut outcome);
+        if outcome.writes.is_retry() {
+            return outcome;
         }
 
         if let Some(topic) = SensorTopic::parse(&message.topic)
-            && let Some(running) = streams.iter().find(|one| *one.stream.name == *F2_SENSORS)
+            && let Some(running) = streams
+                .iter()
+                .find(|running| *running.stream.name == *F2_SENSORS)
             && !running.stream.is_disabled
         {
-            tapped.is_taken = true;
-            let stored = inner.queue_frame(running, topic, message, tapped.writes.is_awaited);
-            tapped.writes.spooled.extend(stored);
+            outcome.is_taken = true;
+            let spool = inner.queue_frame(running, topic, message, outcome.writes.is_awaited);
+            outcome.writes.spooled.extend(spool);
         }
+
         if let Some((rule, _)) = parse_basic_ingest(&message.topic) {
-            tapped.is_consumed = streams.iter().any(|one| one.stream.is_rule(rule));
+            outcome.is_consumed = streams.iter().any(|running| running.stream.is_rule(rule));
         }
         let sinks = inner.sinks.get();
-        tapped
+        outcome
             .writes
             .spooled
             .extend(sinks.and_then(|sinks| sinks.tap(message)));
-        tapped
+        outcome
     }
 
     /// Returns the latest value of each metric that the device's owner has received.
@@ -115,7 +119,7 @@ impl FleetRouter {
         match inner.fleet.latest(device) {
             Err(Refused::NotOwner) if inner.supports_streams() => {},
             Err(Refused::NotOwner) => return Ok(BTreeMap::new()),
-            read => return read,
+            result => return result,
         }
         let device = device.clone();
         inner.call(GetLatestValues { device }).await
@@ -138,21 +142,22 @@ impl FleetRouter {
     pub async fn stream_statuses(&self) -> StreamStatuses {
         let inner = &self.0;
         let peers = inner.nodes.peers();
-        let asked = join_all(peers.iter().map(|peer| inner.fetch_statuses(peer.node))).await;
-        let mut all = StreamStatuses {
+        let replies = join_all(peers.iter().map(|peer| inner.fetch_statuses(peer.node))).await;
+
+        let mut statuses = StreamStatuses {
             streams: inner.fleet.common.streams.statuses(),
             missing: Vec::new(),
         };
-        for (peer, theirs) in peers.iter().zip(asked) {
-            let Some(mut theirs) = theirs else {
-                all.missing.push(peer.node);
+        for (peer, peer_statuses) in peers.iter().zip(replies) {
+            let Some(mut peer_statuses) = peer_statuses else {
+                statuses.missing.push(peer.node);
                 continue;
             };
-            for (name, status) in &mut all.streams {
-                *status += theirs.remove(name).unwrap_or_default();
+            for (name, status) in &mut statuses.streams {
+                *status += peer_statuses.remove(name).unwrap_or_default();
             }
         }
-        all
+        statuses
     }
 }
 
@@ -162,20 +167,21 @@ impl Inner {
     }
 
     /// Passes a heartbeat payload to streams as a message on the device's heartbeat topic.
-    pub(crate) fn tap_heartbeat(&self, device: &DeviceId, said: Option<String>) -> Writes {
+    pub(crate) fn tap_heartbeat(&self, device: &DeviceId, body: Option<String>) -> Writes {
         let common = &self.fleet.common;
         let topic = format!("umbel/devices/{device}/heartbeat");
-        let payload = said.map_or_else(|| "{}".into(), Into::into);
+        let payload = body.map_or_else(|| "{}".into(), Into::into);
         let message =
             Message::from_cluster(topic, payload, Qos::AtLeastOnce, common.clock.shared());
+
         let streams = common.streams.all();
-        let wanting = streams
+        let accepting = streams
             .iter()
-            .filter(|one| one.stream.accepts_heartbeats() && !one.stream.is_disabled);
+            .filter(|running| running.stream.accepts_heartbeats() && !running.stream.is_disabled);
         let mut writes = Writes::new(true);
-        for one in wanting {
-            let decoded = one.stream.decode_heartbeat(device, &message);
-            self.dispatch_decoded(one, &message, decoded, None, &mut writes);
+        for running in accepting {
+            let decoded = running.stream.decode_heartbeat(device, &message);
+            self.dispatch_decoded(running, &message, decoded, None, &mut writes);
         }
         writes
     }

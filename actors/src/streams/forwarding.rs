@@ -100,14 +100,16 @@ struct Waiter {
 
 impl ShardQueue {
     fn expire_waiters(&mut self, now: Instant) {
-        let first = self.waiters.partition_point(|one| one.deadline.is_none());
-        for late in self
+        let first = self
+            .waiters
+            .partition_point(|waiter| waiter.deadline.is_none());
+        for overdue in self
             .waiters
             .range_mut(first..)
-            .take_while(|one| one.deadline <= Some(now))
+            .take_while(|waiter| waiter.deadline <= Some(now))
         {
-            late.deadline = None;
-            late.write.mark_overdue();
+            overdue.deadline = None;
+            overdue.write.mark_overdue();
         }
     }
 
@@ -117,7 +119,7 @@ impl ShardQueue {
         for waiter in self
             .waiters
             .iter_mut()
-            .take_while(|one| one.position < start + count)
+            .take_while(|waiter| waiter.position < start + count)
         {
             let sequence = base + (waiter.position - start) as u64;
             waiter.write.id.sequence.get_or_insert(sequence);
@@ -150,37 +152,39 @@ impl ReportQueues {
     }
 
     fn shard_queue(&self, shard: ShardId) -> &Mutex<ShardQueue> {
-        let lane = self.lanes.get(usize::from(shard.0));
-        lane.expect("each shard has a queue")
+        let queue = self.lanes.get(usize::from(shard.0));
+        queue.expect("each shard has a queue")
     }
 
     /// Completes a shard's in-flight batch, and passes the result to its publishers.
     fn complete_batch(&self, shard: ShardId, result: Result<(), NotStored>) {
-        let mut lane = self.shard_queue(shard).lock();
-        let done = std::mem::take(&mut lane.batch_bytes);
-        lane.bytes -= done;
-        self.bytes.fetch_sub(done, Relaxed);
-        lane.is_under_way = false;
-        let end = lane.dequeued;
-        while let Some(waiter) = lane.waiters.pop_front_if(|one| one.position < end) {
+        let mut queue = self.shard_queue(shard).lock();
+        let freed_bytes = std::mem::take(&mut queue.batch_bytes);
+        queue.bytes -= freed_bytes;
+        self.bytes.fetch_sub(freed_bytes, Relaxed);
+        queue.is_under_way = false;
+
+        let end = queue.dequeued;
+        while let Some(waiter) = queue.waiters.pop_front_if(|waiter| waiter.position < end) {
             waiter.write.complete(result);
         }
-        if !lane.waiters.is_empty() {
+        if !queue.waiters.is_empty() {
             self.note_awaited();
-        } else if lane.waiters.capacity() > WAITERS_KEPT {
-            lane.waiters = VecDeque::new();
+        } else if queue.waiters.capacity() > WAITERS_KEPT {
+            queue.waiters = VecDeque::new();
         }
+
         // Also wake the task when all queues are empty, so that it updates the gauge.
-        if lane.has_work() || self.is_empty() {
+        if queue.has_work() || self.is_empty() {
             self.has_work.notify_one();
         }
     }
 
     /// Returns an in-flight batch to its queue.
     fn retry_batch(&self, batch: Batch) {
-        let mut lane = self.shard_queue(batch.shard).lock();
-        lane.again = Some(batch);
-        lane.is_under_way = false;
+        let mut queue = self.shard_queue(batch.shard).lock();
+        queue.again = Some(batch);
+        queue.is_under_way = false;
         self.has_work.notify_one();
     }
 
@@ -195,27 +199,29 @@ impl ReportQueues {
     /// A client that waits for each acknowledgment gains nothing from a delay. So a single report
     /// leaves at once, and several wait only while more keep arriving.
     async fn linger(&self, last_awaited: usize) {
-        let is_awaited = async {
+        let first_waiter = async {
             while self.awaited.load(Relaxed) == 0 {
                 self.has_awaited.notified().await;
             }
         };
-        if timeout(LINGER, is_awaited).await.is_err() {
+        if timeout(LINGER, first_waiter).await.is_err() {
             return;
         }
-        let (began, mut seen) = (Instant::now(), usize::from(last_awaited <= 1));
-        while began.elapsed() < AWAITED_LINGER && self.awaited.load(Relaxed) > seen {
-            seen = self.awaited.load(Relaxed);
+
+        let started_at = Instant::now();
+        let mut seen_waiters = usize::from(last_awaited <= 1);
+        while started_at.elapsed() < AWAITED_LINGER && self.awaited.load(Relaxed) > seen_waiters {
+            seen_waiters = self.awaited.load(Relaxed);
             sleep(ARRIVAL_GAP).await;
         }
     }
 
     /// Fails the waiting publishers. Returns the number of reports that no owner has accepted.
     fn abandon(&self) -> usize {
-        let count = |lane: &Mutex<ShardQueue>| {
-            let mut lane = lane.lock();
-            lane.waiters.clear();
-            lane.waiting.len() + lane.again.as_ref().map_or(0, |batch| batch.reports.len())
+        let count = |queue: &Mutex<ShardQueue>| {
+            let mut queue = queue.lock();
+            queue.waiters.clear();
+            queue.waiting.len() + queue.again.as_ref().map_or(0, |batch| batch.reports.len())
         };
         self.lanes.iter().map(count).sum()
     }
@@ -232,15 +238,16 @@ struct Shipment {
 
 /// Sends queued reports until stopped.
 pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
-    let mut sendings = JoinSet::new();
+    let mut tasks = JoinSet::new();
     let forwarding = async {
         loop {
             gauge!(STREAM_QUEUE_BYTES).set(as_gauge(inner.reports.bytes.load(Relaxed)));
             inner.reports.has_work.notified().await;
-            while sendings.try_join_next().is_some() {}
+            while tasks.try_join_next().is_some() {}
+
             let awaited = inner.reports.awaited.swap(0, Relaxed);
             for (owner, shipment) in inner.dispatch_batches() {
-                sendings.spawn(critical(
+                tasks.spawn(critical(
                     "report_batches",
                     Arc::clone(&inner).send_batches(owner, shipment),
                 ));
@@ -248,10 +255,12 @@ pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
             inner.reports.linger(awaited).await;
         }
     };
+
     tokio::select! {
         () = forwarding => {},
         _ = stopped.changed() => {},
     }
+
     let reports = inner.reports.abandon();
     if reports > 0 {
         tracing::warn!(
@@ -276,35 +285,38 @@ impl Inner {
     ) {
         let queues = &self.reports;
         let bytes = report.bytes();
-        let mut lane = queues
+        let mut queue = queues
             .shard_queue(self.fleet.shard_of_key(report.device.as_str()).id)
             .lock();
+
         let has_room = queues.bytes.load(Relaxed) < BYTES_MAX / 2
-            || lane.bytes < BYTES_MAX / 2 / queues.lanes.len();
+            || queue.bytes < BYTES_MAX / 2 / queues.lanes.len();
         if !has_room {
-            drop(lane);
+            drop(queue);
             self.fleet
                 .common
                 .streams
                 .dropped(&report, DropReason::QueueFull);
             return;
         }
-        if lane.bytes == 0 {
+
+        if queue.bytes == 0 {
             queues.has_work.notify_one();
         }
-        lane.bytes += bytes;
+        queue.bytes += bytes;
         queues.bytes.fetch_add(bytes, Relaxed);
+
         let first_sequence = write.as_ref().and_then(|write| write.id.sequence);
         if let Some(write) = write {
             let waiter = Waiter {
-                position: lane.dequeued + lane.waiting.len(),
+                position: queue.dequeued + queue.waiting.len(),
                 deadline: Some(Instant::now() + STORE_TIMEOUT),
                 write,
             };
-            lane.waiters.push_back(waiter);
+            queue.waiters.push_back(waiter);
             queues.note_awaited();
         }
-        lane.waiting.push_back(Forwarded {
+        queue.waiting.push_back(Forwarded {
             report,
             is_for_history,
             first_sequence,
@@ -313,12 +325,14 @@ impl Inner {
 
     /// Takes the next batch of each shard, and groups the batches by owner.
     fn dispatch_batches(&self) -> Vec<(NodeId, Shipment)> {
-        let (mut full, now) = (Vec::new(), Instant::now());
-        let mut open = BTreeMap::<NodeId, Shipment>::new();
+        let mut shipments = Vec::new();
+        let now = Instant::now();
+        let mut filling = BTreeMap::<NodeId, Shipment>::new();
         for shard in self.fleet.shards.iter() {
             let Some((batch, bytes, is_awaited)) = self.next_batch(shard.id, now) else {
                 continue;
             };
+
             let owner = match self.find_route(shard) {
                 // A shard that is still loading would reject the batch.
                 Route::Local if shard.term().is_ok() => self.me,
@@ -327,11 +341,11 @@ impl Inner {
                     continue;
                 },
                 Route::Remote(_) if !self.supports_streams() => {
-                    for one in &batch.reports {
+                    for forwarded in &batch.reports {
                         self.fleet
                             .common
                             .streams
-                            .dropped(&one.report, DropReason::OlderRelease);
+                            .dropped(&forwarded.report, DropReason::OlderRelease);
                     }
                     // Release 0.1 has no history, so its clients must not notice.
                     self.reports.complete_batch(shard.id, Ok(()));
@@ -339,55 +353,66 @@ impl Inner {
                 },
                 Route::Remote(owner) => owner.node,
             };
-            let shipment = open.entry(owner).or_default();
+
+            let shipment = filling.entry(owner).or_default();
             shipment.bytes += bytes;
             shipment.is_awaited |= is_awaited;
             shipment.batches.push(batch);
             if shipment.bytes >= MESSAGE_BYTES {
-                full.extend(open.remove_entry(&owner));
+                shipments.extend(filling.remove_entry(&owner));
             }
         }
-        full.extend(open);
-        full
+
+        shipments.extend(filling);
+        shipments
     }
 
     /// Returns a shard's next batch, its size, and whether a publisher waits for it. The batch is
     /// in flight until it is completed or returned for a retry.
     fn next_batch(&self, shard: ShardId, now: Instant) -> Option<(Batch, usize, bool)> {
-        let mut lane = self.reports.shard_queue(shard).lock();
-        if !lane.has_work() {
+        let mut queue = self.reports.shard_queue(shard).lock();
+        if !queue.has_work() {
             return None;
         }
-        lane.expire_waiters(now);
-        lane.is_under_way = true;
-        if let Some(again) = lane.again.take() {
-            return Some((again, lane.batch_bytes, lane.is_batch_awaited()));
+
+        queue.expire_waiters(now);
+        queue.is_under_way = true;
+        if let Some(retry) = queue.again.take() {
+            return Some((retry, queue.batch_bytes, queue.is_batch_awaited()));
         }
-        let (mut count, mut bytes) = (0, 0);
-        for one in &lane.waiting {
+
+        let mut count = 0;
+        let mut bytes = 0;
+        for forwarded in &queue.waiting {
             if bytes >= BATCH_BYTES {
                 break;
             }
             count += 1;
-            bytes += one.report.bytes();
+            bytes += forwarded.report.bytes();
         }
 
         let id = self.new_call().id;
-        lane.record_sequences(base_sequence(id), count);
-        lane.batch_bytes = bytes;
-        lane.dequeued += count;
-        let reports = lane.waiting.drain(..count).collect();
-        if lane.waiting.is_empty() {
-            lane.waiting.shrink_to(2 * count);
+        queue.record_sequences(base_sequence(id), count);
+        queue.batch_bytes = bytes;
+        queue.dequeued += count;
+        let reports = queue.waiting.drain(..count).collect();
+        if queue.waiting.is_empty() {
+            queue.waiting.shrink_to(2 * count);
         }
-        Some((Batch { id, shard, reports }, bytes, lane.is_batch_awaited()))
+        Some((
+            Batch { id, shard, reports },
+            bytes,
+            queue.is_batch_awaited(),
+        ))
     }
 
     async fn send_batches(self: Arc<Self>, owner: NodeId, shipment: Shipment) {
         if owner == self.me {
             return self.ingest_locally(shipment).await;
         }
-        let (began, batches) = (Instant::now(), shipment.batches);
+
+        let started_at = Instant::now();
+        let batches = shipment.batches;
         // An owner of release 0.2 can only confirm that it has received the reports.
         let is_awaited = shipment.is_awaited && self.supports::<StoreReports>();
         // Unlike `call_node`, this keeps the request, so that a retry needs no copy of the batches.
@@ -399,6 +424,7 @@ impl Inner {
             } else {
                 ForwardReports { batches }.into_request()
             };
+
         let response = self.peers.call(owner, &request, self.timing.deadline).await;
         let outcome = response.ok().and_then(|response| {
             if is_awaited {
@@ -408,6 +434,7 @@ impl Inner {
             let failed = Vec::new();
             Some(StoreOutcome { retry, failed })
         });
+
         let FleetRequest::Streams(request) = request else {
             return;
         };
@@ -417,7 +444,8 @@ impl Inner {
         else {
             return;
         };
-        let mut again = Vec::new();
+
+        let mut retries = Vec::new();
         for batch in batches {
             match &outcome {
                 Some(outcome) if outcome.failed.contains(&batch.shard) => {
@@ -426,13 +454,14 @@ impl Inner {
                 Some(outcome) if !outcome.retry.contains(&batch.shard) => {
                     self.reports.complete_batch(batch.shard, Ok(()));
                 },
-                Some(_) | None => again.push(batch),
+                Some(_) | None => retries.push(batch),
             }
         }
-        if !again.is_empty() {
-            sleep(RETRY_DELAY.saturating_sub(began.elapsed())).await;
+
+        if !retries.is_empty() {
+            sleep(RETRY_DELAY.saturating_sub(started_at.elapsed())).await;
         }
-        for batch in again {
+        for batch in retries {
             self.reports.retry_batch(batch);
         }
     }
@@ -442,6 +471,7 @@ impl Inner {
         for batch in ingested.rejected {
             self.reports.retry_batch(batch);
         }
+
         let deadline = Instant::now() + STORE_TIMEOUT;
         let mut unfinished = ingested.accepted;
         while let Some((_, first)) = unfinished.first() {
@@ -460,6 +490,7 @@ impl Inner {
                 let result = receipt
                     .result()
                     .or_else(|| (now >= deadline && has_moved()).then_some(Err(NotStored)));
+
                 match result {
                     Some(result) => self.reports.complete_batch(*id, result),
                     None => self.reports.shard_queue(*id).lock().expire_waiters(now),

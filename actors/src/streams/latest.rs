@@ -76,11 +76,11 @@ impl LatestTable {
     /// Deduplicates batches. Each gateway has only one batch in flight. For a retry, returns the
     /// receipt of the first attempt, whose write may be pending or may have failed.
     pub(crate) fn deduplicate(&mut self, batch: RequestId, receipt: &Receipt) -> Option<Receipt> {
-        if let Some((last, first)) = self.taken.get(&batch.gateway)
-            && last.boot == batch.boot
-            && last.number >= batch.number
+        if let Some((last_batch, first_receipt)) = self.taken.get(&batch.gateway)
+            && last_batch.boot == batch.boot
+            && last_batch.number >= batch.number
         {
-            return Some(first.clone());
+            return Some(first_receipt.clone());
         }
         self.taken.insert(batch.gateway, (batch, receipt.clone()));
         None
@@ -93,25 +93,27 @@ impl LatestTable {
         } else if !self.unregistered.is_empty() {
             self.unregistered.remove(&report.device);
         }
+
         if report.readings.is_empty() {
             return Ok(0);
         }
         if report.at != report.received_at || !self.arrivals.is_empty() {
             self.note_arrival(report);
         }
+
         if let Some(entry) = self.devices.get_mut(&report.device) {
             entry.is_unsaved = true;
             return Ok(entry
                 .values
                 .add(&report.readings, report.at, &mut self.layouts));
         }
-        let first = Entry {
+        let entry = Entry {
             values: LatestValues::new(&report.readings, report.at, &mut self.layouts),
             restored_until: None,
             is_unsaved: true,
         };
         self.evicted.remove(&report.device);
-        self.devices.insert(report.device.clone(), first);
+        self.devices.insert(report.device.clone(), entry);
         Ok(0)
     }
 
@@ -123,19 +125,23 @@ impl LatestTable {
             received_at,
             ..
         } = report;
+
         let measured = self.devices.get(device).map(|entry| &entry.values);
         if *at != *received_at && !self.arrivals.contains_key(device) {
-            let first = || LatestValues::new(readings, *received_at, &mut self.layouts);
-            self.arrivals
-                .insert(device.clone(), measured.cloned().unwrap_or_else(first));
+            let initial_values = || LatestValues::new(readings, *received_at, &mut self.layouts);
+            self.arrivals.insert(
+                device.clone(),
+                measured.cloned().unwrap_or_else(initial_values),
+            );
         }
+
         let Some(arrived) = self.arrivals.get_mut(device) else {
             return;
         };
         let is_backlog = |(metric, _): (&str, f64)| {
             measured
-                .and_then(|all| all.get(metric))
-                .is_some_and(|known| known.at > *at)
+                .and_then(|values| values.get(metric))
+                .is_some_and(|existing| existing.at > *at)
                 && arrived
                     .get(metric)
                     .is_some_and(|last| received_at.since(last.at) < BACKLOG_WINDOW)
@@ -181,24 +187,26 @@ impl LatestTable {
     }
 
     fn admit(&mut self, device: &DeviceId, now: Timestamp) -> Result<(), Full> {
-        if let Some(heard_at) = self.unregistered.get_mut(device) {
-            *heard_at = now;
+        if let Some(last_report_at) = self.unregistered.get_mut(device) {
+            *last_report_at = now;
             return Ok(());
         }
+
         if self.unregistered.len() >= UNREGISTERED_MAX && now.since(self.swept_at) >= SWEEP_INTERVAL
         {
             self.swept_at = now;
             let is_silent =
                 |_: &DeviceId, at: &mut Timestamp| now.since(*at) >= UNREGISTERED_SILENCE;
             let silent: Vec<_> = self.unregistered.extract_if(is_silent).collect();
-            for (gone, heard_at) in silent {
-                if self.devices.remove(&gone).is_some() {
-                    self.note_evicted(&gone, heard_at);
+            for (silent, last_report_at) in silent {
+                if self.devices.remove(&silent).is_some() {
+                    self.note_evicted(&silent, last_report_at);
                 }
-                self.arrivals.remove(&gone);
-                self.removed.insert(gone);
+                self.arrivals.remove(&silent);
+                self.removed.insert(silent);
             }
         }
+
         if self.unregistered.len() >= UNREGISTERED_MAX {
             return Err(Full);
         }
@@ -254,31 +262,37 @@ impl LatestTable {
     pub(super) fn restore(&mut self, device: &DeviceId, saved: &SavedValues, is_unsaved: bool) {
         if saved.metrics.is_empty() {
             match saved.unregistered_at {
-                Some(heard_at) => self.note_evicted(device, heard_at),
+                Some(last_report_at) => self.note_evicted(device, last_report_at),
                 None => self.discard(device.clone()),
             }
             return;
         }
-        if let Some(heard_at) = saved.unregistered_at
+        if let Some(last_report_at) = saved.unregistered_at
             && !self.devices.contains_key(device)
-            && self.admit(device, heard_at).is_err()
+            && self.admit(device, last_report_at).is_err()
         {
-            self.note_evicted(device, heard_at);
+            self.note_evicted(device, last_report_at);
             return self.discard(device.clone());
         }
+
         // The values of a device usually have one timestamp, and then need one report.
-        let runs = saved.metrics.chunk_by(|one, next| one.1.at == next.1.at);
+        let runs = saved
+            .metrics
+            .chunk_by(|previous, next| previous.1.at == next.1.at);
         for run in runs.flat_map(|run| run.chunks(READINGS_MAX)) {
-            let (known, mut readings, mut at) = (self.get(device), Readings::default(), None);
+            let existing = self.get(device);
+            let mut readings = Readings::default();
+            let mut at = None;
             for (name, latest) in run {
-                let known = known.and_then(|all| all.get(name));
-                if known.is_none_or(|known| known.at < latest.at)
+                let existing = existing.and_then(|values| values.get(name));
+                if existing.is_none_or(|existing| existing.at < latest.at)
                     && readings.push(name, latest.value).is_ok()
                 {
                     at = Some(latest.at);
                 }
             }
             let Some(at) = at else { continue };
+
             // A device's clock may be ahead, which must not hide its next reports from alerts.
             let restored_until = Some(at.min(saved.saved_at));
             if let Some(entry) = self.devices.get_mut(device) {
@@ -293,6 +307,7 @@ impl LatestTable {
                 self.devices.insert(device.clone(), entry);
             }
         }
+
         if let Some(entry) = self.devices.get_mut(device) {
             entry.is_unsaved |= is_unsaved;
         }
@@ -337,9 +352,12 @@ impl LatestTable {
                 continue;
             };
             entry.is_unsaved = false;
+
             let metrics = entry.values.iter();
             let saved = SavedValues {
-                metrics: metrics.map(|(name, one)| (name.to_owned(), one)).collect(),
+                metrics: metrics
+                    .map(|(name, latest)| (name.to_owned(), latest))
+                    .collect(),
                 saved_at: now,
                 unregistered_at: self.unregistered.get(&device).copied(),
             };

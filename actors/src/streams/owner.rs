@@ -63,49 +63,64 @@ impl LocalFleet {
         let client = ClientId::from(device.clone());
         let shard = self.shard(&client);
         let term = shard.term_for(&client)?;
+
         let table = shard.latest.read();
-        let all = table.get(device).into_iter().flat_map(LatestValues::iter);
-        let mut all: BTreeMap<_, _> = all
+        let values = table.get(device).into_iter().flat_map(LatestValues::iter);
+        let mut values: BTreeMap<_, _> = values
             .map(|(name, latest)| (name.to_owned(), latest))
             .collect();
+
         if !table.is_loaded {
             drop(table);
             for (name, saved) in checkpoint::read(shard, device)? {
-                if all.get(&name).is_none_or(|known| known.at < saved.at) {
-                    all.insert(name, saved);
+                if values
+                    .get(&name)
+                    .is_none_or(|existing| existing.at < saved.at)
+                {
+                    values.insert(name, saved);
                 }
             }
             shard.ensure_term_for(&client, term)?;
         }
-        Ok(all)
+        Ok(values)
     }
 
     /// Ingests batches idempotently, with one history write for all of them. Unless `is_awaited`,
     /// history may delay the write, and the receipts do not wait for it.
     pub(crate) fn ingest(&self, batches: Vec<Batch>, is_awaited: bool) -> Ingested {
-        let (mut ingested, receipt) = (Ingested::default(), Receipt::default());
+        let mut ingested = Ingested::default();
+        let receipt = Receipt::default();
         let write = receipt.add();
-        let mut kept = Vec::with_capacity(batches.iter().map(|one| one.reports.len()).sum());
+
+        let mut for_history =
+            Vec::with_capacity(batches.iter().map(|batch| batch.reports.len()).sum());
         for batch in batches {
             match self
                 .shard_by_id(batch.shard)
                 .filter(|shard| shard.term().is_ok())
             {
                 Some(shard) => {
-                    let first = self.ingest_batch(&shard, batch, &receipt, &mut kept);
-                    let receipt = first.unwrap_or_else(|| receipt.clone());
+                    let first_receipt =
+                        self.ingest_batch(&shard, batch, &receipt, &mut for_history);
+                    let receipt = first_receipt.unwrap_or_else(|| receipt.clone());
                     ingested.accepted.push((shard.id, receipt));
                 },
                 None => ingested.rejected.push(batch),
             }
         }
-        match self.common.history.get().filter(|_| !kept.is_empty()) {
+
+        match self
+            .common
+            .history
+            .get()
+            .filter(|_| !for_history.is_empty())
+        {
             Some(history) if is_awaited => {
                 let on_stored: OnStored = Box::new(|result| write.complete(result));
-                history.append(kept, Some(on_stored));
+                history.append(for_history, Some(on_stored));
             },
             Some(history) => {
-                history.append(kept, None);
+                history.append(for_history, None);
                 write.complete(Ok(()));
             },
             None => write.complete(Ok(())),
@@ -120,19 +135,20 @@ impl LocalFleet {
         shard: &Shard,
         batch: Batch,
         receipt: &Receipt,
-        kept: &mut Vec<SequencedReport>,
+        for_history: &mut Vec<SequencedReport>,
     ) -> Option<Receipt> {
         // Do this before locking the values, which is last in the lock order.
         let registered = batch
             .reports
             .iter()
-            .map(|one| shard.has_device(&one.report.device));
+            .map(|forwarded| shard.has_device(&forwarded.report.device));
         let registered: Vec<_> = registered.collect();
         let is_open = self.common.config.rules.admission == Admission::Open;
         let streams = &self.common.streams;
+
         let mut table = shard.latest.write();
-        if let Some(first) = table.deduplicate(batch.id, receipt) {
-            return Some(first);
+        if let Some(first_receipt) = table.deduplicate(batch.id, receipt) {
+            return Some(first_receipt);
         }
         table.changed_at = self.common.clock.shared();
         let erasures = self.common.erasures.read();
@@ -149,6 +165,7 @@ impl LocalFleet {
             if report.received_at < erasures.cutoff(report.device.as_str()) {
                 continue;
             }
+
             let added = if is_registered || is_open {
                 table
                     .add(&report, is_registered)
@@ -158,12 +175,13 @@ impl LocalFleet {
             };
             match added {
                 Ok(0) => {},
-                Ok(values) => streams.evicted(&report, values),
-                Err(why) => streams.dropped(&report, why),
+                Ok(evicted) => streams.evicted(&report, evicted),
+                Err(reason) => streams.dropped(&report, reason),
             }
+
             if is_for_history && added.is_ok() {
                 let sequence = first_sequence.unwrap_or(sequence);
-                kept.push(SequencedReport { report, sequence });
+                for_history.push(SequencedReport { report, sequence });
             }
         }
         None

@@ -69,6 +69,7 @@ impl Writes {
                 sequence: None,
             },
         };
+
         self.is_awaited.then(|| {
             let mut write = self.history.get_or_insert_default().add();
             write.id = id;
@@ -144,7 +145,7 @@ impl Receipt {
         if let Some(result) = state.result() {
             return Poll::Ready(result);
         }
-        if !state.wakers.iter().any(|known| known.will_wake(cx.waker())) {
+        if !state.wakers.iter().any(|waker| waker.will_wake(cx.waker())) {
             state.wakers.push(cx.waker().clone());
         }
         Poll::Pending

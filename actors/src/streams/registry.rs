@@ -78,8 +78,8 @@ pub(crate) struct Streams(ArcSwap<Vec<RunningStream>>);
 impl Streams {
     /// Starts with the built-in streams.
     pub(crate) fn new() -> Self {
-        for why in DropReason::ALL {
-            counter!(STREAM_DROPPED, "reason" => why.label_and_message().0).increment(0);
+        for reason in DropReason::ALL {
+            counter!(STREAM_DROPPED, "reason" => reason.label_and_message().0).increment(0);
         }
         let streams = Self(ArcSwap::default());
         streams.adopt(Catalog::default().streams());
@@ -101,23 +101,30 @@ impl Streams {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<RunningStream> {
-        let all = self.all();
-        all.iter().find(|one| *one.stream.name == *name).cloned()
+        let streams = self.all();
+        streams
+            .iter()
+            .find(|running| *running.stream.name == *name)
+            .cloned()
     }
 
     pub(crate) fn statuses(&self) -> BTreeMap<String, Status> {
-        let status =
-            |one: &RunningStream| (one.stream.name.as_ref().to_owned(), one.meter.status());
+        let status = |running: &RunningStream| {
+            (
+                running.stream.name.as_ref().to_owned(),
+                running.meter.status(),
+            )
+        };
         self.all().iter().map(status).collect()
     }
 
     /// Counts a dropped report.
-    pub(crate) fn dropped(&self, report: &Report, why: DropReason) {
-        let (label, words) = why.label_and_message();
+    pub(crate) fn dropped(&self, report: &Report, cause: DropReason) {
+        let (label, detail) = cause.label_and_message();
         counter!(STREAM_DROPPED, "reason" => label).increment(1);
         if let Some(meter) = self.meter(&report.stream) {
             meter.dropped.fetch_add(1, Relaxed);
-            let reason = format!("a report of `{}` was dropped: {words}", report.device);
+            let reason = format!("a report of `{}` was dropped: {detail}", report.device);
             *meter.last_failure.lock() = Some(Failure::new(report.received_at, reason));
         }
     }
@@ -143,9 +150,9 @@ impl Streams {
     }
 
     fn meter(&self, name: &str) -> Option<Arc<StreamMeter>> {
-        let all = self.all();
-        let found = all.iter().find(|one| *one.stream.name == *name);
-        found.map(|one| Arc::clone(&one.meter))
+        let streams = self.all();
+        let matching = streams.iter().find(|running| *running.stream.name == *name);
+        matching.map(|running| Arc::clone(&running.meter))
     }
 }
 
@@ -159,9 +166,9 @@ impl Count {
         Self(AtomicU64::new(0), counter)
     }
 
-    fn add(&self, more: u64) {
-        self.0.fetch_add(more, Relaxed);
-        self.1.increment(more);
+    fn add(&self, count: u64) {
+        self.0.fetch_add(count, Relaxed);
+        self.1.increment(count);
     }
 }
 
@@ -201,14 +208,14 @@ impl StreamMeter {
     }
 
     /// Counts a message that was dropped before decoding.
-    pub(crate) fn dropped(&self, message: &Message, why: DropReason) {
-        let (label, words) = why.label_and_message();
+    pub(crate) fn dropped(&self, message: &Message, reason: DropReason) {
+        let (label, detail) = reason.label_and_message();
         counter!(STREAM_DROPPED, "reason" => label).increment(1);
         self.messages.add(1);
         self.dropped.fetch_add(1, Relaxed);
         *self.last_failure.lock() = Some(Failure::from_message(
             message,
-            format!("the message was dropped: {words}"),
+            format!("the message was dropped: {detail}"),
         ));
     }
 

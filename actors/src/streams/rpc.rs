@@ -107,6 +107,7 @@ impl Rpc for StoreReports {
             retry: rejected.iter().map(|batch| batch.shard).collect(),
             failed: Vec::new(),
         };
+
         let deadline = Instant::now() + HISTORY_TIMEOUT;
         for (shard, receipt) in accepted {
             match timeout_at(deadline, receipt.wait()).await {

@@ -317,25 +317,26 @@ async fn dropped_reports_are_counted_cluster_wide() {
     let mut config = fast_config();
     config.rules.admission = Admission::Listed;
     let net = TestCluster::with(2, config).await;
+
     report(&net, 1, "stranger", 1);
     eventually("its owner drops it", || status(&net, 2).dropped == 1).await;
     publish(&net, 2, "stranger", "rubbish".to_owned());
-    let all = net.router(1).stream_statuses().await;
-    let sum = all.streams.get(TELEMETRY).expect("it is built in");
+    let statuses = net.router(1).stream_statuses().await;
+    let sum = statuses.streams.get(TELEMETRY).expect("it is built in");
     assert_eq!(
         (sum.messages, sum.reports, sum.failures, sum.dropped),
         (2, 1, 1, 1)
     );
-    assert_eq!(all.missing, []);
+    assert_eq!(statuses.missing, []);
 
     net.node(1).nodes.set_oldest_release(Release::FIRST);
-    let asked = net.rpc_count("reports");
+    let rpcs_before = net.rpc_count("reports");
     report(&net, 1, "stranger", 2);
     eventually("its gateway drops it", || status(&net, 1).dropped == 1).await;
     assert_eq!(net.router(1).stream_statuses().await.missing, [NodeId(2)]);
     assert_eq!(
         net.rpc_count("reports"),
-        asked,
+        rpcs_before,
         "an older node is not asked"
     );
 }
@@ -356,6 +357,7 @@ fn report_rpc_encoding_is_stable() {
             data: "{}".to_owned(),
         })),
     };
+
     let batch = Batch {
         id: RequestId::default(),
         shard: ShardId(3),
@@ -373,7 +375,8 @@ fn report_rpc_encoding_is_stable() {
         last_message_at: Some(at(5)),
         last_failure: Some(Failure::new(at(6), "r".to_owned())),
     };
-    let asks = [
+
+    let requests = [
         StreamRequest::Forward(ForwardReports {
             batches: vec![batch],
         }),
@@ -382,7 +385,7 @@ fn report_rpc_encoding_is_stable() {
         }),
         StreamRequest::Statuses(GetStreamStatuses),
     ];
-    let told = [
+    let responses = [
         StreamResponse::RejectedShards(vec![ShardId(3)]),
         StreamResponse::Latest(
             [(
@@ -396,8 +399,9 @@ fn report_rpc_encoding_is_stable() {
         ),
         StreamResponse::Statuses([("s".to_owned(), status)].into()),
     ];
+
     assert_eq!(
-        asks.map(|ask| hex(&ask)),
+        requests.map(|ask| hex(&ask)),
         [
             "0001000000030101640173040502610a01000000000000f03f01016b027b7d01",
             "010164",
@@ -405,7 +409,7 @@ fn report_rpc_encoding_is_stable() {
         ]
     );
     assert_eq!(
-        told.map(|told| hex(&told)),
+        responses.map(|responses| hex(&responses)),
         [
             "000103",
             "01010161000000000000f03f04",

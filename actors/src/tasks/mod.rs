@@ -109,13 +109,15 @@ impl Task {
     async fn run(mut self, mut job: Box<dyn Job>, mut status: Status) {
         let mut next = self.first;
         while self.wait(next).await {
-            let started = Instant::now();
+            let started_at = Instant::now();
             let result = AssertUnwindSafe(async { job.run().await })
                 .catch_unwind()
                 .await;
             let result = result.unwrap_or(Err(TaskError::Panicked));
+
             let earlier_failures = status.failures();
-            status.record(result.as_ref().err(), started.elapsed());
+            status.record(result.as_ref().err(), started_at.elapsed());
+
             next = match (result, self.backoff) {
                 (Ok(next), _) => next,
                 (Err(_), Some(backoff)) => {
@@ -138,6 +140,7 @@ impl Task {
             Next::After(pause) if Some(pause) != self.period => Some(sleep(pause)),
             Next::After(_) | Next::Scheduled => self.period.map(polling::sleep),
         };
+
         let timer = async {
             match pause {
                 Some(pause) => pause.await,
@@ -150,6 +153,7 @@ impl Task {
                 None => pending().await,
             }
         };
+
         tokio::select! {
             biased;
             is_open = trigger => is_open,

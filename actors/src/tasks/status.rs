@@ -57,8 +57,8 @@ impl TaskError {
 }
 
 impl From<Refused> for TaskError {
-    fn from(why: Refused) -> Self {
-        Self::transient(why)
+    fn from(error: Refused) -> Self {
+        Self::transient(error)
     }
 }
 
@@ -112,6 +112,7 @@ impl Status {
         self.last_run.set(now.unwrap_or_default());
         self.duration.set(duration);
         self.failing.set(u8::from(error.is_some()));
+
         if let Some(error) = error {
             self.failed.increment(1);
             self.failures = self.failures.saturating_add(1);
@@ -127,7 +128,8 @@ impl Status {
     }
 
     fn log(&self, error: &TaskError) {
-        let (task, is_repeated) = (self.task, self.last_error == Some(discriminant(error)));
+        let task = self.task;
+        let is_repeated = self.last_error == Some(discriminant(error));
         match error {
             _ if is_repeated => debug!(task, %error, "background task failed again"),
             TaskError::Transient(_) => info!(task, %error, "background task failed"),

@@ -208,31 +208,34 @@ async fn crashes_under_load_leak_no_permit_and_repeat_no_version() {
         ..fast_config()
     };
     let world = Arc::new(Fixture::new(config).await);
+
     let tasks = (0..8).map(|task| {
         let world = Arc::clone(&world);
         tokio::spawn(async move {
-            let mut told = Vec::new();
+            let mut versions = Vec::new();
             for round in 0..200 {
                 let number = (round * 5 + task) % DEVICES;
                 world.clock.advance(Duration::from_millis(20));
                 match world.update(&format!("d{number}"), UPDATE).await {
-                    Ok(reply) => told.push((number, version(&reply))),
+                    Ok(reply) => versions.push((number, version(&reply))),
                     Err(Refused::Restarting) => tokio::time::sleep(Duration::from_millis(1)).await,
                     Err(other) => panic!("{other:?}"),
                 }
             }
-            told
+            versions
         })
     });
-    let mut told = Vec::new();
+
+    let mut versions = Vec::new();
     for task in futures_util::future::join_all(tasks).await {
-        told.extend(task.expect("no panic outside the actors"));
+        versions.extend(task.expect("no panic outside the actors"));
     }
-    let count = told.len();
-    told.sort_unstable();
-    told.dedup();
-    assert_eq!(told.len(), count, "each version is returned once");
+    let count = versions.len();
+    versions.sort_unstable();
+    versions.dedup();
+    assert_eq!(versions.len(), count, "each version is returned once");
     assert!(count > 400, "most were served: {count}");
+
     eventually("all actors are passivated and all permits released", || {
         world.clock.advance(Duration::from_secs(1));
         world.awake() == 0 && world.router.local().common.in_flight.taken() == 0

@@ -22,16 +22,16 @@ fn rows(world: &Fixture, table: Table) -> usize {
 
 /// Connects and disconnects once.
 async fn visit(world: &Fixture, id: &str, listener: &str) {
-    let hello = Connect {
+    let request = Connect {
         listener: listener.to_owned(),
         expiry: 0,
         ..world.connect_request(None)
     };
     let id = client(id);
-    let opened = world.router.connect(&id, hello).await;
+    let opened = world.router.connect(&id, request).await;
     let epoch = opened.expect("admitted").epoch;
-    let why = DisconnectReason::ClientInitiated;
-    let ended = world.router.disconnect(&id, epoch, why, None, false);
+    let reason = DisconnectReason::ClientInitiated;
+    let ended = world.router.disconnect(&id, epoch, reason, None, false);
     ended.await.expect("recorded");
 }
 

@@ -19,32 +19,36 @@ async fn exceeding_the_device_in_flight_limit_returns_429() {
         ..fast_config()
     };
     let world = Fixture::new(config).await;
+
     world.ledger.hold();
     let router = world.router.clone();
-    let ten = tokio::spawn(async move {
+    let updates = tokio::spawn(async move {
         let id = device("d");
         join_all((0..10).map(|_| router.shadow(&id, request(Verb::Update, UPDATE)))).await
     });
     eventually("the first is proposed", || world.ledger.held() == 1).await;
+
     assert_eq!(
         world.update("d", UPDATE).await,
         Err(Refused::TooManyInFlight)
     );
-    let told = world.outbox.take();
-    let Some(OutboxCall::Published(topic, body)) = told.first() else {
-        panic!("{told:?}")
+    let calls = world.outbox.take();
+    let Some(OutboxCall::Published(topic, body)) = calls.first() else {
+        panic!("{calls:?}")
     };
     assert_eq!(topic, "$aws/things/d/shadow/update/rejected");
     assert_eq!(
         (&body["code"], &body["clientToken"]),
         (&json!(429), &json!("t"))
     );
+
     // A connect does not count as a request: it is queued instead.
     let router = world.router.clone();
-    let hello = world.connect_request(None);
-    let connect = tokio::spawn(async move { router.connect(&client("d"), hello).await });
+    let connect_request = world.connect_request(None);
+    let connect = tokio::spawn(async move { router.connect(&client("d"), connect_request).await });
+
     world.ledger.release();
-    let versions: Vec<_> = ten
+    let versions: Vec<_> = updates
         .await
         .expect("no panic")
         .into_iter()
@@ -161,28 +165,35 @@ async fn shutdown_rejects_new_requests_and_finishes_in_flight_ones() {
         outbox,
         ..
     } = Fixture::new(fast_config()).await;
+
     ledger.hold();
-    let working = router.clone();
+    let task_router = router.clone();
     let update = tokio::spawn(async move {
-        working
+        task_router
             .shadow(&device("d"), request(Verb::Update, UPDATE))
             .await
     });
     eventually("it is proposed", || ledger.held() == 1).await;
+
     let stop = tokio::spawn(running.shutdown(Duration::from_secs(10)));
     eventually("new work is refused", || {
         router.local().client(&client("d")) == Err(Refused::Stopping)
     })
     .await;
+
     ledger.release();
     assert_eq!(
         version(&update.await.expect("no panic").expect("served")),
         1
     );
     stop.await.expect("no panic");
-    let accepted = |told: &OutboxCall| matches!(told, OutboxCall::Published(topic, Value::Object(_)) if topic.ends_with("/accepted"));
+    let is_accepted = |call: &OutboxCall| matches!(call, OutboxCall::Published(topic, Value::Object(_)) if topic.ends_with("/accepted"));
     assert_eq!(
-        outbox.take().iter().filter(|told| accepted(told)).count(),
+        outbox
+            .take()
+            .iter()
+            .filter(|told| is_accepted(told))
+            .count(),
         1
     );
 }
@@ -262,27 +273,34 @@ async fn a_reconnect_storm_is_queued_and_rejected_connects_are_not_recorded() {
 async fn g10_a_stalled_subscriber_blocks_no_device() {
     let world = Fixture::new(fast_config()).await;
     world.outbox.stop_delivering();
-    let visit = async {
+    let session = async {
         let opened = world.connect("d", Some(will("w", 0))).await;
         world.update("d", UPDATE).await.expect("served");
-        let why = DisconnectReason::ConnectionLost;
-        let left = world.disconnect("d", opened.epoch, why).await;
-        left.expect("recorded");
+        let reason = DisconnectReason::ConnectionLost;
+        let disconnected = world.disconnect("d", opened.epoch, reason).await;
+        disconnected.expect("recorded");
     };
-    let visited = tokio::time::timeout(super::TEST_TIMEOUT, visit).await;
-    visited.expect("nothing waits for the subscriber");
-    let told = world.outbox.topics();
-    let place = |topic: &str| told.iter().position(|told| told == topic).expect("told");
+    let result = tokio::time::timeout(super::TEST_TIMEOUT, session).await;
+    result.expect("nothing waits for the subscriber");
+
+    let published = world.outbox.topics();
+    let position = |topic: &str| {
+        published
+            .iter()
+            .position(|published| published == topic)
+            .expect("told")
+    };
     let order = [
         "$aws/events/presence/connected/d",
         "$aws/things/d/shadow/update/delta",
         "$aws/things/d/shadow/update/accepted",
         "$aws/events/presence/disconnected/d",
     ]
-    .map(place);
-    assert!(order.is_sorted(), "{told:?}");
+    .map(position);
+    assert!(order.is_sorted(), "{published:?}");
+
     // The will was not delivered, so the node publishes it again after the restart.
-    assert!(told.contains(&"w".to_owned()), "{told:?}");
+    assert!(published.contains(&"w".to_owned()), "{published:?}");
     let world = world.crash_and_restart(fast_config()).await;
     eventually("the will is published", || {
         world.outbox.topics().contains(&"w".to_owned())

@@ -90,8 +90,8 @@ impl RecordingOutbox {
     }
 
     pub(crate) fn topics(&self) -> Vec<String> {
-        let told = self.0.lock();
-        let topics = told.iter().filter_map(|told| match told {
+        let calls = self.0.lock();
+        let topics = calls.iter().filter_map(|calls| match calls {
             OutboxCall::Published(topic, _) => Some(topic.clone()),
             OutboxCall::Evicted(..) | OutboxCall::Ended(..) => None,
         });
@@ -341,12 +341,12 @@ pub(crate) async fn let_timers_fire() {
     tokio::time::sleep(Duration::from_millis(30)).await;
 }
 
-pub(crate) async fn eventually(why: &str, mut holds: impl FnMut() -> bool) {
-    let until = tokio::time::Instant::now() + TEST_TIMEOUT;
-    while !holds() {
+pub(crate) async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
+    while !condition() {
         assert!(
-            tokio::time::Instant::now() < until,
-            "never came true: {why}"
+            tokio::time::Instant::now() < deadline,
+            "never came true: {description}"
         );
         tokio::time::sleep(Duration::from_millis(1)).await;
     }

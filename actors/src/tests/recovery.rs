@@ -74,23 +74,25 @@ async fn timers_that_expired_during_downtime_fire_while_the_clock_advances_in_re
     const DEVICES: usize = 5_000;
     let before = Fixture::new(fast_config()).await;
     let opened = before.connect("d", Some(will("w", 60))).await;
-    let why = DisconnectReason::ConnectionLost;
-    let left = before.disconnect("d", opened.epoch, why).await;
-    left.expect("recorded");
+    let reason = DisconnectReason::ConnectionLost;
+    let disconnected = before.disconnect("d", opened.epoch, reason).await;
+    disconnected.expect("recorded");
+
     let clock = Arc::clone(&before.clock);
     let ledger = populate_ledger(before, 1, DEVICES).await;
     clock.advance(Duration::from_hours(2));
-    let hands = Arc::clone(&clock);
-    let ticking = tokio::spawn(async move {
+    let task_clock = Arc::clone(&clock);
+    let ticker = tokio::spawn(async move {
         loop {
-            hands.advance(Duration::from_secs(1));
+            task_clock.advance(Duration::from_secs(1));
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     });
+
     let world = Fixture::with_ledger(ledger, fast_config(), clock).await;
-    let ended = |told: &&OutboxCall| matches!(told, OutboxCall::Ended(..));
+    let is_ended = |call: &&OutboxCall| matches!(call, OutboxCall::Ended(..));
     eventually("every session expires", || {
-        world.outbox.0.lock().iter().filter(ended).count() == DEVICES
+        world.outbox.0.lock().iter().filter(is_ended).count() == DEVICES
     })
     .await;
     let wills = world
@@ -99,7 +101,7 @@ async fn timers_that_expired_during_downtime_fire_while_the_clock_advances_in_re
         .into_iter()
         .filter(|topic| topic == "w");
     assert_eq!(wills.count(), DEVICES);
-    ticking.abort();
+    ticker.abort();
 }
 
 #[tokio::test(start_paused = true)]

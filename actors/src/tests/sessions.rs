@@ -127,6 +127,7 @@ async fn a_delayed_will_is_published_when_due_and_not_if_the_session_came_back()
         let opened = world.connect(id, Some(will(topic, 60))).await;
         lose_connection(&world, id, opened.epoch).await;
     }
+
     world.clock.advance(Duration::from_secs(30));
     world.connect("returns", None).await;
     world.clock.advance(Duration::from_secs(40));
@@ -134,6 +135,7 @@ async fn a_delayed_will_is_published_when_due_and_not_if_the_session_came_back()
         world.outbox.topics().contains(&"w1".to_owned())
     })
     .await;
+
     world.clock.advance(Duration::from_secs(4000));
     eventually("the session expires", || {
         world
@@ -141,7 +143,7 @@ async fn a_delayed_will_is_published_when_due_and_not_if_the_session_came_back()
             .0
             .lock()
             .iter()
-            .any(|told| matches!(told, OutboxCall::Ended(..)))
+            .any(|call| matches!(call, OutboxCall::Ended(..)))
     })
     .await;
     let topics = world.outbox.topics();

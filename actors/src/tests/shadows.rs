@@ -21,8 +21,8 @@ async fn an_update_commits_then_publishes_delta_documents_and_accepted() {
     let reply = world.update("d", DESIRED).await.expect("served");
     assert_eq!(version(&reply), 1);
     let suffix = |topic: &String| topic.rsplit('/').next().map(str::to_owned);
-    let told: Vec<_> = world.outbox.topics().iter().filter_map(suffix).collect();
-    assert_eq!(told, ["delta", "documents", "accepted"]);
+    let suffixes: Vec<_> = world.outbox.topics().iter().filter_map(suffix).collect();
+    assert_eq!(suffixes, ["delta", "documents", "accepted"]);
 }
 
 #[tokio::test]
@@ -72,13 +72,15 @@ async fn a_write_whose_outcome_is_unknown_is_settled_before_the_next() {
     world.ledger.drop_responses(true);
     assert_eq!(world.update("d", DESIRED).await, Err(Refused::Unknown));
     world.outbox.take();
+
     world.ledger.drop_responses(false);
     assert_eq!(
         version(&world.update("d", DESIRED).await.expect("served")),
         3
     );
-    let told = world.outbox.take();
-    let deltas = told.iter().filter_map(|told| match told {
+
+    let calls = world.outbox.take();
+    let deltas = calls.iter().filter_map(|calls| match calls {
         OutboxCall::Published(topic, body) if topic.ends_with("/delta") => body["version"].as_u64(),
         OutboxCall::Published(..) | OutboxCall::Evicted(..) | OutboxCall::Ended(..) => None,
     });
@@ -264,6 +266,7 @@ async fn a_shadow_rejection_is_a_reply_and_not_an_error() {
 async fn a_committed_but_unpublished_update_keeps_its_version_after_a_crash() {
     let world = Fixture::new(fast_config()).await;
     world.update("d", DESIRED).await.expect("served");
+
     world.outbox.stop_delivering();
     let router = world.router.clone();
     let lost = tokio::spawn(async move {
@@ -271,11 +274,12 @@ async fn a_committed_but_unpublished_update_keeps_its_version_after_a_crash() {
             .shadow(&device("d"), request(Verb::Update, DESIRED))
             .await
     });
-    let told = world.outbox.topics().len();
+    let published_before = world.outbox.topics().len();
     eventually("publishing has started", || {
-        world.outbox.topics().len() > told
+        world.outbox.topics().len() > published_before
     })
     .await;
+
     let world = world.crash_and_restart(fast_config()).await;
     lost.abort();
     assert_eq!(world.version("d").await, 2);

@@ -311,16 +311,16 @@ pub(crate) fn hex(message: &impl serde::Serialize) -> String {
 
 #[test]
 fn request_encoding_is_stable() {
-    let said = client_requests().into_iter().chain(node_requests());
-    let said = said.chain(audit_requests()).chain(count_requests());
-    let said: Vec<_> = said.map(|verb| hex(&verb)).collect();
-    assert_eq!(said, REQUESTS, "{said:#?}");
+    let encoded = client_requests().into_iter().chain(node_requests());
+    let encoded = encoded.chain(audit_requests()).chain(count_requests());
+    let encoded: Vec<_> = encoded.map(|request| hex(&request)).collect();
+    assert_eq!(encoded, REQUESTS, "{encoded:#?}");
 }
 
 #[test]
 fn response_encoding_is_stable() {
-    let said: Vec<_> = sample_responses().iter().map(hex).collect();
-    assert_eq!(said, RESPONSES, "{said:#?}");
+    let encoded: Vec<_> = sample_responses().iter().map(hex).collect();
+    assert_eq!(encoded, RESPONSES, "{encoded:#?}");
 }
 
 #[test]

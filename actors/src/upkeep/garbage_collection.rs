@@ -54,6 +54,7 @@ impl Sweeper {
             place: None,
             next_round: common.clock.tick() + SWEEP_INTERVAL,
         };
+
         let task = Task::new("garbage_collection").every(common.config.tick);
         task.spawn_fn(move || {
             sweeper.tick(&common, &shards);
@@ -88,14 +89,15 @@ impl Sweeper {
             let count = u16::try_from(shards.len()).unwrap_or(u16::MAX);
             let shard = shards.get(usize::from(ShardId::for_key(client.as_str(), count).0));
             let Some(shard) = shard else { continue };
+
             let work = Work::Expire(expired.clone());
             match shard.send(&client, CommandKind::Timer, work) {
-                Ok(_nobody_waits) => {},
+                Ok(_reply) => {},
                 Err(Refused::Overloaded) => {
                     self.waiting.push_front((client, expired));
                     return;
                 },
-                Err(why) => debug!(device = %client, error = %why, "cleanup is delayed"),
+                Err(error) => debug!(device = %client, error = %error, "cleanup is delayed"),
             }
         }
     }
@@ -106,7 +108,7 @@ impl Sweeper {
             let Some(shard) = shards.get(usize::from(id.0)) else {
                 return;
             };
-            let next = match TABLES.get(table) {
+            let result = match TABLES.get(table) {
                 Some(Table::Audit) if shard.term().is_ok() => {
                     prune_audit_log(common, shard, after, budget)
                 },
@@ -118,17 +120,18 @@ impl Sweeper {
                     continue;
                 },
             };
-            match next {
-                Ok((read, Some(last))) if read >= budget => {
+
+            match result {
+                Ok((scanned, Some(last))) if scanned >= budget => {
                     self.place = Some((id, table, Some(last)));
                     return;
                 },
-                Ok((read, _)) => {
-                    budget -= read;
+                Ok((scanned, _)) => {
+                    budget -= scanned;
                     self.place = Some((id, table + 1, None));
                 },
-                Err(why) => {
-                    debug!(shard = %id, error = %why, "shard scan failed; will retry");
+                Err(error) => {
+                    debug!(shard = %id, error = %error, "shard scan failed; will retry");
                     self.place = Some((ShardId(id.0 + 1), 0, None));
                 },
             }
@@ -146,7 +149,8 @@ impl Sweeper {
     ) -> Result<(usize, Option<Vec<u8>>), Refused> {
         let now = common.clock.shared();
         let rows = shard.rows().scan(table, &[], after, limit)?;
-        let read = rows.len();
+        let scanned = rows.len();
+
         let mut last = None;
         for (key, value) in rows {
             let expired = if table == Table::Device {
@@ -157,7 +161,7 @@ impl Sweeper {
             self.waiting.extend(expired);
             last = Some(key);
         }
-        Ok((read, last))
+        Ok((scanned, last))
     }
 }
 
@@ -168,31 +172,35 @@ fn prune_audit_log(
     after: Option<Vec<u8>>,
     limit: usize,
 ) -> Result<(usize, Option<Vec<u8>>), Refused> {
-    let kept = common.config.audit_kept;
-    if kept.is_zero() {
+    let retention = common.config.audit_kept;
+    if retention.is_zero() {
         return Ok((0, None));
     }
+
     let now = common.clock.shared().millis();
-    let kept = u64::try_from(kept.as_millis()).unwrap_or(u64::MAX);
-    let oldest = AuditId {
-        at: Timestamp::from_millis(now.saturating_sub(kept)),
+    let retention = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
+    let cutoff = AuditId {
+        at: Timestamp::from_millis(now.saturating_sub(retention)),
         ..AuditId::default()
     };
-    let after = after.unwrap_or_else(|| oldest.key().to_vec());
-    let old = shard.rows().scan(Table::Audit, &[], Some(&after), limit)?;
-    let (read, last) = (old.len(), old.last().map(|(key, _)| key.clone()));
-    if read > 0 {
-        let gone = old
+
+    let after = after.unwrap_or_else(|| cutoff.key().to_vec());
+    let expired = shard.rows().scan(Table::Audit, &[], Some(&after), limit)?;
+    let scanned = expired.len();
+    let last = expired.last().map(|(key, _)| key.clone());
+
+    if scanned > 0 {
+        let deletions = expired
             .into_iter()
             .map(|(key, _)| Write::delete(Table::Audit, key));
         // Not awaited: if the proposal fails, the next sweep finds the rows again.
         drop(
             common
                 .ledger
-                .propose(shard.id, shard.term()?, gone.collect()),
+                .propose(shard.id, shard.term()?, deletions.collect()),
         );
     }
-    Ok((read, last))
+    Ok((scanned, last))
 }
 
 fn expired_device(
@@ -218,6 +226,7 @@ fn expired_shadow(
         // A shadow may be older than the record of its device.
         return crate::search::reindex::outdated(shard, key);
     }
+
     if now.since(shadow.updated_at) < TOMBSTONE_TTL {
         return Ok(None);
     }

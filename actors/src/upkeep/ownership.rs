@@ -49,12 +49,14 @@ impl Recoveries {
         if !common.is_serving() || common.is_stopping() {
             return;
         }
+
         let now = common.clock.tick();
         for shard in shards {
             let term = common.ledger.term(shard.id);
             if let Some(term) = term {
                 shard.lapse.end(now, shard.is_recovered(term));
             }
+
             // Ownership changes are handled after the recovery finishes.
             if self.is_running(shard) {
                 continue;
@@ -73,29 +75,30 @@ impl Recoveries {
     }
 
     fn is_running(&self, shard: &Arc<Shard>) -> bool {
-        let mut under_way = self.under_way.values();
-        under_way.any(|other| Arc::ptr_eq(other, shard))
+        let mut running = self.under_way.values();
+        running.any(|other| Arc::ptr_eq(other, shard))
     }
 
     fn begin(&mut self, shard: &Arc<Shard>) {
-        let (of, scans) = (Arc::clone(shard), Arc::clone(&self.scans));
+        let task_shard = Arc::clone(shard);
+        let scan_permits = Arc::clone(&self.scans);
         let task = self
             .tasks
-            .spawn(async move { recovery::shard(&of, &scans).await });
+            .spawn(async move { recovery::shard(&task_shard, &scan_permits).await });
         self.under_way.insert(task.id(), Arc::clone(shard));
     }
 
     /// Waits for a recovery to finish. Returns `None` if none is running.
     pub(crate) async fn next(&mut self) -> Option<()> {
         match self.tasks.join_next_with_id().await? {
-            Ok((task, recovered)) => {
+            Ok((task, stats)) => {
                 self.under_way.remove(&task);
                 self.ended.0 += 1;
-                self.ended.1 += recovered;
+                self.ended.1 += stats;
             },
-            Err(why) => {
-                error!(error = %why, "shard recovery failed");
-                if let Some(shard) = self.under_way.remove(&why.id()) {
+            Err(error) => {
+                error!(error = %error, "shard recovery failed");
+                if let Some(shard) = self.under_way.remove(&error.id()) {
                     shard.retry_recovery_at(shard.common.clock.tick() + recovery::RETRY_DELAY);
                 }
             },
@@ -105,13 +108,13 @@ impl Recoveries {
 
     /// Logs the recoveries since the last call, so that a failover produces one line.
     pub(crate) fn log_finished(&mut self) {
-        let (shards, found) = std::mem::take(&mut self.ended);
+        let (shards, stats) = std::mem::take(&mut self.ended);
         if shards > 0 {
             let RecoveryStats {
                 clients,
                 changed,
                 failed,
-            } = found;
+            } = stats;
             info!(shards, clients, changed, failed, "shards recovered");
         }
     }
@@ -125,6 +128,7 @@ fn unload_if_lost(shard: &Arc<Shard>, now: Tick) {
     let is_moved = nodes
         .owner(shard.id)
         .is_some_and(|owner| owner.node != nodes.me());
+
     if is_moved || is_lost {
         let was_served = shard.recovered_term().is_some();
         shard.unload();
@@ -137,14 +141,15 @@ fn unload_if_lost(shard: &Arc<Shard>, now: Tick) {
 /// Records which shards are currently served, by this node or a connected peer.
 pub(super) fn record_served(common: &Common, shards: &[Arc<Shard>], now: Tick) {
     let peers = common.nodes.peers();
-    let is_there = |owner: Owner| {
+    let is_connected = |owner: Owner| {
         let mut connected = peers
             .iter()
             .filter(|peer| peer.reach == Reachability::Connected);
         connected.any(|peer| peer.node == owner.node)
     };
+
     for shard in shards {
-        if shard.term().is_ok() || common.nodes.owner(shard.id).is_some_and(is_there) {
+        if shard.term().is_ok() || common.nodes.owner(shard.id).is_some_and(is_connected) {
             shard.served.mark_served(now);
         }
     }

@@ -89,11 +89,11 @@ struct RecoveryBatch {
 type Wills = Vec<(WillId, Message)>;
 
 /// Recovers a shard in its current term. Does nothing if this node is not the owner.
-pub(crate) async fn shard(shard: &Arc<Shard>, scans: &Semaphore) -> RecoveryStats {
-    match try_recover(shard, scans).await {
-        Ok(recovered) => recovered,
-        Err(why) => {
-            warn!(shard = %shard.id, error = %why, "shard recovery failed; will retry");
+pub(crate) async fn shard(shard: &Arc<Shard>, scan_permits: &Semaphore) -> RecoveryStats {
+    match try_recover(shard, scan_permits).await {
+        Ok(stats) => stats,
+        Err(error) => {
+            warn!(shard = %shard.id, error = %error, "shard recovery failed; will retry");
             shard.retry_recovery_at(shard.common.clock.tick() + RETRY_DELAY);
             RecoveryStats {
                 failed: 1,
@@ -103,7 +103,10 @@ pub(crate) async fn shard(shard: &Arc<Shard>, scans: &Semaphore) -> RecoveryStat
     }
 }
 
-async fn try_recover(shard: &Arc<Shard>, scans: &Semaphore) -> Result<RecoveryStats, Refused> {
+async fn try_recover(
+    shard: &Arc<Shard>,
+    scan_permits: &Semaphore,
+) -> Result<RecoveryStats, Refused> {
     let Some(term) = shard.common.ledger.term(shard.id) else {
         return Ok(RecoveryStats::default());
     };
@@ -111,20 +114,25 @@ async fn try_recover(shard: &Arc<Shard>, scans: &Semaphore) -> Result<RecoverySt
     if shard.loading.was_started(term) {
         settle_earlier_attempt(shard, term).await?;
     }
-    let before = shard.begin_recovery(term);
+
+    let old_slots = shard.begin_recovery(term);
     let marks = sites::rows::marks(shard.rows())?;
-    shard.sites.change(|all| *all = marks);
+    shard.sites.change(|cached| *cached = marks);
     deduplication::recover(shard.rows(), &shard.applied, shard.common.clock.tick()).await?;
-    let mut recovered = RecoveryStats::default();
+
+    let mut stats = RecoveryStats::default();
     let mut wills = Wills::new();
     // Simulated shards are small and load in no time, so no request would meet a running recovery.
     let is_simulated = simulation::hooks().is_some();
-    let page = if is_simulated { 1 } else { PAGE };
-    let (loader, mut cursor) = (shard.loading.begin(term), None::<ClientId>);
+    let page_size = if is_simulated { 1 } else { PAGE };
+    let loader = shard.loading.begin(term);
+    let mut cursor = None::<ClientId>;
+
     loop {
-        let _permit = scans.acquire().await;
-        let (wanted, mut pairs) = (loader.take_wanted(), Pairs::new());
-        for key in wanted.iter().map(|client| client.as_str().as_bytes()) {
+        let _permit = scan_permits.acquire().await;
+        let requested = loader.take_wanted();
+        let mut pairs = Pairs::new();
+        for key in requested.iter().map(|client| client.as_str().as_bytes()) {
             pairs.extend(
                 shard
                     .rows()
@@ -132,28 +140,30 @@ async fn try_recover(shard: &Arc<Shard>, scans: &Semaphore) -> Result<RecoverySt
                     .map(|value| (key.to_vec(), value)),
             );
         }
-        recovered.changed += recover_page(shard, (term, &loader), pairs, &mut wills).await?;
-        loader.advance(cursor.clone(), wanted);
+        stats.changed += recover_page(shard, (term, &loader), pairs, &mut wills).await?;
+        loader.advance(cursor.clone(), requested);
 
         let after = cursor.as_ref().map(|client| client.as_str().as_bytes());
-        let pairs = shard.rows().scan(Table::Device, &[], after, page)?;
+        let pairs = shard.rows().scan(Table::Device, &[], after, page_size)?;
         let Some((last, _)) = pairs.last() else { break };
         cursor = records::parse_client_key(last);
-        recovered.clients += pairs.len();
-        recovered.changed += recover_page(shard, (term, &loader), pairs, &mut wills).await?;
+        stats.clients += pairs.len();
+        stats.changed += recover_page(shard, (term, &loader), pairs, &mut wills).await?;
         loader.advance(cursor.clone(), BTreeSet::new());
         crash::point("recovery.page");
+
         // A node may have 100,000 records and only two worker threads.
         tokio::task::yield_now().await;
         if is_simulated {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
-    shard.end_recovery(term, before);
+
+    shard.end_recovery(term, old_slots);
     drop(loader);
     publish_wills(shard, term, wills);
     crash::point("recovery.after");
-    Ok(recovered)
+    Ok(stats)
 }
 
 /// Makes sure that no write of a client that a failed recovery has served is still in flight.
@@ -182,8 +192,9 @@ async fn recover_page(
     wills: &mut Wills,
 ) -> Result<usize, Refused> {
     let now = shard.common.clock.shared();
-    let (mut changed, earlier_wills) = (0, wills.len());
-    let mut entry = RecoveryBatch::default();
+    let mut changed = 0;
+    let earlier_wills = wills.len();
+    let mut batch = RecoveryBatch::default();
     for (key, value) in pairs {
         let Some(client) = records::parse_client_key(&key) else {
             warn!(shard = %shard.id, "the key of a stored record is not a valid client ID");
@@ -192,6 +203,7 @@ async fn recover_page(
         if loader.is_loaded(&client) {
             continue;
         }
+
         let stored = shard.rows().decode_device(&value)?;
         let record = newest(shard, &client, stored);
         let slot = shard.slot(&client);
@@ -204,12 +216,14 @@ async fn recover_page(
         if record.attributes.relayed.is_some() {
             shard.common.shadow_repairs.add(client, record.since);
         }
-        changed += usize::from(decide(shard, slot, record, now, &mut entry)?);
-        if entry.bytes >= ENTRY_BYTES {
-            wills.extend(commit(shard, term, std::mem::take(&mut entry), now).await?);
+
+        changed += usize::from(decide(shard, slot, record, now, &mut batch)?);
+        if batch.bytes >= ENTRY_BYTES {
+            wills.extend(commit(shard, term, std::mem::take(&mut batch), now).await?);
         }
     }
-    wills.extend(commit(shard, term, entry, now).await?);
+
+    wills.extend(commit(shard, term, batch, now).await?);
     for ((client, _), _) in wills.iter().skip(earlier_wills) {
         loader.hold(client);
     }
@@ -235,27 +249,29 @@ fn decide(
     slot: Arc<Slot>,
     record: Arc<DeviceRecord>,
     now: Timestamp,
-    entry: &mut RecoveryBatch,
+    batch: &mut RecoveryBatch,
 ) -> Result<bool, Refused> {
     // Local connections survive a term change within one process.
     let gateway = gateway_of(shard, &record, now);
     let input = Input::Recover { gateway };
     let rules = &shard.common.config.rules;
     let change = device::handle(slot.id(), Some(&record), input, now, rules);
+
     let mut effects = Vec::with_capacity(change.effects.len());
     let mut is_stored = false;
     for effect in change.effects {
         if let Effect::Persist(writes) = effect {
             is_stored = true;
             let writes = records::writes(slot.id(), writes, shard.common.oldest_release())?;
-            entry.bytes += writes.iter().map(weight).sum::<usize>();
-            entry.writes.extend(writes);
+            batch.bytes += writes.iter().map(weight).sum::<usize>();
+            batch.writes.extend(writes);
         } else {
             effects.push(effect);
         }
     }
+
     let is_changed = is_stored || matches!(change.record, RecordChange::Put(_));
-    entry.decisions.push(Decision {
+    batch.decisions.push(Decision {
         slot,
         before: record,
         change: change.record,
@@ -267,7 +283,9 @@ fn decide(
 
 /// Determines the state of the gateway that holds a record's connection.
 fn gateway_of(shard: &Shard, record: &DeviceRecord, now: Timestamp) -> GatewayStatus {
-    let Some(life) = Incarnation::from_record(record).filter(|life| life.is_known()) else {
+    let Some(incarnation) =
+        Incarnation::from_record(record).filter(|incarnation| incarnation.is_known())
+    else {
         // There is no connection, or the record is from a single-node release that did not store
         // gateways.
         return if shard.has_served() {
@@ -276,34 +294,38 @@ fn gateway_of(shard: &Shard, record: &DeviceRecord, now: Timestamp) -> GatewaySt
             GatewayStatus::Gone { since: now }
         };
     };
-    if incarnations::check_liveness(life, shard.common.nodes.as_ref()) == Liveness::Gone {
-        shard.rolls.track_gone(life);
-        let since = gone_since(shard, life, now);
+
+    if incarnations::check_liveness(incarnation, shard.common.nodes.as_ref()) == Liveness::Gone {
+        shard.rolls.track_gone(incarnation);
+        let since = gone_since(shard, incarnation, now);
         return GatewayStatus::Gone { since };
     }
-    shard.rolls.track(life);
+
+    shard.rolls.track(incarnation);
     // An unknown gateway may be a node that this node has not discovered yet.
-    let until = shard.common.clock.tick() + shard.common.config.resync_within;
-    shard.rolls.open(life, until);
+    let deadline = shard.common.clock.tick() + shard.common.config.resync_within;
+    shard.rolls.open(incarnation, deadline);
     GatewayStatus::Unconfirmed
 }
 
 /// Returns the time from which the clients of a dead gateway could have reconnected elsewhere.
-fn gone_since(shard: &Shard, life: Incarnation, now: Timestamp) -> Timestamp {
+fn gone_since(shard: &Shard, incarnation: Incarnation, now: Timestamp) -> Timestamp {
     let common = &shard.common;
     let tick = common.clock.tick();
-    let gone = common.departures.since(life, common.nodes.as_ref(), tick);
-    let since = tick - gone.max(shard.served.since(tick));
-    let ago = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-    Timestamp::from_millis(now.millis().saturating_sub(ago))
+    let gone_at = common
+        .departures
+        .since(incarnation, common.nodes.as_ref(), tick);
+    let elapsed = tick - gone_at.max(shard.served.since(tick));
+    let elapsed_millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+    Timestamp::from_millis(now.millis().saturating_sub(elapsed_millis))
 }
 
 fn weight(write: &Write) -> usize {
-    let value = match &write.operation {
-        Operation::Put(value) => value.len(),
+    let value_bytes = match &write.operation {
+        Operation::Put(value_bytes) => value_bytes.len(),
         Operation::Delete | Operation::DeletePrefix => 0,
     };
-    64 + write.key.len() + value
+    64 + write.key.len() + value_bytes
 }
 
 /// Commits the decisions, applies them in memory, and then runs their effects. Returns the wills to
@@ -311,18 +333,19 @@ fn weight(write: &Write) -> usize {
 async fn commit(
     shard: &Arc<Shard>,
     term: Term,
-    entry: RecoveryBatch,
+    batch: RecoveryBatch,
     now: Timestamp,
 ) -> Result<Wills, Refused> {
-    if !entry.writes.is_empty() {
+    if !batch.writes.is_empty() {
         shard
             .common
             .ledger
-            .propose(shard.id, term, entry.writes)
+            .propose(shard.id, term, batch.writes)
             .await?;
     }
+
     let mut wills = Wills::new();
-    for decision in entry.decisions {
+    for decision in batch.decisions {
         let Decision {
             slot,
             before,
@@ -332,6 +355,7 @@ async fn commit(
         } = decision;
         let events = adopt::record(shard, &slot, Some(&before), (&change, is_stored), now);
         shard.common.feed.publish_all(now, slot.id(), events, None);
+
         for effect in effects {
             match effect {
                 Effect::PublishWill { .. } if Bug::LostWill.is_planted() => {},
@@ -358,6 +382,7 @@ fn publish_wills(shard: &Arc<Shard>, term: Term, wills: Wills) {
     if wills.is_empty() {
         return;
     }
+
     let shard = Arc::clone(shard);
     tokio::spawn(async move {
         let ids: Vec<_> = wills.iter().map(|(id, _)| id.clone()).collect();
@@ -366,7 +391,9 @@ fn publish_wills(shard: &Arc<Shard>, term: Term, wills: Wills) {
         if let Some(gateways) = shard.common.gateways() {
             published.extend(gateways.published_elsewhere(ids).await);
         }
-        let (shard, published) = (&shard, &published);
+
+        let shard = &shard;
+        let published = &published;
         let publish = |(id, message): (WillId, Message)| async move {
             if published.contains(&id) || publish_one(shard, term, &id, message).await {
                 let (client, epoch) = id;
@@ -395,6 +422,7 @@ async fn publish_one(shard: &Shard, term: Term, id: &WillId, message: Message) -
             common.wills.unconfirmed(id.clone());
             return true;
         }
+
         if common.is_stopping() || shard.recovered_term() != Some(term) {
             return false;
         }

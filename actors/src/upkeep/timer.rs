@@ -56,8 +56,8 @@ impl TimerTask {
     pub(crate) async fn stop(self) {
         self.stop.send_replace(true);
         self.sweeper.shutdown().await;
-        if let Err(why) = self.task.await {
-            error!(error = %why, "the timer task failed");
+        if let Err(error) = self.task.await {
+            error!(error = %error, "the timer task failed");
         }
     }
 }
@@ -65,7 +65,7 @@ impl TimerTask {
 async fn run(common: Arc<Common>, shards: Arc<[Arc<Shard>]>, mut stopped: watch::Receiver<bool>) {
     let mut recoveries = Recoveries::new();
     let mut pacer = Pacer::default();
-    let mut moved = common.nodes.changes();
+    let mut node_changes = common.nodes.changes();
     let mut next_round = Instant::now();
     let mut next_tick = next_round;
     let mut next_idle_pass = next_round;
@@ -73,7 +73,7 @@ async fn run(common: Arc<Common>, shards: Arc<[Arc<Shard>]>, mut stopped: watch:
     while !*stopped.borrow() {
         let has_moved = tokio::select! {
             () = sleep_until(next_round) => false,
-            Ok(()) = moved.changed() => true,
+            Ok(()) = node_changes.changed() => true,
             Some(()) = recoveries.next() => true,
             _ = stopped.changed() => return,
         };
@@ -140,8 +140,8 @@ async fn fire_alarms(common: &Common, shards: &[Arc<Shard>], limits: Limits) -> 
         }
 
         let spare = common.in_flight.spare().min(shard.in_flight.spare());
-        let free = in_flight_max.saturating_sub(shard.timers_in_flight.taken());
-        if fire_due_alarms(shard, now, free.min(spare.max(ALARMS_MIN))) {
+        let timer_capacity = in_flight_max.saturating_sub(shard.timers_in_flight.taken());
+        if fire_due_alarms(shard, now, timer_capacity.min(spare.max(ALARMS_MIN))) {
             has_backlog |= spare > 0;
             consume_budget().await;
         }
@@ -173,6 +173,7 @@ fn fire_alarm(shard: &Arc<Shard>, device: &ClientId, alarm: Alarm) -> bool {
             return false;
         }
     }
+
     if alarm == Alarm::Restart {
         if let Some(slot) = shard.find(device) {
             slot.end_backoff();
@@ -184,6 +185,7 @@ fn fire_alarm(shard: &Arc<Shard>, device: &ClientId, alarm: Alarm) -> bool {
             drop(shard.send(device, CommandKind::Timer, work));
         }
     }
+
     shard.send_alarm(device, alarm);
     true
 }
@@ -198,20 +200,22 @@ fn update_gauges(common: &Common, shards: &[Arc<Shard>]) {
         .meters
         .in_flight
         .set(to_gauge_value(common.in_flight.taken()));
+
     let quarantined: usize = shards
         .iter()
         .map(|shard| shard.troubles.lock().quarantined_count())
         .sum();
     common.meters.quarantined.set(to_gauge_value(quarantined));
-    let indexed = shards.iter().map(|shard| shard.index.read().bytes()).sum();
-    common.meters.index_bytes.set(to_gauge_value(indexed));
+    let index_bytes = shards.iter().map(|shard| shard.index.read().bytes()).sum();
+    common.meters.index_bytes.set(to_gauge_value(index_bytes));
+
     let served = shards.iter().filter(|shard| shard.term().is_ok());
     common
         .meters
         .shards_served
         .set(to_gauge_value(served.count()));
-    let remembered = shards.iter().map(|shard| shard.applied.len()).sum();
-    common.meters.remembered.set(to_gauge_value(remembered));
+    let request_ids = shards.iter().map(|shard| shard.applied.len()).sum();
+    common.meters.remembered.set(to_gauge_value(request_ids));
 }
 
 fn to_gauge_value(number: usize) -> f64 {

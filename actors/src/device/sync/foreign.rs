@@ -25,36 +25,42 @@ impl CommandContext<'_> {
     pub(super) fn late_revocation(
         &self,
         device: &DeviceId,
-        party: &LinkedSite,
+        link: &LinkedSite,
         incoming: &Incoming,
     ) -> Result<Option<Content>, Refused> {
         if !matches!(incoming.item, SyncItem::Certificate(..)) {
             return Ok(None);
         }
-        let changes = SiteWrites::new(self.shard.rows(), party, self.now());
-        let may = changes.is_leaving(device)? && changes.load(&incoming.item)?.replica.exists();
-        let said = incoming.replica.content();
-        Ok(said.filter(|said| may && content::is_revoked(said)))
+        let changes = SiteWrites::new(self.shard.rows(), link, self.now());
+        let may_revoke =
+            changes.is_leaving(device)? && changes.load(&incoming.item)?.replica.exists();
+        let remote_content = incoming.replica.content();
+        Ok(remote_content
+            .filter(|remote_content| may_revoke && content::is_revoked(remote_content)))
     }
 
     /// Returns the writes that reject such a change and log the conflict.
     pub(super) fn refusal(
         &self,
         device: &DeviceId,
-        party: &LinkedSite,
+        link: &LinkedSite,
         incoming: &Incoming,
-        hot: &DeviceCache,
+        cache: &DeviceCache,
     ) -> Result<Vec<Write>, Refused> {
-        let (item, theirs, now) = (&incoming.item, &incoming.replica, self.now());
-        let mut changes = SiteWrites::new(self.shard.rows(), party, now);
-        let (mut stored, is_leaving) = (changes.load(item)?, changes.is_leaving(device)?);
-        stored.replica.observe(None, party.end, now);
+        let item = &incoming.item;
+        let remote = &incoming.replica;
+        let now = self.now();
+        let mut changes = SiteWrites::new(self.shard.rows(), link, now);
+        let mut stored = changes.load(item)?;
+        let is_leaving = changes.is_leaving(device)?;
+        stored.replica.observe(None, link.end, now);
+
         let is_unaware =
-            !theirs.has_seen(&stored.replica) || theirs.survived_deletion(&stored.replica);
+            !remote.has_seen(&stored.replica) || remote.survived_deletion(&stored.replica);
         let was_moved = (stored.queued > 0 || is_leaving) && is_unaware;
         let is_record = matches!(item, SyncItem::Device(_));
         if was_moved && (is_record || matches!(item, SyncItem::Shadow(..))) {
-            let retracted = reconcile_moved(&stored.replica, theirs, now);
+            let retracted = reconcile_moved(&stored.replica, remote, now);
             stored.replica = retracted.replica;
             changes.log_conflicts(item, retracted.clashes)?;
             if is_record && is_leaving {
@@ -64,33 +70,35 @@ impl CommandContext<'_> {
             }
             return Ok(changes.writes);
         }
-        let (why, at) = if is_record {
+
+        let (reason, at) = if is_record {
             (
                 ConflictReason::NameTaken,
-                hot.record().map_or(now, |record| record.created_at),
+                cache.record().map_or(now, |record| record.created_at),
             )
         } else if matches!(item, SyncItem::Certificate(..) | SyncItem::Ban(_))
-            && !stored.replica.has_seen(theirs)
+            && !stored.replica.has_seen(remote)
             && changes.load(&SyncItem::Device(device.clone()))?.queued > 0
         {
             (ConflictReason::Moved, now)
         } else {
             return Ok(Vec::new());
         };
-        if let Some(lost) = theirs.to_write().filter(|_| theirs.exists()) {
+
+        if let Some(lost) = remote.to_write().filter(|_| remote.exists()) {
             // Do not reveal the cloud's data to the site.
             let kept = ConflictingWrite {
                 end: SyncSide::Cloud,
                 at,
                 value: Some("{}".to_owned()),
             };
-            let clash = FieldConflict {
+            let conflict = FieldConflict {
                 member: String::new(),
-                why,
+                why: reason,
                 kept,
                 lost,
             };
-            changes.log_conflicts(item, vec![clash])?;
+            changes.log_conflicts(item, vec![conflict])?;
         }
         Ok(changes.writes)
     }

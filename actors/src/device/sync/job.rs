@@ -36,8 +36,8 @@ pub(crate) async fn run_sync_job(
 
     // A device that floods its own shadow must not block its site's changes.
     let send = async { shard.send(&client, CommandKind::Timer, work) };
-    let done = context.scope(send).await?;
-    done.await.unwrap_or(Err(Refused::Restarting))?;
+    let completion = context.scope(send).await?;
+    completion.await.unwrap_or(Err(Refused::Restarting))?;
     response.await.map_err(|_unanswered| Refused::Unknown)
 }
 

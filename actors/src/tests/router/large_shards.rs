@@ -91,21 +91,22 @@ async fn a_paginated_scan_returns_each_client_of_a_gateway_once() {
             .await
             .expect("admitted");
     }
+
     let shard = net
         .router(3)
         .local()
         .shard_by_id(shard("d"))
         .expect("a shard");
     let expected: Vec<_> = ids.iter().step_by(2).map(|id| client(id)).collect();
-    let life = shard.find(&expected[0]).expect("known").incarnation_id();
+    let incarnation = shard.find(&expected[0]).expect("known").incarnation_id();
     for limit in [1, 5, 12, 13] {
-        let (mut found, mut cursor) = shard.clients_of(life, None, limit);
+        let (mut clients, mut cursor) = shard.clients_of(incarnation, None, limit);
         while let Some(after) = cursor {
-            let page = shard.clients_of(life, Some(&after), limit);
-            found.extend(page.0);
+            let page = shard.clients_of(incarnation, Some(&after), limit);
+            clients.extend(page.0);
             cursor = page.1;
         }
-        assert_eq!(found, expected, "{limit} at a time");
+        assert_eq!(clients, expected, "{limit} at a time");
     }
 }
 
@@ -119,25 +120,31 @@ async fn the_scan_is_skipped_only_when_a_gateway_has_confirmed_all_its_clients()
             .await
             .expect("admitted");
     }
+
     let shard = net
         .router(3)
         .local()
         .shard_by_id(shard("d"))
         .expect("a shard");
-    let life = shard
+    let incarnation = shard
         .find(&client(&ids[0]))
         .expect("known")
         .incarnation_id();
+
     // Use an incarnation that does not exist, so that only this test responds.
-    let nobody = Incarnation {
+    let unknown_gateway = Incarnation {
         boot: 99,
         ..GATEWAY
     };
-    let until = shard.common.clock.tick() + shard.common.config.resync_within;
-    let roll = shard.rolls.open(nobody, until);
+    let deadline = shard.common.clock.tick() + shard.common.config.resync_within;
+    let sweep = shard.rolls.open(unknown_gateway, deadline);
     for (id, is_complete) in ids.iter().zip([false, false, true]) {
-        roll.confirm(client(id));
-        assert_eq!(are_all_confirmed(&shard, &roll, life), is_complete, "{id}");
+        sweep.confirm(client(id));
+        assert_eq!(
+            are_all_confirmed(&shard, &sweep, incarnation),
+            is_complete,
+            "{id}"
+        );
     }
 }
 

@@ -99,7 +99,7 @@ async fn g7_a_summary_confirms_all_connections_to_a_new_owner() {
 
 #[tokio::test]
 async fn gateways_send_a_summary_only_if_all_nodes_support_it() {
-    for (release, is_told) in [(Release::THIS, true), (Release::FIRST, false)] {
+    for (release, expects_summary) in [(Release::THIS, true), (Release::FIRST, false)] {
         let net = TestCluster::new(3).await;
         net.connect(1, "d", connect_request(None))
             .await
@@ -107,12 +107,13 @@ async fn gateways_send_a_summary_only_if_all_nodes_support_it() {
         net.node(1).nodes.set_oldest_release(release);
         net.set_all_owners(Some(2));
         net.wait_until_served().await;
-        let asked = |label| net.asked.lock().contains(&(NodeId(1), NodeId(2), label));
+
+        let was_sent = |label| net.asked.lock().contains(&(NodeId(1), NodeId(2), label));
         eventually("the resync is complete", || !net.is_resync_pending()).await;
-        if is_told {
-            eventually("a summary is sent", || asked("summary")).await;
+        if expects_summary {
+            eventually("a summary is sent", || was_sent("summary")).await;
         } else {
-            assert!(asked("resync") && !asked("summary"));
+            assert!(was_sent("resync") && !was_sent("summary"));
         }
     }
 }

@@ -135,19 +135,21 @@ async fn g7_connected_clients_do_not_flap_when_an_owner_dies() {
     let net = TestCluster::new(3).await;
     connect_clients(&net, 1, 20).await;
     let mut events = net.router(2).events(None);
+
     let owner = net.kill(3);
     net.set_all_owners(Some(2));
     net.confirm_dead(&owner);
     net.wait_until_served().await;
+
     let resyncs = |net: &TestCluster| {
-        let asked = net.asked.lock();
-        asked
-            .iter()
-            .filter(|one| matches!((one.0.0, one.1.0, one.2), (1, 2, "summary" | "resync")))
+        let rpcs = net.asked.lock();
+        rpcs.iter()
+            .filter(|rpc| matches!((rpc.0.0, rpc.1.0, rpc.2), (1, 2, "summary" | "resync")))
             .count()
     };
     eventually("the gateway reports its connections", || resyncs(&net) >= 4).await;
     eventually("the resync is complete", || !net.is_resync_pending()).await;
+
     // Advance well past the resync timeout and the grace period.
     for _ in 0..3 {
         net.clock.advance(Duration::from_secs(20));
@@ -157,6 +159,7 @@ async fn g7_connected_clients_do_not_flap_when_an_owner_dies() {
         assert_eq!(net.presence(1, &name(number)).await, Presence::Online);
     }
     assert_eq!(wills(&net, 20), [0; 20]);
+
     net.router(2).local().common.feed.close();
     loop {
         match events.next().await {
@@ -208,36 +211,40 @@ async fn g7_clients_are_online_again_after_a_partition_heals() {
 async fn an_obsolete_connection_is_closed_when_its_gateway_returns() {
     let net = TestCluster::new(2).await;
     connect_clients(&net, 1, 3).await;
+
     net.cut(1, 2, true);
     net.cut(2, 1, true);
     net.set_reachability(2, 1, Reachability::Gone);
     net.set_reachability(1, 2, Reachability::Unreachable);
     net.wait_for_presence(2, "d00", Presence::Stale).await;
     net.wait_for_presence(2, "d01", Presence::Stale).await;
+
     net.connect(2, "d01", connect_request(None))
         .await
         .expect("elsewhere");
     net.clock.advance(GRACE);
     net.wait_for_presence(2, "d00", Presence::Offline).await;
+
     net.cut(1, 2, false);
     net.cut(2, 1, false);
     net.set_reachability(2, 1, Reachability::Connected);
     net.set_reachability(1, 2, Reachability::Connected);
-    let site = net.node(1);
+
+    let gateway = net.node(1);
     eventually("all are ended at the gateway", || {
-        site.open.lock().is_empty()
+        gateway.open.lock().is_empty()
     })
     .await;
-    let evicted = site.evicted.lock().clone();
-    let why = |id: &str| {
+    let evicted = gateway.evicted.lock().clone();
+    let reason = |id: &str| {
         evicted
             .iter()
-            .find(|one| one.0 == client(id))
+            .find(|eviction| eviction.0 == client(id))
             .expect("evicted")
             .2
     };
-    assert_eq!(why("d00"), EvictReason::Administrative);
-    assert_eq!(why("d01"), EvictReason::TakenOver);
+    assert_eq!(reason("d00"), EvictReason::Administrative);
+    assert_eq!(reason("d01"), EvictReason::TakenOver);
     assert_eq!(wills(&net, 3), [1, 0, 1]);
     assert_eq!(net.presence(1, "d01").await, Presence::Online);
 }
@@ -339,8 +346,8 @@ async fn f24_duplicate_client_ids_on_two_nodes_are_throttled() {
     for turn in 0..30 {
         match net.connect(1 + turn % 2, "d", connect_request(None)).await {
             Ok(epoch) => last = Some(epoch),
-            Err(why) => {
-                assert_eq!(why, crate::Refused::Overloaded);
+            Err(error) => {
+                assert_eq!(error, crate::Refused::Overloaded);
                 refused += 1;
             },
         }
@@ -349,6 +356,7 @@ async fn f24_duplicate_client_ids_on_two_nodes_are_throttled() {
         refused, 5,
         "after twenty consecutive takeovers, only the current holder may reconnect"
     );
+
     net.clock.advance(Duration::from_secs(2));
     assert_eq!(net.presence(1, "d").await, Presence::Online);
     let is_last_at = |node| net.node(node).open.lock().get(&client("d")).copied() == last;
@@ -418,23 +426,26 @@ async fn a_mass_disconnect_starts_a_bounded_number_of_actors() {
         let opened = net.connect(1, &name(number), connect_request(None)).await;
         epochs.push(opened.expect("admitted"));
     }
+
     // Pause time so that nothing times out on a busy machine.
     tokio::time::pause();
     net.ledger.hold();
-    let mut ends = tokio::task::JoinSet::new();
+    let mut disconnects = tokio::task::JoinSet::new();
     for (number, epoch) in (0..).zip(epochs) {
         let net = std::sync::Arc::clone(&net);
-        ends.spawn(async move {
-            let why = DisconnectReason::ConnectionLost;
-            net.disconnect(1, &name(number), epoch, why).await
+        disconnects.spawn(async move {
+            let reason = DisconnectReason::ConnectionLost;
+            net.disconnect(1, &name(number), epoch, reason).await
         });
     }
+
     let awake = || awake(&net.router(1));
     eventually("many actors are active", || awake() >= 250).await;
     let_timers_fire().await;
     assert!(awake() <= 1_024, "{}", awake());
+
     net.ledger.release();
-    while let Some(ended) = ends.join_next().await {
+    while let Some(ended) = disconnects.join_next().await {
         assert_eq!(ended.expect("no panic"), Ok(()));
     }
     let online = || count(&net.router(1), Presence::Online);
@@ -450,18 +461,19 @@ async fn a_repeated_disconnect_is_republished_only_by_a_new_owner() {
         .connect(1, "d", connect_request(None))
         .await
         .expect("admitted");
-    let events = "$aws/events/presence/disconnected/d";
+    let topic = "$aws/events/presence/disconnected/d";
     for (owner, announced) in [(None, 1), (None, 1), (Some(2), 2)] {
         if let Some(owner) = owner {
             net.clock.advance(Duration::from_secs(1));
             let before = net.owner(shard("d"));
-            let heir = if before == Some(owner) { 3 } else { owner };
-            net.set_owner(shard("d"), Some(heir));
+            let new_owner = if before == Some(owner) { 3 } else { owner };
+            net.set_owner(shard("d"), Some(new_owner));
             net.wait_until_served().await;
         }
-        let why = DisconnectReason::ClientInitiated;
-        assert_eq!(net.disconnect(1, "d", epoch, why).await, Ok(()));
-        eventually("it is announced", || net.count(events) >= announced).await;
-        assert_eq!(net.count(events), announced);
+
+        let reason = DisconnectReason::ClientInitiated;
+        assert_eq!(net.disconnect(1, "d", epoch, reason).await, Ok(()));
+        eventually("it is announced", || net.count(topic) >= announced).await;
+        assert_eq!(net.count(topic), announced);
     }
 }

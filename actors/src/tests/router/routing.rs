@@ -47,25 +47,28 @@ async fn a_device_is_served_through_any_node() {
     let view = net.view(1, "d").await.expect("known");
     let session = view.record.session.as_ref().expect("open");
     assert_eq!((session.epoch, session.gateway), (epoch, NodeId(1)));
+
     assert_eq!(version(&update(&net, 1, "d").await.expect("served")), 1);
     assert_eq!(version(&update(&net, 2, "d").await.expect("served")), 2);
     assert_eq!((get(&net, 1, "d").await, get(&net, 2, "d").await), (2, 2));
+
     let accepted = "$aws/things/d/shadow/update/accepted";
-    let said = net.published.lock().clone();
-    let by: Vec<_> = said
+    let published = net.published.lock().clone();
+    let publishers: Vec<_> = published
         .iter()
-        .filter(|said| said.1 == accepted)
-        .map(|said| said.0)
+        .filter(|published| published.1 == accepted)
+        .map(|published| published.0)
         .collect();
-    assert_eq!(by, [NodeId(2), NodeId(2)], "the owner answers");
-    let site = net.node(2);
-    assert_eq!(site.router.gateway_of(&client("d")), Some(NodeId(1)));
+    assert_eq!(publishers, [NodeId(2), NodeId(2)], "the owner answers");
+
+    let owner = net.node(2);
+    assert_eq!(owner.router.gateway_of(&client("d")), Some(NodeId(1)));
     assert_eq!(
         net.router(1).gateway_of(&client("d")),
         None,
         "not the owner"
     );
-    assert_eq!(site.router.current_epoch(&client("d")), Some(epoch));
+    assert_eq!(owner.router.current_epoch(&client("d")), Some(epoch));
 }
 
 #[tokio::test]
@@ -152,14 +155,16 @@ async fn a_local_device_needs_no_rpc() {
         .expect("admitted");
     update(&net, 2, "d").await.expect("served");
     get(&net, 2, "d").await;
-    let why = DisconnectReason::ClientInitiated;
-    net.disconnect(2, "d", epoch, why).await.expect("recorded");
-    let asked = net.asked.lock().clone();
+    let reason = DisconnectReason::ClientInitiated;
+    net.disconnect(2, "d", epoch, reason)
+        .await
+        .expect("recorded");
+
+    let rpcs = net.asked.lock().clone();
     assert!(
-        asked
-            .iter()
+        rpcs.iter()
             .all(|(from, _, label)| *from == NodeId(1) && ["summary", "resync"].contains(label)),
-        "{asked:?}"
+        "{rpcs:?}"
     );
     let rows = net.ledger_rows();
     assert_eq!(rows, 0, "local requests need no deduplication rows");
@@ -174,16 +179,17 @@ async fn a_non_owner_redirects_to_the_owner() {
         net.node(node).nodes.set_owner(shard("d"), owner);
     }
     net.wait_until_served().await;
+
     net.asked.lock().clear();
     assert_eq!(version(&update(&net, 1, "d").await.expect("served")), 1);
-    let asked = net.asked.lock().clone();
-    let way: Vec<_> = asked
+    let rpcs = net.asked.lock().clone();
+    let route: Vec<_> = rpcs
         .iter()
-        .filter(|one| one.2 == "shadow")
-        .map(|one| one.1)
+        .filter(|rpc| rpc.2 == "shadow")
+        .map(|rpc| rpc.1)
         .collect();
     assert_eq!(
-        way,
+        route,
         [NodeId(3), NodeId(2)],
         "retried once, where it moved to"
     );
@@ -338,25 +344,26 @@ async fn a_hung_commit_returns_unknown_and_may_still_be_applied() {
     let net = TestCluster::new(2).await;
     tokio::time::pause();
     net.ledger.hold();
-    let answered = |id: &'static str| {
+    let spawn_update = |id: &'static str| {
         let net = Arc::clone(&net);
         tokio::spawn(async move {
-            let asked = update(&net, 2, id);
-            tokio::time::timeout(Duration::from_secs(20), asked).await
+            let call = update(&net, 2, id);
+            tokio::time::timeout(Duration::from_secs(20), call).await
         })
     };
-    let told = answered("d").await.expect("no panic");
-    assert_eq!(told, Ok(Err(Refused::Unknown)));
+
+    let result = spawn_update("d").await.expect("no panic");
+    assert_eq!(result, Ok(Err(Refused::Unknown)));
     let router = net.router(2);
     let read = router.shadow(&device("d"), request(Verb::Get, "")).await;
     assert_eq!(read, Err(Refused::Unavailable), "it changes nothing");
 
     // A request that waited for its shard takes another code path and also gets a response.
     net.set_owner(shard("e"), None);
-    let waits = answered("e");
+    let pending = spawn_update("e");
     net.set_owner(shard("e"), Some(2));
-    let told = waits.await.expect("no panic");
-    assert_eq!(told, Ok(Err(Refused::Unknown)));
+    let result = pending.await.expect("no panic");
+    assert_eq!(result, Ok(Err(Refused::Unknown)));
 
     net.ledger.release();
     assert_eq!(get(&net, 2, "d").await, 1);
@@ -372,7 +379,8 @@ async fn requests_to_a_leaderless_shard_time_out_and_then_fail_fast() {
         .expect("admitted");
     net.set_all_owners(None);
     assert_eq!(update(&net, 1, "d").await, Err(Refused::Unavailable));
-    let began = tokio::time::Instant::now();
+
+    let started_at = tokio::time::Instant::now();
     assert_eq!(update(&net, 1, "d").await, Err(Refused::Unavailable));
     assert_eq!(
         net.connect(1, "e", connect_request(None)).await,
@@ -381,17 +389,19 @@ async fn requests_to_a_leaderless_shard_time_out_and_then_fail_fast() {
     let listed = net.router(1).devices(Filter::default(), None, 10).await;
     assert_eq!(listed, Err(Refused::Unavailable), "not silently short");
     assert!(net.router(1).counts().await.is_err());
-    assert!(began.elapsed() < Duration::from_millis(250), "at once");
+    assert!(started_at.elapsed() < Duration::from_millis(250), "at once");
+
     let rejected = net.published.lock().clone();
     let rejected: Vec<_> = rejected
         .iter()
-        .filter(|said| said.1 == "$aws/things/d/shadow/update/rejected")
+        .filter(|message| message.1 == "$aws/things/d/shadow/update/rejected")
         .collect();
     assert_eq!(rejected.len(), 2);
     assert_eq!(
         (rejected[0].0, &rejected[0].2["code"]),
         (NodeId(1), &503.into())
     );
+
     let (router, read) = (net.router(1), request(Verb::Get, ""));
     let read = super::super::Request {
         origin: Origin::Http,
@@ -401,8 +411,8 @@ async fn requests_to_a_leaderless_shard_time_out_and_then_fail_fast() {
     assert!(stale.is_ok(), "any replica serves a stale read");
 
     // The disconnect is queued until the shard has an owner.
-    let why = DisconnectReason::ClientInitiated;
-    assert!(net.disconnect(1, "d", epoch, why).await.is_err());
+    let reason = DisconnectReason::ClientInitiated;
+    assert!(net.disconnect(1, "d", epoch, reason).await.is_err());
     net.set_all_owners(Some(2));
     net.wait_for_presence(1, "d", Presence::Offline).await;
 }
@@ -410,14 +420,19 @@ async fn requests_to_a_leaderless_shard_time_out_and_then_fail_fast() {
 #[tokio::test]
 async fn a_pending_disconnect_is_applied_before_the_next_connect() {
     let net = TestCluster::new(2).await;
-    let hello_will = || connect_request(Some(will("bye", 0)));
-    let first = net.connect(1, "d", hello_will()).await.expect("admitted");
+    let request_with_will = || connect_request(Some(will("bye", 0)));
+    let first = net
+        .connect(1, "d", request_with_will())
+        .await
+        .expect("admitted");
     net.set_all_owners(None);
-    let why = DisconnectReason::ClientInitiated;
-    assert!(net.disconnect(1, "d", first, why).await.is_err());
+    let reason = DisconnectReason::ClientInitiated;
+    assert!(net.disconnect(1, "d", first, reason).await.is_err());
     let owner = net.set_owner_silently(shard("d"), Some(2));
     net.node(1).nodes.set_owner(shard("d"), owner);
-    net.connect(1, "d", hello_will()).await.expect("admitted");
+    net.connect(1, "d", request_with_will())
+        .await
+        .expect("admitted");
     assert_eq!(net.count("bye"), 0, "the client disconnected gracefully");
     assert_eq!(net.presence(1, "d").await, Presence::Online);
 }
@@ -567,10 +582,12 @@ async fn a_deposed_owner_serves_no_request() {
         term: Term(1),
     };
     net.node(2).nodes.set_owner(shard("d"), Some(stale));
+
     let local = net.router(2).local().clone();
     let (id, read) = (device("d"), request(Verb::Get, ""));
-    let told = local.call_shadow(&id, read, None).await;
-    assert_eq!(told, Err(Refused::NotOwner));
+    let result = local.call_shadow(&id, read, None).await;
+    assert_eq!(result, Err(Refused::NotOwner));
+
     net.node(2).nodes.set_owner(shard("d"), actual);
     assert_eq!(get(&net, 2, "d").await, 1);
 }

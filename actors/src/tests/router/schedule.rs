@@ -98,19 +98,21 @@ impl Run {
         let id = format!("c{}", self.dice.below(CLIENTS));
         self.connects += 1;
         let topic = format!("will/{id}/{}", self.connects);
-        let hello = Connect {
+        let request = Connect {
             expiry: [0, 3600][usize::from(self.dice.below(2) == 1)],
             ..connect_request(Some(will(&topic, 0)))
         };
-        let opened = self.net.connect(node, &id, hello).await;
+
+        let opened = self.net.connect(node, &id, request).await;
         self.log.push(format!("{id} at {node}: {opened:?}"));
         let Ok(epoch) = opened else { return };
-        let told = self.told.entry(id).or_default();
+
+        let connections = self.told.entry(id).or_default();
         assert!(
-            told.iter().all(|one| one.epoch < epoch),
+            connections.iter().all(|one| one.epoch < epoch),
             "an epoch came again"
         );
-        told.push(AcceptedConnection {
+        connections.push(AcceptedConnection {
             epoch,
             will: topic,
             farewell: None,
@@ -132,22 +134,24 @@ impl Run {
         }
         let index = self.dice.below(open.len() as u64);
         let (id, epoch) = open[usize::try_from(index).expect("few")].clone();
-        let is_farewell = self.dice.below(2) == 0;
-        let why = if is_farewell {
+
+        let is_graceful = self.dice.below(2) == 0;
+        let reason = if is_graceful {
             DisconnectReason::ClientInitiated
         } else {
             DisconnectReason::ConnectionLost
         };
-        let ended = self.net.disconnect(node, id.as_str(), epoch, why).await;
+        let ended = self.net.disconnect(node, id.as_str(), epoch, reason).await;
         self.log.push(format!(
-            "{id} leaves {node} farewell {is_farewell}: {ended:?}"
+            "{id} leaves {node} farewell {is_graceful}: {ended:?}"
         ));
-        let told = self.told.get_mut(id.as_str()).expect("told");
-        let told = told
+
+        let accepted = self.told.get_mut(id.as_str()).expect("told");
+        let accepted = accepted
             .iter_mut()
-            .find(|one| one.epoch == epoch)
+            .find(|connection| connection.epoch == epoch)
             .expect("told");
-        told.farewell = is_farewell.then_some(ended.is_ok());
+        accepted.farewell = is_graceful.then_some(ended.is_ok());
     }
 
     fn kill(&mut self) {
@@ -217,53 +221,57 @@ impl Run {
     /// Checks the invariants. Returns the numbers of connections, open connections and wills that
     /// were checked.
     async fn check_invariants(&mut self) -> (usize, usize, usize) {
-        let mut looked = (0, 0, 0);
-        for (id, told) in self.told.clone() {
-            let last = told.last().expect("at least one connection");
+        let mut totals = (0, 0, 0);
+        for (id, connections) in self.told.clone() {
+            let last = connections.last().expect("at least one connection");
             eventually("no superseded connection is open", || {
                 let holders = self.holders(&id);
-                holders.len() <= 1 && holders.iter().all(|held| held.1 == last.epoch)
+                holders.len() <= 1 && holders.iter().all(|holder| holder.1 == last.epoch)
             })
             .await;
         }
+
         for _ in 0..3 {
             // Give the gateways real time to respond before their timeout.
             tokio::time::sleep(Duration::from_millis(400)).await;
             self.net.clock.advance(Duration::from_secs(12));
         }
         self.net.clock.advance(Duration::from_secs(40));
-        for (id, told) in self.told.clone() {
-            let last = told.last().expect("at least one connection");
-            let is_held = !self.holders(&id).is_empty();
-            let wanted = if is_held {
+
+        for (id, connections) in self.told.clone() {
+            let last = connections.last().expect("at least one connection");
+            let is_connected = !self.holders(&id).is_empty();
+            let expected = if is_connected {
                 Presence::Online
             } else {
                 Presence::Offline
             };
-            self.net.wait_for_presence(1, &id, wanted).await;
-            looked.1 += usize::from(is_held);
-            for one in &told {
-                let count = self.net.count(&one.will);
-                looked.0 += 1;
-                looked.2 += count;
-                assert!(count <= 1, "{id}: {count} wills of {one:?}");
-                let is_open = is_held && one.epoch == last.epoch;
+            self.net.wait_for_presence(1, &id, expected).await;
+            totals.1 += usize::from(is_connected);
+
+            for connection in &connections {
+                let count = self.net.count(&connection.will);
+                totals.0 += 1;
+                totals.2 += count;
+                assert!(count <= 1, "{id}: {count} wills of {connection:?}");
+                let is_open = is_connected && connection.epoch == last.epoch;
                 assert!(
                     !(is_open && count > 0),
-                    "{id}: will of a connected client: {one:?}"
+                    "{id}: will of a connected client: {connection:?}"
                 );
                 assert!(
-                    !(one.farewell == Some(true) && count > 0),
-                    "{id}: will after a graceful disconnect: {one:?}"
+                    !(connection.farewell == Some(true) && count > 0),
+                    "{id}: will after a graceful disconnect: {connection:?}"
                 );
             }
+
             // An unacknowledged connect may have followed.
             let record = self.net.view(1, &id).await.expect("known").record;
-            if !is_held && last.farewell.is_none() && record.epoch == last.epoch {
+            if !is_connected && last.farewell.is_none() && record.epoch == last.epoch {
                 assert_eq!(self.net.count(&last.will), 1, "{id}: no will of {last:?}");
             }
         }
-        looked
+        totals
     }
 }
 
@@ -283,21 +291,29 @@ fn seeds() -> std::ops::Range<u64> {
 /// and only when due, and presence converges.
 #[tokio::test(start_paused = true)]
 async fn random_faults_leave_presence_converged_and_wills_published_once() {
-    let mut looked = (0, 0, 0);
+    let mut totals = (0, 0, 0);
     for seed in seeds() {
         let mut run = Run::new(seed).await;
         for _ in 0..STEPS {
             run.step().await;
         }
         run.heal().await;
+
         let log = std::mem::take(&mut run.log);
-        let judged = tokio::spawn(async move { run.check_invariants().await });
-        match judged.await {
-            Ok(of) => looked = (looked.0 + of.0, looked.1 + of.1, looked.2 + of.2),
-            Err(why) => panic!("seed {seed}: {why}\n{}", log.join("\n")),
+        let check = tokio::spawn(async move { run.check_invariants().await });
+        match check.await {
+            Ok(counts) => {
+                totals = (
+                    totals.0 + counts.0,
+                    totals.1 + counts.1,
+                    totals.2 + counts.2,
+                )
+            },
+            Err(error) => panic!("seed {seed}: {error}\n{}", log.join("\n")),
         }
     }
-    let (connections, open, wills) = looked;
+
+    let (connections, open, wills) = totals;
     tracing::info!(connections, open, wills, "looked at");
     assert!(
         open > 0 && wills > 0,

@@ -239,7 +239,7 @@ async fn a_gateway_does_not_open_a_connection_that_it_reported_absent() {
 }
 
 /// Connects, then disconnects without the owner learning of it.
-async fn disconnect_unreported(net: &TestCluster, why: DisconnectReason) -> SessionEpoch {
+async fn disconnect_unreported(net: &TestCluster, reason: DisconnectReason) -> SessionEpoch {
     let epoch = net
         .connect(1, "d", connect_with_will("d"))
         .await
@@ -248,17 +248,18 @@ async fn disconnect_unreported(net: &TestCluster, why: DisconnectReason) -> Sess
         "ended" => RpcOutcome::RequestLost,
         label => drop_resyncs(label),
     });
-    let told = net.disconnect(1, "d", epoch, why).await;
-    assert_eq!(told, Err(Refused::Unavailable));
+    let result = net.disconnect(1, "d", epoch, reason).await;
+    assert_eq!(result, Err(Refused::Unavailable));
     epoch
 }
 
 /// Returns the published disconnect reasons.
 fn reasons(net: &TestCluster) -> Vec<serde_json::Value> {
-    let of = "$aws/events/presence/disconnected/d";
+    let topic = "$aws/events/presence/disconnected/d";
     let published = net.published.lock();
-    let said = published.iter().filter(|said| said.1 == of);
-    said.map(|said| said.2["disconnectReason"].clone())
+    let events = published.iter().filter(|events| events.1 == topic);
+    events
+        .map(|events| events.2["disconnectReason"].clone())
         .collect()
 }
 
@@ -348,13 +349,13 @@ async fn a_session_survives_an_unacknowledged_connect() {
 
 /// Connects through random nodes until it succeeds. Returns the number of attempts with an unknown
 /// outcome.
-async fn connect_with_retries(net: Arc<TestCluster>, id: String, mut dice: SeededRng) -> u32 {
+async fn connect_with_retries(net: Arc<TestCluster>, id: String, mut rng: SeededRng) -> u32 {
     let mut unknown = 0;
     loop {
-        let node = 1 + dice.below(3);
+        let node = 1 + rng.below(3);
         match net.connect(node, &id, connect_with_will(&id)).await {
             Ok(_) => return unknown,
-            Err(why) => unknown += u32::from(why == Refused::Unknown),
+            Err(error) => unknown += u32::from(error == Refused::Unknown),
         }
     }
 }
@@ -420,20 +421,21 @@ async fn g8_a_late_update_from_a_superseded_connection_is_ignored() {
         .connect(2, "d", connect_request(None))
         .await
         .expect("admitted");
-    let say = async |node: u64, epoch: SessionEpoch, says: &str| {
+    let send_update = async |node: u64, epoch: SessionEpoch, body: &str| {
         let client = client("d");
         let request = Request {
             origin: Origin::Connection { client, epoch },
-            ..request(Verb::Update, says)
+            ..request(Verb::Update, body)
         };
         net.router(node).shadow(&device("d"), request).await
     };
-    let newest = say(2, newer, r#"{"state":{"reported":{"on":false}}}"#).await;
+
+    let newest = send_update(2, newer, r#"{"state":{"reported":{"on":false}}}"#).await;
     assert_eq!(version(&newest.expect("served")), 1);
-    let late = say(1, older, r#"{"state":{"reported":{"on":true}}}"#).await;
+    let late = send_update(1, older, r#"{"state":{"reported":{"on":true}}}"#).await;
     assert_eq!(late, Err(Refused::Superseded));
     assert_eq!(net.count("$aws/things/d/shadow/update/rejected"), 0);
-    let latest = say(2, newer, r#"{"state":{"reported":{"on":false}}}"#).await;
+    let latest = send_update(2, newer, r#"{"state":{"reported":{"on":false}}}"#).await;
     assert_eq!(version(&latest.expect("served")), 2);
 }
 

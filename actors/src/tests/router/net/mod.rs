@@ -360,17 +360,20 @@ impl TestCluster {
         node: u64,
         id: &str,
         epoch: SessionEpoch,
-        why: DisconnectReason,
+        reason: DisconnectReason,
     ) -> Result<(), Refused> {
-        let site = self.node(node);
+        let test_node = self.node(node);
         {
-            let mut open = site.open.lock();
+            let mut open = test_node.open.lock();
             if open.get(&client(id)) == Some(&epoch) {
                 open.remove(&client(id));
             }
         }
         let id = client(id);
-        site.router.disconnect(&id, epoch, why, None, false).await
+        test_node
+            .router
+            .disconnect(&id, epoch, reason, None, false)
+            .await
     }
 
     /// Reads a client from its owner, through `node`.
@@ -405,12 +408,15 @@ impl TestCluster {
     /// Counts the publishes to a topic.
     pub(crate) fn count(&self, topic: &str) -> usize {
         let published = self.published.lock();
-        published.iter().filter(|said| said.1 == topic).count()
+        published
+            .iter()
+            .filter(|message| message.1 == topic)
+            .count()
     }
 
     pub(crate) fn rpc_count(&self, label: &str) -> usize {
-        let asked = self.asked.lock();
-        asked.iter().filter(|asked| asked.2 == label).count()
+        let rpcs = self.asked.lock();
+        rpcs.iter().filter(|rpcs| rpcs.2 == label).count()
     }
 
     /// Returns whether an owner is waiting for a gateway to report its connections.

@@ -81,53 +81,56 @@ impl Peers for FakeTransport {
         &self,
         node: NodeId,
         request: &FleetRequest,
-        within: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<FleetResponse, PeerError>> {
         let (me, net) = (self.me, Arc::clone(&self.net));
         let label = request.label();
         net.asked.lock().push((me, node, label));
-        let site = match self.to(node) {
-            Ok(site) => site,
-            Err(why) => return Box::pin(std::future::ready(Err(why))),
+
+        let target = match self.to(node) {
+            Ok(target) => target,
+            Err(error) => return Box::pin(std::future::ready(Err(error))),
         };
-        let fate = net.rpc_outcome(label);
-        if matches!(fate, RpcOutcome::RequestLost) {
+        let outcome = net.rpc_outcome(label);
+        if matches!(outcome, RpcOutcome::RequestLost) {
             return Box::pin(std::future::ready(Err(PeerError::Unknown(node))));
         }
+
         let request = codec::encode(1, request).expect("encodes");
         // As on a real link, the request is processed even if the caller stops waiting.
-        let work = tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             let request: FleetRequest = codec::decode(1, &request).expect("decodes");
-            if let RpcOutcome::RequestDelayed(mut until) = fate.clone() {
-                until
-                    .wait_for(|is_over| *is_over)
+            if let RpcOutcome::RequestDelayed(mut gate) = outcome.clone() {
+                gate.wait_for(|is_over| *is_over)
                     .await
                     .expect("the sender is alive");
             }
-            let mut alive = site.alive.subscribe();
+            let mut alive = target.alive.subscribe();
             let response = tokio::select! {
-                response = site.router.serve(me, request) => response,
+                response = target.router.serve(me, request) => response,
                 _ = alive.wait_for(|alive| !*alive) => return Err(PeerError::Unknown(node)),
             };
+
             let lost = net.lose.lock().take_if(|lose| lose.0 == label);
-            if let Some((_, then)) = lost {
-                then();
+            if let Some((_, callback)) = lost {
+                callback();
                 return Err(PeerError::Unknown(node));
             }
-            if let RpcOutcome::Delayed(mut until) = fate.clone() {
-                until
-                    .wait_for(|is_over| *is_over)
+            if let RpcOutcome::Delayed(mut gate) = outcome.clone() {
+                gate.wait_for(|is_over| *is_over)
                     .await
                     .expect("the sender is alive");
             }
-            if matches!(fate, RpcOutcome::ResponseLost) || net.cut.lock().contains(&(node, me)) {
+            if matches!(outcome, RpcOutcome::ResponseLost) || net.cut.lock().contains(&(node, me)) {
                 return Err(PeerError::Unknown(node));
             }
+
             let response = codec::encode(1, &response).expect("encodes");
             Ok(codec::decode(1, &response).expect("decodes"))
         });
+
         Box::pin(async move {
-            match tokio::time::timeout(within, work).await {
+            match tokio::time::timeout(timeout, task).await {
                 Ok(Ok(response)) => response,
                 Ok(Err(_)) | Err(_) => Err(PeerError::Unknown(node)),
             }
@@ -170,28 +173,32 @@ impl Outbox for FakeBroker {
         if !*self.alive.borrow() || self.net.cut.lock().contains(&(self.me, gateway)) {
             return;
         }
-        let site = self.net.sites.lock().get(&gateway).map(Arc::clone);
-        if let Some(site) = site {
-            site.evicted.lock().push((client.clone(), epoch, reason));
+
+        let node = self.net.sites.lock().get(&gateway).map(Arc::clone);
+        if let Some(node) = node {
+            node.evicted.lock().push((client.clone(), epoch, reason));
             let is_here = {
-                let mut open = site.open.lock();
-                let is_here = open.get(client).is_some_and(|known| *known <= epoch);
+                let mut open = node.open.lock();
+                let is_here = open
+                    .get(client)
+                    .is_some_and(|open_epoch| *open_epoch <= epoch);
                 if is_here {
                     open.remove(client);
                 }
                 is_here
             };
+
             if is_here {
                 let client = client.clone();
                 tokio::spawn(async move {
-                    let why = DisconnectReason::DuplicateClientId;
-                    let told = site.router.disconnect(&client, epoch, why, None, false);
-                    if let Err(why) = told.await {
-                        tracing::debug!(error = %why, "recorded later");
+                    let cause = DisconnectReason::DuplicateClientId;
+                    let disconnect = node.router.disconnect(&client, epoch, cause, None, false);
+                    if let Err(cause) = disconnect.await {
+                        tracing::debug!(error = %cause, "recorded later");
                     }
                 });
             } else {
-                site.router.on_missed_eviction(client);
+                node.router.on_missed_eviction(client);
             }
         }
     }
