@@ -164,7 +164,7 @@ async fn update(fleet: &FleetRouter, count: usize, devices: usize) -> Result<()>
 /// A standalone node.
 struct Node {
     fleet: FleetRouter,
-    rounds: GatewayTasks,
+    gateway_tasks: GatewayTasks,
     running: Running,
 }
 
@@ -184,13 +184,13 @@ impl Node {
             FleetRouter::start(fleet, Arc::new(NoPeers), Timing::default());
         Ok(Self {
             fleet,
-            rounds: gateway_tasks,
+            gateway_tasks,
             running,
         })
     }
 
     async fn stop(self) {
-        self.rounds.shutdown().await;
+        self.gateway_tasks.shutdown().await;
         self.running.shutdown(Duration::from_secs(10)).await;
     }
 }

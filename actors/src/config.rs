@@ -33,7 +33,7 @@ pub struct Config {
     /// Further writes from other nodes are rejected.
     pub request_ids_max: usize,
     /// Maximum shadows that an active actor caches. The device's other shadows are read on demand.
-    pub hot_shadows_max: usize,
+    pub cached_shadows_max: usize,
     /// Most named shadows of one device.
     pub named_shadows_max: usize,
     /// MQTT client IDs with raised quotas.
@@ -42,10 +42,10 @@ pub struct Config {
     pub restart: RestartPolicy,
     /// Time for a disconnected gateway to reconnect and report its connections after an owner
     /// change. A longer time only hides disconnected clients.
-    pub resync_within: Duration,
+    pub resync_timeout: Duration,
     /// Processing deadline of a forwarded connect. Queuing may add a third, for a total of
     /// [`crate::Timing::deadline`], after which the gateway gives up.
-    pub connect_within: Duration,
+    pub connect_timeout: Duration,
     /// Applies to the timeouts and latency targets that are not fields of this struct.
     pub timeout_scale: TimeoutScale,
     pub shedder: LoadShedder,
@@ -53,9 +53,9 @@ pub struct Config {
     pub rules: Rules,
     /// Maximum number of devices whose last heartbeat payload is kept. Each takes up to 2 KB,
     /// typically 300 bytes.
-    pub last_words_max: usize,
+    pub last_heartbeats_max: usize,
     /// Retention of audit log entries. Zero keeps them forever.
-    pub audit_kept: Duration,
+    pub audit_retention: Duration,
     /// Retention limits for device events.
     pub events: events::Limits,
     /// Maximum configuration updates that this node pushes per second.
@@ -78,17 +78,17 @@ impl Default for Config {
             shard_in_flight_max: 2_048,
             node_in_flight_max: 16_384,
             request_ids_max: 1 << 20,
-            hot_shadows_max: 16,
+            cached_shadows_max: 16,
             named_shadows_max: 1_000,
             trusted_clients: TrustedNames::default(),
             restart: RestartPolicy::default(),
-            resync_within: Duration::from_secs(5),
-            connect_within: Duration::from_millis(1_500),
+            resync_timeout: Duration::from_secs(5),
+            connect_timeout: Duration::from_millis(1_500),
             timeout_scale: TimeoutScale::default(),
             shedder: LoadShedder::default(),
             rules: Rules::default(),
-            last_words_max: 500_000,
-            audit_kept: Duration::from_hours(400 * 24),
+            last_heartbeats_max: 500_000,
+            audit_retention: Duration::from_hours(400 * 24),
             events: events::Limits::default(),
             configurations_per_second: 200,
             changes: ChangeLogConfig::default(),

@@ -113,7 +113,7 @@ pub enum Delivery {
 #[derive(Debug)]
 struct Ring {
     events: VecDeque<Arc<FleetEvent>>,
-    next: u64,
+    next_seq: u64,
     is_closed: bool,
 }
 
@@ -140,7 +140,7 @@ impl Feed {
         let next_seq = started_at.millis().saturating_mul(1000);
         let ring = Ring {
             events: VecDeque::with_capacity(capacity.min(1024)),
-            next: next_seq,
+            next_seq,
             is_closed: false,
         };
 
@@ -184,8 +184,8 @@ impl Feed {
 
         let next_seq = {
             let mut ring = self.ring.lock();
-            let seq = ring.next;
-            ring.next += 1;
+            let seq = ring.next_seq;
+            ring.next_seq += 1;
             if ring.events.len() >= self.capacity {
                 ring.events.pop_front();
             }
@@ -196,7 +196,7 @@ impl Feed {
                 kind,
                 mark,
             }));
-            ring.next
+            ring.next_seq
         };
 
         // Concurrent publishers may get here out of order. Readers check the ring anyway.
@@ -216,7 +216,7 @@ impl Feed {
     fn at(&self, seq: u64) -> Option<Delivery> {
         let ring = self.ring.lock();
         let buffered = u64::try_from(ring.events.len()).unwrap_or(u64::MAX);
-        let oldest = ring.next.saturating_sub(buffered);
+        let oldest = ring.next_seq.saturating_sub(buffered);
 
         if seq < oldest {
             return Some(Delivery::Lagged {
@@ -224,7 +224,7 @@ impl Feed {
                 next: oldest,
             });
         }
-        if seq > ring.next {
+        if seq > ring.next_seq {
             // The reader's cursor comes from a clock that was ahead, so treat it as lagged.
             return Some(Delivery::Lagged {
                 missed: buffered.max(1),
@@ -245,7 +245,7 @@ impl Feed {
 pub struct Events {
     feed: Arc<Feed>,
     latest: watch::Receiver<u64>,
-    next: u64,
+    next_seq: u64,
 }
 
 impl Events {
@@ -253,30 +253,30 @@ impl Events {
     /// subscribes to new events only.
     pub(crate) fn new(feed: &Arc<Feed>, after: Option<u64>) -> Self {
         let latest = feed.latest.subscribe();
-        let next_seq = after.map_or_else(|| feed.ring.lock().next, |seq| seq.saturating_add(1));
+        let next_seq = after.map_or_else(|| feed.ring.lock().next_seq, |seq| seq.saturating_add(1));
         Self {
             feed: Arc::clone(feed),
             latest,
-            next: next_seq,
+            next_seq,
         }
     }
 
     /// The number of the event that comes next, if none is lost.
     pub fn position(&self) -> u64 {
-        self.next
+        self.next_seq
     }
 
     /// Waits for the next event. Cancel safe.
     pub async fn next(&mut self) -> Delivery {
         loop {
             self.latest.borrow_and_update();
-            match self.feed.at(self.next) {
+            match self.feed.at(self.next_seq) {
                 Some(Delivery::Event(event)) => {
-                    self.next = event.seq + 1;
+                    self.next_seq = event.seq + 1;
                     return Delivery::Event(event);
                 },
                 Some(Delivery::Lagged { missed, next }) => {
-                    self.next = next;
+                    self.next_seq = next;
                     return Delivery::Lagged { missed, next };
                 },
                 Some(Delivery::Closed) => return Delivery::Closed,

@@ -267,8 +267,8 @@ pub(crate) struct Meters {
     pub(crate) heartbeats: Counter,
     /// Phantom connections detected by a connect and by a review, respectively.
     pub(crate) phantoms: (Counter, Counter),
-    pub(crate) repeats: Counter,
-    pub(crate) remembered: Gauge,
+    pub(crate) replays: Counter,
+    pub(crate) request_ids: Gauge,
     pub(crate) index_bytes: Gauge,
     pub(crate) shards_served: Gauge,
     pub(crate) awake: Gauge,
@@ -300,8 +300,8 @@ impl Meters {
                 counter!(PHANTOMS, "found" => "connect"),
                 counter!(PHANTOMS, "found" => "review"),
             ),
-            repeats: counter!(REPEATS),
-            remembered: gauge!(REMEMBERED),
+            replays: counter!(REPEATS),
+            request_ids: gauge!(REMEMBERED),
             index_bytes: gauge!(INDEX_BYTES),
             shards_served: gauge!(SHARDS_SERVED),
             awake: gauge!(AWAKE),
@@ -336,45 +336,45 @@ pub(crate) struct Totals {
     /// Open connections.
     pub(crate) open: usize,
     /// Disconnects not yet recorded by the owner.
-    pub(crate) ends: usize,
+    pub(crate) disconnects: usize,
     /// Abandoned connects that may have been recorded.
-    pub(crate) doubts: usize,
+    pub(crate) abandoned: usize,
 }
 
 /// Metric handles for forwarded requests.
 pub(crate) struct ForwardMeters {
     pub(crate) retries: Counter,
-    held: Gauge,
-    ends_waiting: Gauge,
+    connections: Gauge,
+    pending_disconnects: Gauge,
     in_doubt: Gauge,
-    compared: Counter,
-    not_compared: Counter,
+    resyncs_completed: Counter,
+    resyncs_failed: Counter,
 }
 
 impl ForwardMeters {
     pub(crate) fn new() -> Self {
         Self {
             retries: counter!(FORWARD_RETRIES),
-            held: gauge!(HELD),
-            ends_waiting: gauge!(ENDS_WAITING),
+            connections: gauge!(HELD),
+            pending_disconnects: gauge!(ENDS_WAITING),
             in_doubt: gauge!(CONNECTS_IN_DOUBT),
-            compared: counter!(RESYNCS, "result" => "complete"),
-            not_compared: counter!(RESYNCS, "result" => "incomplete"),
+            resyncs_completed: counter!(RESYNCS, "result" => "complete"),
+            resyncs_failed: counter!(RESYNCS, "result" => "incomplete"),
         }
     }
 
     pub(crate) fn set_totals(&self, totals: Totals) {
         let to_f64 = |number| f64::from(u32::try_from(number).unwrap_or(u32::MAX));
-        self.held.set(to_f64(totals.open));
-        self.ends_waiting.set(to_f64(totals.ends));
-        self.in_doubt.set(to_f64(totals.doubts));
+        self.connections.set(to_f64(totals.open));
+        self.pending_disconnects.set(to_f64(totals.disconnects));
+        self.in_doubt.set(to_f64(totals.abandoned));
     }
 
     pub(crate) fn record_resync(&self, is_complete: bool) {
         if is_complete {
-            self.compared.increment(1);
+            self.resyncs_completed.increment(1);
         } else {
-            self.not_compared.increment(1);
+            self.resyncs_failed.increment(1);
         }
     }
 }

@@ -36,12 +36,12 @@ struct Shared {
 pub struct OverloadEpisode {
     pub cause: Cause,
     pub rejected: u64,
-    pub latest: Instant,
+    pub last_rejected_at: Instant,
 }
 
 impl OverloadEpisode {
     fn is_current(&self) -> bool {
-        self.latest.elapsed() < QUIET_PERIOD
+        self.last_rejected_at.elapsed() < QUIET_PERIOD
     }
 }
 
@@ -75,19 +75,19 @@ impl LoadShedder {
                 OverloadEpisode {
                     cause,
                     rejected: 0,
-                    latest: now,
+                    last_rejected_at: now,
                 },
                 metrics::overload_counter(cause),
             )
         });
 
-        is_new |= now - episode.latest >= QUIET_PERIOD;
+        is_new |= now - episode.last_rejected_at >= QUIET_PERIOD;
         episode.rejected = if is_new {
             count
         } else {
             episode.rejected + count
         };
-        episode.latest = now;
+        episode.last_rejected_at = now;
         counter.increment(count);
         drop(episodes);
 

@@ -178,7 +178,7 @@ fn conclude(
 struct Run {
     launcher: Launcher,
     node: Process,
-    place: watch::Sender<Option<Endpoints>>,
+    endpoints: watch::Sender<Option<Endpoints>>,
     stop: watch::Sender<bool>,
     clients: JoinSet<Result<()>>,
     readers: Readers,
@@ -209,7 +209,7 @@ impl Run {
         Ok(Self {
             launcher,
             node,
-            place: endpoints,
+            endpoints,
             stop,
             clients,
             readers,
@@ -258,14 +258,14 @@ impl Run {
             disk.cut()?;
         }
 
-        self.place.send_replace(None);
+        self.endpoints.send_replace(None);
         self.node.kill()?;
 
         if let Some(disk) = disk {
             disk.restore()?;
         }
         self.node = self.launcher.start()?;
-        self.place.send_replace(Some(self.node.ports()?));
+        self.endpoints.send_replace(Some(self.node.ports()?));
         Ok(())
     }
 }

@@ -18,7 +18,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// One node as clients see it.
 #[derive(Clone)]
 pub(crate) struct NodeHandle {
-    place: watch::Receiver<Option<Endpoints>>,
+    endpoints: watch::Receiver<Option<Endpoints>>,
     runtime: Handle,
     n: usize,
 }
@@ -31,7 +31,7 @@ impl NodeHandle {
         runtime: Handle,
     ) -> Self {
         Self {
-            place: endpoints,
+            endpoints,
             runtime,
             n,
         }
@@ -39,13 +39,13 @@ impl NodeHandle {
 
     /// Waits until the node is up, and returns its endpoints.
     async fn wait_up(&mut self) -> Result<Endpoints> {
-        let endpoints = *self.place.wait_for(Option::is_some).await?;
+        let endpoints = *self.endpoints.wait_for(Option::is_some).await?;
         endpoints.context("the value was awaited")
     }
 
     /// Returns the endpoints if the node is up.
     pub(crate) fn endpoints(&self) -> Option<Endpoints> {
-        *self.place.borrow()
+        *self.endpoints.borrow()
     }
 }
 

@@ -92,7 +92,7 @@ pub(crate) struct Worker {
     history: Arc<History>,
     rng: StdRng,
     /// High half of every marker of this worker, which makes markers unique.
-    lane: u64,
+    marker_base: u64,
     count: u64,
     last_version: u64,
     /// Index of the connected node.
@@ -108,7 +108,7 @@ impl Worker {
             device: device(n, devices),
             history,
             rng: seeded_rng(seed, RngPurpose::Worker(n)),
-            lane: (u64::from(n) + 1) << 32,
+            marker_base: (u64::from(n) + 1) << 32,
             count: 0,
             last_version: 0,
             node: 0,
@@ -183,7 +183,7 @@ impl Worker {
 
     const fn marker(&mut self) -> u64 {
         self.count += 1;
-        self.lane | self.count
+        self.marker_base | self.count
     }
 
     async fn connected(

@@ -202,7 +202,7 @@ async fn cluster() -> Result<Vec<Arc<TcpTransport>>, Failure> {
         let mut peers = node.peers();
         let all_connected = |peers: &Vec<_>| {
             let is_connected =
-                |peer: &umbel_storage::nodes::Peer| peer.reach == Reachability::Connected;
+                |peer: &umbel_storage::nodes::Peer| peer.reachability == Reachability::Connected;
             peers.len() + 1 == addresses.len() && peers.iter().all(is_connected)
         };
         peers.wait_for(all_connected).await?;

@@ -22,8 +22,8 @@ pub(crate) async fn run(shard: Arc<Shard>, log: Arc<dyn GroupLog>, meters: Arc<S
         meters.batch(batch.len(), started_at.elapsed(), outcome);
 
         for proposal in batch {
-            meters.settled(outcome, proposal.since.elapsed());
-            if proposal.answer.send(outcome).is_err() {
+            meters.settled(outcome, proposal.proposed_at.elapsed());
+            if proposal.result_tx.send(outcome).is_err() {
                 tracing::trace!("the proposer no longer waits for the outcome");
             }
         }

@@ -55,9 +55,9 @@ pub struct ClockOffset {
 pub struct ClockOffsets {
     transport: Arc<dyn Transport>,
     nodes: Arc<dyn Nodes>,
-    wall: Clock,
+    wall_clock: Clock,
     shared: Arc<SharedTime>,
-    known: Mutex<BTreeMap<NodeId, OffsetSamples>>,
+    samples: Mutex<BTreeMap<NodeId, OffsetSamples>>,
     task: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -67,15 +67,16 @@ impl ClockOffsets {
         transport: Arc<dyn Transport>,
         nodes: Arc<dyn Nodes>,
         control: &Control,
-        (wall_clock, shared): (Clock, Arc<SharedTime>),
+        wall_clock: Clock,
+        shared: Arc<SharedTime>,
     ) -> Arc<Self> {
         control.register(Kind::Clock, Arc::new(ClockHandler(Arc::clone(&wall_clock))));
         let offsets = Arc::new(Self {
             transport,
             nodes,
-            wall: wall_clock,
+            wall_clock,
             shared,
-            known: Mutex::default(),
+            samples: Mutex::default(),
             task: Mutex::default(),
         });
 
@@ -86,7 +87,7 @@ impl ClockOffsets {
 
     /// The clocks of all nodes that answer.
     pub fn all(&self) -> Vec<ClockOffset> {
-        let by_node = self.known.lock();
+        let by_node = self.samples.lock();
         let offsets = by_node
             .iter()
             .filter_map(|(node, samples)| samples.offset(*node));
@@ -104,11 +105,11 @@ impl ClockOffsets {
     fn due(&self, round: Option<usize>) -> Vec<NodeId> {
         let peers = self.nodes.peers().into_iter();
         let mut connected: Vec<NodeId> = peers
-            .filter(|peer| peer.reach == Reachability::Connected)
+            .filter(|peer| peer.reachability == Reachability::Connected)
             .map(|peer| peer.node)
             .collect();
 
-        let mut samples = self.known.lock();
+        let mut samples = self.samples.lock();
         samples.retain(|node, _| connected.contains(node));
         let Some(round) = round else {
             connected.retain(|node| !samples.contains_key(node));
@@ -136,7 +137,7 @@ impl ClockOffsets {
         let others = self.nodes.peers().into_iter().map(|peer| peer.node);
         let members: Vec<NodeId> = others.chain([self.nodes.me()]).collect();
         self.shared
-            .adjust(&members, (self.wall)(), BootInstant::now());
+            .adjust(&members, (self.wall_clock)(), BootInstant::now());
     }
 
     async fn sample(&self, node: NodeId) {
@@ -147,7 +148,7 @@ impl ClockOffsets {
             .request(node, Service::Control, request, SAMPLE_TIMEOUT)
             .await;
         let received_at = BootInstant::now();
-        let local_time = (self.wall)();
+        let local_time = (self.wall_clock)();
         let round_trip = received_at.since(sent_at);
 
         let peer_time = response.map_err(|error| error.to_string());
@@ -157,7 +158,7 @@ impl ClockOffsets {
             Ok(peer_time) => {
                 self.shared
                     .add_sample(node, peer_time, sent_at.plus(round_trip / 2));
-                let mut by_node = self.known.lock();
+                let mut by_node = self.samples.lock();
                 let samples = by_node.entry(node).or_default();
                 samples.add(OffsetSample::new(peer_time, local_time, round_trip));
                 samples.update_skew(self.nodes.me(), node);
@@ -236,18 +237,18 @@ impl OffsetSample {
 /// The recent samples of one peer.
 #[derive(Debug, Default)]
 struct OffsetSamples {
-    last: VecDeque<OffsetSample>,
+    recent: VecDeque<OffsetSample>,
     differs: bool,
 }
 
 impl OffsetSamples {
     fn add(&mut self, sample: OffsetSample) {
-        self.last.truncate(SAMPLES_MAX - 1);
-        self.last.push_front(sample);
+        self.recent.truncate(SAMPLES_MAX - 1);
+        self.recent.push_front(sample);
     }
 
     fn median(&self) -> Option<OffsetSample> {
-        let mut sorted: Vec<OffsetSample> = self.last.iter().copied().collect();
+        let mut sorted: Vec<OffsetSample> = self.recent.iter().copied().collect();
         sorted.sort_unstable();
         sorted.get(sorted.len() / 2).copied()
     }

@@ -17,7 +17,7 @@ pub struct Config {
     pub shards: u16,
     pub limits: Limits,
     /// The runtime that proposes commands, if it is not that of the Raft groups.
-    pub work: Option<tokio::runtime::Handle>,
+    pub proposer_runtime: Option<tokio::runtime::Handle>,
     /// Leader heartbeat interval.
     pub heartbeat: Duration,
     /// Lower bound of the random election timeout that follows the lease of a silent owner.
@@ -30,7 +30,7 @@ pub struct Config {
     /// Applies to all timeouts except the election timeouts, which are used as given.
     pub timeout_scale: TimeoutScale,
     pub snapshots: SnapshotConfig,
-    pub changes: MembershipPolicy,
+    pub membership: MembershipPolicy,
     /// The boot number, if [`crate::begin_boot`] was already called.
     pub boot: Option<Boot>,
 }
@@ -60,11 +60,11 @@ pub struct MembershipPolicy {
     pub lag_entries: u64,
     /// Timeout for a new replica to catch up. After it, replication continues and the change is
     /// retried.
-    pub catch_up: Duration,
+    pub catch_up_timeout: Duration,
     /// Commit timeout for each step.
-    pub step: Duration,
+    pub step_timeout: Duration,
     /// Timeout of a leadership transfer, after which the owner resumes.
-    pub transfer: Duration,
+    pub transfer_timeout: Duration,
 }
 
 /// Bounds of the queue and the batches of each shard.
@@ -101,9 +101,9 @@ pub struct SnapshotConfig {
     /// Byte limit for `peer_tail_entries`, estimated from recently applied entries.
     pub peer_tail_bytes: u64,
     /// Interval between checks for a due snapshot.
-    pub every: Duration,
+    pub check_interval: Duration,
     /// Retry delay after a failure, usually a full disk.
-    pub retry: Duration,
+    pub retry_delay: Duration,
 }
 
 impl SnapshotConfig {
@@ -131,14 +131,14 @@ impl Config {
             node,
             shards,
             limits: Limits::default(),
-            work: None,
+            proposer_runtime: None,
             heartbeat: Duration::from_millis(150),
             election_min: Duration::from_millis(450),
             election_max: ELECTION_TIMEOUT,
             lease_margin: Duration::from_millis(90),
             timeout_scale: TimeoutScale::default(),
             snapshots: SnapshotConfig::default(),
-            changes: MembershipPolicy::default(),
+            membership: MembershipPolicy::default(),
             boot: None,
         }
     }
@@ -217,8 +217,8 @@ impl Default for SnapshotConfig {
             tail_entries: 16,
             peer_tail_entries: 4096,
             peer_tail_bytes: 4 << 20,
-            every: Duration::from_secs(1),
-            retry: Duration::from_secs(10),
+            check_interval: Duration::from_secs(1),
+            retry_delay: Duration::from_secs(10),
         }
     }
 }
@@ -227,9 +227,9 @@ impl Default for MembershipPolicy {
     fn default() -> Self {
         Self {
             lag_entries: 64,
-            catch_up: Duration::from_mins(1),
-            step: Duration::from_secs(5),
-            transfer: Duration::from_secs(2),
+            catch_up_timeout: Duration::from_mins(1),
+            step_timeout: Duration::from_secs(5),
+            transfer_timeout: Duration::from_secs(2),
         }
     }
 }

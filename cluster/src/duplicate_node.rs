@@ -25,7 +25,7 @@ pub(crate) struct DuplicateNodes(BTreeMap<NodeId, BootHistory>);
 struct BootHistory {
     /// The newest last.
     boots: Vec<Boot>,
-    told_at: Option<Instant>,
+    logged_at: Option<Instant>,
 }
 
 impl DuplicateNodes {
@@ -33,7 +33,7 @@ impl DuplicateNodes {
     pub(crate) fn check(&mut self, peers: &[Peer]) {
         for peer in peers
             .iter()
-            .filter(|peer| peer.reach == Reachability::Connected)
+            .filter(|peer| peer.reachability == Reachability::Connected)
         {
             if let Some(boot) = peer.boot
                 && self.is_duplicate(peer.node, boot, Instant::now())
@@ -60,9 +60,9 @@ impl DuplicateNodes {
             history.boots.remove(0);
         }
 
-        let is_due = history.told_at.is_none_or(|at| now - at >= LOG_INTERVAL);
+        let is_due = history.logged_at.is_none_or(|at| now - at >= LOG_INTERVAL);
         if has_reappeared && is_due {
-            history.told_at = Some(now);
+            history.logged_at = Some(now);
         }
         has_reappeared && is_due
     }

@@ -20,9 +20,9 @@ use crate::{
 
 /// Routes incoming Raft messages to the local groups.
 pub(crate) struct GroupHandler {
-    hosted: Weak<LocalReplicas>,
+    replicas: Weak<LocalReplicas>,
     mux: Weak<Mux>,
-    lives: Weak<RollbackGuard>,
+    rollback_guard: Weak<RollbackGuard>,
 }
 
 impl GroupHandler {
@@ -33,14 +33,14 @@ impl GroupHandler {
         rollback_guard: &Arc<RollbackGuard>,
     ) -> Self {
         Self {
-            hosted: Arc::downgrade(replicas),
+            replicas: Arc::downgrade(replicas),
             mux: Arc::downgrade(mux),
-            lives: Arc::downgrade(rollback_guard),
+            rollback_guard: Arc::downgrade(rollback_guard),
         }
     }
 
     fn dispatch(&self, from: NodeId, envelope: Envelope) {
-        let (Some(replicas), Some(mux)) = (self.hosted.upgrade(), self.mux.upgrade()) else {
+        let (Some(replicas), Some(mux)) = (self.replicas.upgrade(), self.mux.upgrade()) else {
             return;
         };
         let Envelope {
@@ -55,7 +55,7 @@ impl GroupHandler {
             yours,
         } = request
         {
-            let Some(rollback_guard) = self.lives.upgrade() else {
+            let Some(rollback_guard) = self.rollback_guard.upgrade() else {
                 return;
             };
             tokio::spawn(async move {

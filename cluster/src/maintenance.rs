@@ -35,8 +35,8 @@ const HANDOVER_RETRY_INTERVAL: Duration = Duration::from_secs(15);
 
 pub(crate) struct MaintenanceTask {
     /// All shards of the node.
-    pub(crate) hosted: Arc<LocalReplicas>,
-    pub(crate) parts: GroupDeps,
+    pub(crate) replicas: Arc<LocalReplicas>,
+    pub(crate) deps: GroupDeps,
     pub(crate) meters: Arc<ShardMetrics>,
     /// Rebuilds per shard since the node started.
     pub(crate) rebuilds: BTreeMap<ShardId, u32>,
@@ -50,7 +50,8 @@ impl MaintenanceTask {
     /// Runs the maintenance loop until it is aborted.
     pub(crate) async fn run(mut self) {
         loop {
-            let next_round = umbel_storage::polling::sleep(self.parts.config.snapshots.every);
+            let next_round =
+                umbel_storage::polling::sleep(self.deps.config.snapshots.check_interval);
             self.update_metrics();
             self.resume().await;
             self.rebuild_damaged().await;
@@ -63,10 +64,10 @@ impl MaintenanceTask {
 
     fn update_metrics(&self) {
         // Polling is required to detect a hung sync.
-        let _stats = self.parts.log.sync_stats();
+        let _stats = self.deps.log.sync_stats();
 
         let mut totals = Totals::default();
-        for shard in self.hosted.all().values() {
+        for shard in self.replicas.all().values() {
             totals.queued += shard.queue.len();
             if let Some(group) = shard.group() {
                 group.quarantine_if_stopped();
@@ -87,16 +88,16 @@ impl MaintenanceTask {
     /// Restarts shards after a full disk. Reopening the state store can lose rows, so the groups
     /// restart as after a crash and replay their logs.
     async fn resume(&self) {
-        if self.parts.log.admits(WritePurpose::Replication).is_err() {
+        if self.deps.log.admits(WritePurpose::Replication).is_err() {
             return;
         }
 
-        let replicas = self.hosted.all();
+        let replicas = self.replicas.all();
         let mut waiting: Vec<_> = replicas
             .values()
             .filter(|shard| shard.needs_disk_space())
             .collect();
-        if self.parts.state.is_stalled() {
+        if self.deps.state.is_stalled() {
             let running = replicas.values().filter(|shard| shard.group().is_some());
             let running: Vec<_> = running.collect();
             // Stop the groups first, so that no owner reads rolled-back rows.
@@ -106,7 +107,7 @@ impl MaintenanceTask {
             }
             while stopping.join_next().await.is_some() {}
 
-            let state = Arc::clone(&self.parts.state);
+            let state = Arc::clone(&self.deps.state);
             if let Err(error) = umbel_storage::spawn_blocking(move || state.resume()).await {
                 tracing::error!(%error, "cannot reopen the state store");
             }
@@ -114,14 +115,14 @@ impl MaintenanceTask {
         }
 
         for shard in waiting {
-            shard.restart(AFTER_FULL_DISK, self.parts.clone()).await;
+            shard.restart(AFTER_FULL_DISK, self.deps.clone()).await;
         }
     }
 
     /// Rebuilds running shards with damaged rows from their log.
     async fn rebuild_damaged(&mut self) {
-        for id in self.parts.state.damaged() {
-            let Some(shard) = self.hosted.get(id) else {
+        for id in self.deps.state.damaged() {
+            let Some(shard) = self.replicas.get(id) else {
                 continue;
             };
             // A shard that did not start stays down: the reason has not gone away.
@@ -132,7 +133,7 @@ impl MaintenanceTask {
             let rebuilds = self.rebuilds.entry(id).or_default();
             if *rebuilds < REBUILDS_MAX {
                 *rebuilds += 1;
-                shard.restart(REBUILDING, self.parts.clone()).await;
+                shard.restart(REBUILDING, self.deps.clone()).await;
                 self.meters.rebuilt();
             } else {
                 let reason = format!("its state was damaged again after {REBUILDS_MAX} rebuilds");
@@ -143,12 +144,12 @@ impl MaintenanceTask {
 
     /// Transfers shard ownership away while the disk is full, because this node rejects all writes.
     fn leave_full_disk(&mut self) {
-        let is_full = matches!(self.parts.log.admit(), Err(LogError::Full));
-        if !is_full || self.parts.mux.is_none() || Instant::now() < self.leave_at {
+        let is_full = matches!(self.deps.log.admit(), Err(LogError::Full));
+        if !is_full || self.deps.mux.is_none() || Instant::now() < self.leave_at {
             return;
         }
         self.leave_at = Instant::now() + HANDOVER_RETRY_INTERVAL;
-        for shard in self.hosted.all().values() {
+        for shard in self.replicas.all().values() {
             let is_owned = shard.term().is_some();
             if let Some(group) = shard.group().filter(|_| is_owned) {
                 tokio::spawn(group.transfer_to_any());
@@ -160,15 +161,15 @@ impl MaintenanceTask {
     /// quorum *without* this replica, so data that exists only on damaged replicas is never
     /// discarded (F15).
     async fn replace_damaged(&mut self) {
-        let Some(mux) = self.parts.mux.clone() else {
+        let Some(mux) = self.deps.mux.clone() else {
             return;
         };
         // Erasing fails on a full disk. The owner retries until there is space.
-        if self.parts.log.admits(WritePurpose::Maintenance).is_err() {
+        if self.deps.log.admits(WritePurpose::Maintenance).is_err() {
             return;
         }
 
-        for (id, shard) in self.hosted.all().iter() {
+        for (id, shard) in self.replicas.all().iter() {
             let Some(leader) = shard.take_wanted() else {
                 continue;
             };
@@ -191,13 +192,13 @@ impl MaintenanceTask {
             if !shard.is_replaceable() {
                 if shard.group().is_some() {
                     *rebuilds += 1;
-                    shard.restart(REBUILDING, self.parts.clone()).await;
+                    shard.restart(REBUILDING, self.deps.clone()).await;
                     self.meters.rebuilt();
                 }
                 continue;
             }
 
-            let timeout = self.parts.config.election_max;
+            let timeout = self.deps.config.election_max;
             let response = mux.call(leader, u64::from(id.0), &RaftRequest::Speaks, None, timeout);
             if !matches!(response.await, Ok(RaftResponse::Done(true))) {
                 continue;
@@ -211,9 +212,9 @@ impl MaintenanceTask {
                 most = REBUILDS_MAX,
                 "rebuilding a damaged replica from the shard owner"
             );
-            if let Err(error) = shard.erase_and_restart(self.parts.clone()).await {
+            if let Err(error) = shard.erase_and_restart(self.deps.clone()).await {
                 tracing::error!(shard = %id, %error, "cannot erase a damaged replica");
-                if self.parts.log.admits(WritePurpose::Maintenance).is_err() {
+                if self.deps.log.admits(WritePurpose::Maintenance).is_err() {
                     // The disk filled meanwhile, so do not count this attempt.
                     *rebuilds -= 1;
                 }
@@ -224,8 +225,8 @@ impl MaintenanceTask {
     }
 
     async fn take_snapshots(&mut self) {
-        let to_purge = self.parts.log.groups_to_purge();
-        for shard in self.hosted.all().values() {
+        let to_purge = self.deps.log.groups_to_purge();
+        for shard in self.replicas.all().values() {
             let Some(group) = shard.group() else { continue };
             let needs_purge = to_purge.contains(&GroupId(u64::from(shard.id.0)));
             if self.is_due(shard.id, &group, needs_purge).await {
@@ -235,7 +236,7 @@ impl MaintenanceTask {
     }
 
     async fn is_due(&self, shard: ShardId, group: &Group, needs_purge: bool) -> bool {
-        let policy = self.parts.config.snapshots;
+        let policy = self.deps.config.snapshots;
         let progress = group.progress();
         let fresh_entries = progress
             .applied
@@ -264,8 +265,10 @@ impl MaintenanceTask {
                 tracing::debug!(%shard, took = ?started_at.elapsed(), "snapshot taken");
             },
             Err(error) => {
-                self.retry_at
-                    .insert(shard, Instant::now() + self.parts.config.snapshots.retry);
+                self.retry_at.insert(
+                    shard,
+                    Instant::now() + self.deps.config.snapshots.retry_delay,
+                );
                 tracing::warn!(%shard, damage = %error, "snapshot failed; the Raft log is not compacted");
             },
         }

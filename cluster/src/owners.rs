@@ -49,23 +49,23 @@ enum Announcement {
 #[derive(Default)]
 struct OwnershipState {
     /// The latest announcements of peers.
-    told: BTreeMap<ShardId, Owner>,
+    announced: BTreeMap<ShardId, Owner>,
     /// Local ownership at the last poll.
-    own: BTreeMap<ShardId, Term>,
+    owned: BTreeMap<ShardId, Term>,
 }
 
 /// Tracks peers and shard owners.
 pub struct Owners {
     shards: Arc<Shards>,
     transport: Arc<dyn Transport>,
-    known: Mutex<OwnershipState>,
+    state: Mutex<OwnershipState>,
     changes: watch::Sender<u64>,
     task: Mutex<Option<JoinHandle<()>>>,
     /// Set once the meta group has started. Until then, the oldest possible release is assumed.
     map: OnceLock<watch::Receiver<Arc<ClusterMap>>>,
     /// Caches the oldest release per map. Every message needs it, and computing it scans all
     /// members.
-    oldest: Mutex<Option<(Arc<ClusterMap>, Release)>>,
+    oldest_release: Mutex<Option<(Arc<ClusterMap>, Release)>>,
 }
 
 impl Owners {
@@ -78,11 +78,11 @@ impl Owners {
         let owners = Arc::new(Self {
             shards,
             transport,
-            known: Mutex::default(),
+            state: Mutex::default(),
             changes: watch::Sender::new(0),
             task: Mutex::default(),
             map: OnceLock::new(),
-            oldest: Mutex::default(),
+            oldest_release: Mutex::default(),
         });
 
         let handler = AnnouncementHandler(Arc::downgrade(&owners));
@@ -108,8 +108,8 @@ impl Owners {
     /// Announces changes in local ownership to all connected peers.
     fn announce_changes(&self) {
         let owned = self.owned();
-        let mut state = self.known.lock();
-        if state.own == owned {
+        let mut state = self.state.lock();
+        if state.owned == owned {
             return;
         }
 
@@ -120,10 +120,10 @@ impl Owners {
                 .collect::<Vec<_>>()
         };
         let announcement = Announcement::Changed {
-            gained: difference(&owned, &state.own),
-            lost: difference(&state.own, &owned),
+            gained: difference(&owned, &state.owned),
+            lost: difference(&state.owned, &owned),
         };
-        state.own = owned;
+        state.owned = owned;
         drop(state);
 
         for peer in self.connected() {
@@ -133,7 +133,7 @@ impl Owners {
     }
 
     fn announce_all(&self, peers: impl IntoIterator<Item = NodeId>) {
-        let owned = self.known.lock().own.clone();
+        let owned = self.state.lock().owned.clone();
         let announcement = Announcement::All(owned.into_iter().collect());
         for peer in peers {
             self.announce(peer, &announcement);
@@ -161,21 +161,21 @@ impl Owners {
         let peers = peers.borrow();
         peers
             .iter()
-            .filter(|peer| peer.reach == Reachability::Connected)
+            .filter(|peer| peer.reachability == Reachability::Connected)
             .map(|peer| peer.node)
             .collect()
     }
 
     fn handle_announcement(&self, from: NodeId, announcement: Announcement) {
-        let mut state = self.known.lock();
+        let mut state = self.state.lock();
         let changed = match announcement {
             Announcement::All(owned) => {
                 let shards: BTreeSet<ShardId> = owned.iter().map(|(shard, _)| *shard).collect();
-                let count_before = state.told.len();
+                let count_before = state.announced.len();
                 state
-                    .told
+                    .announced
                     .retain(|shard, owner| owner.node != from || shards.contains(shard));
-                let any_removed = state.told.len() < count_before;
+                let any_removed = state.announced.len() < count_before;
                 state.gained(from, owned) || any_removed
             },
             Announcement::Changed { gained, lost } => {
@@ -199,10 +199,10 @@ impl Owners {
             peers
                 .iter()
                 .find(|peer| peer.node == node)
-                .is_none_or(|peer| peer.reach == Reachability::Gone)
+                .is_none_or(|peer| peer.reachability == Reachability::Gone)
         };
-        let mut state = self.known.lock();
-        state.told.retain(|_, owner| !is_gone(owner.node));
+        let mut state = self.state.lock();
+        state.announced.retain(|_, owner| !is_gone(owner.node));
     }
 
     fn changed(&self) {
@@ -215,11 +215,11 @@ impl OwnershipState {
         let mut changed = false;
         for (shard, term) in shards {
             let is_stale = self
-                .told
+                .announced
                 .get(&shard)
                 .is_some_and(|current| term <= current.term);
             if !is_stale {
-                self.told.insert(shard, Owner { node: from, term });
+                self.announced.insert(shard, Owner { node: from, term });
                 changed = true;
             }
         }
@@ -227,9 +227,9 @@ impl OwnershipState {
     }
 
     fn lost(&mut self, from: NodeId, shard: ShardId, term: Term) -> bool {
-        let owner = self.told.get(&shard);
+        let owner = self.announced.get(&shard);
         if owner.is_some_and(|owner| owner.node == from && owner.term <= term) {
-            self.told.remove(&shard);
+            self.announced.remove(&shard);
             return true;
         }
         false
@@ -275,7 +275,7 @@ async fn announce_loop(owners: Weak<Owners>, mut peers: watch::Receiver<Vec<Peer
             owners.forget(&current_peers);
             let links: BTreeMap<NodeId, Option<Boot>> = current_peers
                 .iter()
-                .filter(|peer| peer.reach == Reachability::Connected)
+                .filter(|peer| peer.reachability == Reachability::Connected)
                 .map(|peer| (peer.node, peer.boot))
                 .collect();
             let new_links = links
@@ -329,7 +329,7 @@ impl Nodes for Owners {
     fn owner(&self, shard: ShardId) -> Option<Owner> {
         let local = self.shards.owner(shard);
         // Local knowledge wins unless an announcement has a later term.
-        let announced = self.known.lock().told.get(&shard).copied();
+        let announced = self.state.lock().announced.get(&shard).copied();
         later(local, announced)
     }
 
@@ -345,7 +345,7 @@ impl Nodes for Owners {
         let Some(map) = self.map.get().map(watch::Receiver::borrow) else {
             return Release::FIRST;
         };
-        let mut oldest = self.oldest.lock();
+        let mut oldest = self.oldest_release.lock();
         match &*oldest {
             Some((cached_map, release)) if Arc::ptr_eq(cached_map, &map) => *release,
             Some(_) | None => oldest.insert((Arc::clone(&map), map.oldest_release())).1,

@@ -20,9 +20,9 @@ pub(crate) struct Proposal {
     pub(crate) writes: Vec<Write>,
     /// Accounted size in bytes.
     pub(crate) weight: usize,
-    pub(crate) answer: oneshot::Sender<Result<(), ProposeError>>,
+    pub(crate) result_tx: oneshot::Sender<Result<(), ProposeError>>,
     /// Time of the proposal.
-    pub(crate) since: Instant,
+    pub(crate) proposed_at: Instant,
 }
 
 /// FIFO queue of a shard's proposals.

@@ -60,13 +60,13 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct RollbackGuard {
     boot: Boot,
     log: Arc<dyn GroupLog>,
-    hosted: Arc<LocalReplicas>,
+    replicas: Arc<LocalReplicas>,
     mux: Weak<Mux>,
     /// The latest boot seen from each peer, as stored on disk.
-    met: Mutex<BTreeMap<NodeId, Boot>>,
-    vouched: Arc<VerifiedPeers>,
+    peer_boots: Mutex<BTreeMap<NodeId, Boot>>,
+    verified_peers: Arc<VerifiedPeers>,
     /// Held while probation begins.
-    regressing: AsyncMutex<()>,
+    rollback_lock: AsyncMutex<()>,
     duplicates: Mutex<DuplicateNodes>,
 }
 
@@ -83,11 +83,11 @@ impl RollbackGuard {
         Ok(Self {
             boot,
             log,
-            hosted: replicas,
+            replicas,
             mux: Arc::downgrade(mux),
-            met: Mutex::new(peer_boots),
-            vouched: Arc::clone(mux.verified_peers()),
-            regressing: AsyncMutex::default(),
+            peer_boots: Mutex::new(peer_boots),
+            verified_peers: Arc::clone(mux.verified_peers()),
+            rollback_lock: AsyncMutex::default(),
             duplicates: Mutex::default(),
         })
     }
@@ -101,14 +101,14 @@ impl RollbackGuard {
     ) -> bool {
         let is_verified = target_boot == self.boot && self.handle_rollback(last_seen_boot).await;
         if is_verified {
-            self.vouched.mark_verified_by(from);
+            self.verified_peers.mark_verified_by(from);
         }
         is_verified
     }
 
     /// Starts probation if `met`, the last boot of this node that a peer saw, reveals a rollback.
     async fn handle_rollback(&self, last_seen_boot: Option<Boot>) -> bool {
-        let _rollback_guard = self.regressing.lock().await;
+        let _rollback_guard = self.rollback_lock.lock().await;
         let boot_count = match identity::load_boot_count(self.log.as_ref()) {
             Ok(boot_count) => boot_count,
             Err(error) => {
@@ -127,7 +127,7 @@ impl RollbackGuard {
             met = boot_counter(last_seen_boot),
             "this node's disk was rolled back to an older state: its replicas do not vote until they have caught up"
         );
-        for shard in self.hosted.all().values() {
+        for shard in self.replicas.all().values() {
             if let Err(error) = shard.begin_probation(self.log.as_ref()).await {
                 tracing::error!(shard = %shard.id, %error, "cannot record that the replica must catch up before it votes");
                 return false;
@@ -145,7 +145,7 @@ impl RollbackGuard {
             return;
         };
 
-        let last_seen_boot = self.met.lock().get(&node).copied();
+        let last_seen_boot = self.peer_boots.lock().get(&node).copied();
         let request = RaftRequest::Met {
             met: last_seen_boot.map(|last_seen_boot| last_seen_boot.0),
             yours: boot.0,
@@ -157,7 +157,7 @@ impl RollbackGuard {
         }
 
         let newer = {
-            let mut peer_boots = self.met.lock();
+            let mut peer_boots = self.peer_boots.lock();
             let newer = last_seen_boot
                 .is_none_or(|last_seen_boot| boot_counter(boot) > boot_counter(last_seen_boot));
             newer.then(|| {
@@ -173,18 +173,18 @@ impl RollbackGuard {
 
         // Persist the boot first, so that this node never counts a vote from a boot it could
         // forget.
-        self.vouched.mark_verified(node, boot);
+        self.verified_peers.mark_verified(node, boot);
     }
 
     /// Returns the connected peers that are not yet verified, and drops departed ones.
     fn unverified_peers(&self, peers: &[Peer]) -> Vec<(NodeId, Boot)> {
-        self.vouched.keep(peers);
+        self.verified_peers.keep(peers);
         self.duplicates.lock().check(peers);
         peers
             .iter()
-            .filter(|peer| peer.reach == Reachability::Connected)
+            .filter(|peer| peer.reachability == Reachability::Connected)
             .filter_map(|peer| Some((peer.node, peer.boot?)))
-            .filter(|(node, _)| !self.vouched.has(*node))
+            .filter(|(node, _)| !self.verified_peers.has(*node))
             .collect()
     }
 }

@@ -24,9 +24,9 @@ pub(crate) struct Shard {
     slot: RwLock<Slot>,
     applied: watch::Sender<u64>,
     /// A leader that sent entries while this replica was quarantined.
-    wanted: Mutex<Option<NodeId>>,
+    waiting_leader: Mutex<Option<NodeId>>,
     /// Held while the group is stopped or started; true once the replica has left this node.
-    moving: AsyncMutex<bool>,
+    lifecycle_lock: AsyncMutex<bool>,
 }
 
 enum Slot {
@@ -72,8 +72,8 @@ impl Shard {
             queue: Queue::new(limits),
             slot: RwLock::new(Slot::down("the group has not started yet".to_owned())),
             applied: watch::Sender::new(0),
-            wanted: Mutex::default(),
-            moving: AsyncMutex::new(false),
+            waiting_leader: Mutex::default(),
+            lifecycle_lock: AsyncMutex::new(false),
         };
         shard.start_group(deps, mode).await;
         shard
@@ -81,7 +81,7 @@ impl Shard {
 
     /// Stops the group, checks and rebuilds what is on disk, and starts it again, in a new term.
     pub(crate) async fn restart(&self, reason: &str, deps: GroupDeps) {
-        let is_retired = self.moving.lock().await;
+        let is_retired = self.lifecycle_lock.lock().await;
         if !*is_retired {
             self.halt(reason.to_owned()).await;
             let mode = StartMode::for_restart(&deps);
@@ -92,7 +92,7 @@ impl Shard {
     /// Erases the local data and restarts empty, to be restored by the leader. The replica cannot
     /// vote until it has caught up.
     pub(crate) async fn erase_and_restart(&self, deps: GroupDeps) -> Result<(), String> {
-        let is_retired = self.moving.lock().await;
+        let is_retired = self.lifecycle_lock.lock().await;
         if *is_retired {
             return Ok(());
         }
@@ -104,7 +104,7 @@ impl Shard {
 
     /// Stops the group; from now on the shard serves nothing.
     pub(crate) async fn stop(&self, reason: String) {
-        let _lifecycle_guard = self.moving.lock().await;
+        let _lifecycle_guard = self.lifecycle_lock.lock().await;
         self.halt(reason).await;
     }
 
@@ -118,7 +118,7 @@ impl Shard {
 
     /// Stops the group permanently.
     pub(crate) async fn end(&self) {
-        let mut is_retired = self.moving.lock().await;
+        let mut is_retired = self.lifecycle_lock.lock().await;
         *is_retired = true;
         let group = self.group();
         self.set(Slot::down("the replica has left this node".to_owned()));
@@ -129,12 +129,12 @@ impl Shard {
 
     /// Records that a leader sent entries to this quarantined replica.
     pub(crate) fn wanted_by(&self, leader: NodeId) {
-        *self.wanted.lock() = Some(leader);
+        *self.waiting_leader.lock() = Some(leader);
     }
 
     /// Takes the leader recorded by `wanted_by`, if any.
     pub(crate) fn take_wanted(&self) -> Option<NodeId> {
-        self.wanted.lock().take()
+        self.waiting_leader.lock().take()
     }
 
     /// Returns `true` if the local data is unusable and must be restored from other replicas.
@@ -155,7 +155,7 @@ impl Shard {
     /// the flag. Fails during a start or stop, and the caller must retry.
     pub(crate) async fn begin_probation(&self, log: &dyn GroupLog) -> Result<(), String> {
         // Do not block: a rebuild can be slow and would delay the boot check for all other shards.
-        let Ok(is_retired) = self.moving.try_lock() else {
+        let Ok(is_retired) = self.lifecycle_lock.try_lock() else {
             return Err("the replica is being started".to_owned());
         };
         if *is_retired {

@@ -32,25 +32,25 @@ const SUFFICIENT_CLOCKS: usize = 5;
 /// The cluster time. Unknown on a single node, and until enough peers have been sampled.
 #[derive(Debug, Default)]
 pub struct SharedTime {
-    line: ArcSwapOption<TimeMapping>,
+    mapping: ArcSwapOption<TimeMapping>,
     /// Each peer's clock, extrapolated back to this machine's boot. Samples of disconnected peers
     /// stay valid.
-    others: Mutex<BTreeMap<NodeId, VecDeque<i64>>>,
+    peer_samples: Mutex<BTreeMap<NodeId, VecDeque<i64>>>,
 }
 
 /// Maps the monotonic clock to cluster time, starting at `from`.
 #[derive(Clone, Copy, Debug)]
 struct TimeMapping {
-    from: BootInstant,
-    at: i64,
+    base_instant: BootInstant,
+    base_nanos: i64,
     slew: i64,
 }
 
 impl TimeMapping {
     fn at(self, now: BootInstant) -> i64 {
-        let elapsed = now.since(self.from);
+        let elapsed = now.since(self.base_instant);
         let slewed = nanos(elapsed.min(SLEW_PERIOD)) * self.slew / nanos(SLEW_PERIOD);
-        self.at + nanos(elapsed) + slewed
+        self.base_nanos + nanos(elapsed) + slewed
     }
 }
 
@@ -61,14 +61,14 @@ impl SharedTime {
     }
 
     fn at(&self, now: BootInstant) -> Option<Timestamp> {
-        let mapping = self.line.load();
+        let mapping = self.mapping.load();
         let millis = mapping.as_ref()?.at(now) / (SECOND / 1_000);
         Some(Timestamp::from_millis(u64::try_from(millis).unwrap_or(0)))
     }
 
     /// Records a sample of a peer's clock.
     pub(crate) fn add_sample(&self, node: NodeId, peer_time: Timestamp, sampled_at: BootInstant) {
-        let mut peer_samples = self.others.lock();
+        let mut peer_samples = self.peer_samples.lock();
         let samples = peer_samples.entry(node).or_default();
         samples.truncate(SAMPLES_MAX - 1);
         samples.push_front(at_start(peer_time, sampled_at));
@@ -77,7 +77,7 @@ impl SharedTime {
     /// Recomputes the time from the clocks of `members`, including this node.
     pub(crate) fn adjust(&self, members: &[NodeId], local_time: Timestamp, now: BootInstant) {
         let clocks = {
-            let mut peer_clocks = self.others.lock();
+            let mut peer_clocks = self.peer_samples.lock();
             peer_clocks.retain(|node, _| members.contains(node));
             let peer_clocks = peer_clocks.values().filter_map(median);
             let mut clocks: Vec<i64> = peer_clocks.collect();
@@ -85,7 +85,7 @@ impl SharedTime {
             clocks
         };
 
-        let current = self.line.load().as_ref().map(|mapping| mapping.at(now));
+        let current = self.mapping.load().as_ref().map(|mapping| mapping.at(now));
         // Wait for enough clocks. A node owns no shard until most peers respond anyway.
         let clocks_min = (members.len() / 2 + 1).clamp(2, SUFFICIENT_CLOCKS);
         if current.is_none() && clocks.len() < clocks_min {
@@ -112,10 +112,10 @@ impl SharedTime {
         };
 
         let base_instant = now;
-        self.line.store(Some(
+        self.mapping.store(Some(
             TimeMapping {
-                from: base_instant,
-                at: base_nanos,
+                base_instant,
+                base_nanos,
                 slew,
             }
             .into(),

@@ -38,7 +38,7 @@ impl fmt::Display for Role {
 pub struct Health {
     pub full: bool,
     /// Recent sync latency.
-    pub pace: SyncStats,
+    pub sync_stats: SyncStats,
 }
 
 /// A shard on this node.

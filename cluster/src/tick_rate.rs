@@ -32,41 +32,41 @@ impl PollRate {
     /// Creates a timer with the fast interval `alert` and the slow interval `calm`.
     pub(crate) fn interval(&self, fast: Duration, idle: Duration) -> AdaptiveInterval {
         AdaptiveInterval {
-            until: self.0.subscribe(),
-            last: Instant::now(),
-            alert: fast,
-            calm: idle.max(fast),
+            boost_until: self.0.subscribe(),
+            last_tick: Instant::now(),
+            fast,
+            idle: idle.max(fast),
         }
     }
 }
 
 /// The timer of one poller.
 pub(crate) struct AdaptiveInterval {
-    until: watch::Receiver<Instant>,
-    last: Instant,
-    alert: Duration,
-    calm: Duration,
+    boost_until: watch::Receiver<Instant>,
+    last_tick: Instant,
+    fast: Duration,
+    idle: Duration,
 }
 
 impl AdaptiveInterval {
     /// Waits for the next tick and returns its scheduled time.
     pub(crate) async fn tick(&mut self) -> Instant {
-        let fast_deadline = self.last + self.alert;
-        if *self.until.borrow_and_update() <= self.last {
-            let idle_deadline = self.last + self.calm;
+        let fast_deadline = self.last_tick + self.fast;
+        if *self.boost_until.borrow_and_update() <= self.last_tick {
+            let idle_deadline = self.last_tick + self.idle;
             tokio::select! {
                 () = sleep_until(idle_deadline) => {
-                    self.last = Instant::now();
+                    self.last_tick = Instant::now();
                     return idle_deadline;
                 },
                 // An error means that the sender was dropped.
-                changed = self.until.changed() => if changed.is_err() { sleep_until(idle_deadline).await },
+                changed = self.boost_until.changed() => if changed.is_err() { sleep_until(idle_deadline).await },
             }
         }
 
         let due = fast_deadline.max(Instant::now());
         sleep_until(due).await;
-        self.last = Instant::now();
+        self.last_tick = Instant::now();
         due
     }
 }

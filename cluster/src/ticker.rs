@@ -54,7 +54,7 @@ pub(crate) async fn run(
         let connected: BTreeSet<NodeId> = peers
             .borrow()
             .iter()
-            .filter(|peer| peer.reach == Reachability::Connected)
+            .filter(|peer| peer.reachability == Reachability::Connected)
             .map(|peer| peer.node)
             .collect();
 

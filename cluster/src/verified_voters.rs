@@ -12,30 +12,30 @@ use umbel_storage::{Boot, nodes::Peer};
 pub(crate) struct VerifiedPeers {
     peers: watch::Receiver<Vec<Peer>>,
     /// Peer boots that responded to this node's check.
-    here: Mutex<BTreeMap<NodeId, Boot>>,
+    verified: Mutex<BTreeMap<NodeId, Boot>>,
     /// Peers whose check this node responded to, with their boot if known. They count this node's
     /// votes.
-    there: Mutex<BTreeMap<NodeId, Option<Boot>>>,
+    verified_by: Mutex<BTreeMap<NodeId, Option<Boot>>>,
 }
 
 impl VerifiedPeers {
     pub(crate) fn new(peers: watch::Receiver<Vec<Peer>>) -> Self {
         Self {
             peers,
-            here: Mutex::default(),
-            there: Mutex::default(),
+            verified: Mutex::default(),
+            verified_by: Mutex::default(),
         }
     }
 
     /// Returns `true` if the peer's current boot is verified, so votes can be exchanged with it.
     pub(crate) fn has(&self, node: NodeId) -> bool {
-        let boot = self.here.lock().get(&node).copied();
+        let boot = self.verified.lock().get(&node).copied();
         boot.is_some() && self.boot_of(node) == boot
     }
 
     /// Returns `true` if both nodes have verified each other.
     pub(crate) fn has_mutually(&self, node: NodeId) -> bool {
-        let verified_by = self.there.lock().get(&node).copied();
+        let verified_by = self.verified_by.lock().get(&node).copied();
         // The boot is unknown if the check arrived before the peer was listed. The peer repeats the
         // check after a restart.
         let counts_our_vote =
@@ -45,17 +45,17 @@ impl VerifiedPeers {
 
     /// Records that a peer responded to this node's check.
     pub(crate) fn mark_verified(&self, node: NodeId, boot: Boot) {
-        self.here.lock().insert(node, boot);
+        self.verified.lock().insert(node, boot);
     }
 
     /// Records that this node responded to a peer's check.
     pub(crate) fn mark_verified_by(&self, node: NodeId) {
-        self.there.lock().insert(node, self.boot_of(node));
+        self.verified_by.lock().insert(node, self.boot_of(node));
     }
 
     /// Drops peers that left or restarted.
     pub(crate) fn keep(&self, peers: &[Peer]) {
-        self.here.lock().retain(|node, boot| {
+        self.verified.lock().retain(|node, boot| {
             peers
                 .iter()
                 .any(|peer| peer.node == *node && peer.boot == Some(*boot))

@@ -129,7 +129,8 @@ fn bench_alert_rule(indexes: &[Index]) {
             for index in indexes {
                 index.evaluate_probe(
                     &probe,
-                    (Some(&group_by), now),
+                    Some(&group_by),
+                    now,
                     &|_, _| DeviceVerdict::Healthy,
                     &mut groups,
                 );

@@ -33,7 +33,7 @@ use crate::{message::Qos, topic::mix};
 /// A location in the cluster that has members of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberPlacement<P> {
-    pub at: P,
+    pub location: P,
     /// Last known number of connected members. 0 means that there are only offline durable
     /// sessions.
     pub connected: u32,
@@ -83,15 +83,15 @@ pub enum SearchOutcome {
 /// The search for a member that takes one message.
 #[derive(Clone, Debug)]
 pub struct MemberSearch<P> {
-    next: VecDeque<(P, MemberReadiness)>,
-    verdict: SearchOutcome,
+    candidates: VecDeque<(P, MemberReadiness)>,
+    outcome: SearchOutcome,
 }
 
 impl<P> Default for MemberSearch<P> {
     fn default() -> Self {
         Self {
-            next: VecDeque::new(),
-            verdict: SearchOutcome::NoMember,
+            candidates: VecDeque::new(),
+            outcome: SearchOutcome::NoMember,
         }
     }
 }
@@ -100,45 +100,45 @@ impl<P: Copy> MemberSearch<P> {
     /// Starts a round of offers. The random `draw` picks the first location, so that each connected
     /// member is equally likely.
     pub fn begin(&mut self, placements: &[MemberPlacement<P>], seed: u64) {
-        self.next.clear();
-        self.verdict = SearchOutcome::NoMember;
+        self.candidates.clear();
+        self.outcome = SearchOutcome::NoMember;
 
         let order = order_locations(placements, seed);
         let connected = order.iter().filter(|placement| placement.connected > 0);
-        let first_pass = connected.map(|placement| (placement.at, MemberReadiness::Free));
+        let first_pass = connected.map(|placement| (placement.location, MemberReadiness::Free));
         let second_pass = order
             .iter()
-            .map(|placement| (placement.at, MemberReadiness::Offline));
-        self.next.extend(first_pass.chain(second_pass));
+            .map(|placement| (placement.location, MemberReadiness::Offline));
+        self.candidates.extend(first_pass.chain(second_pass));
     }
 
     /// Returns the next location and the worst acceptable readiness. `None` ends the round; see
     /// [`Self::outcome`].
     pub fn next_step(&mut self) -> Option<(P, MemberReadiness)> {
-        self.next.pop_front()
+        self.candidates.pop_front()
     }
 
     /// Records the result of an offer.
     pub fn record_result(&mut self, min_readiness: MemberReadiness, result: OfferResult) {
         if matches!(result, OfferResult::Taken | OfferResult::Unknown) {
-            self.next.clear();
+            self.candidates.clear();
         }
         // The second pass offers the message to all members of a full location.
         let is_last_pass = min_readiness != MemberReadiness::Free;
-        self.verdict = match result {
+        self.outcome = match result {
             OfferResult::Taken => SearchOutcome::Taken,
             OfferResult::Unknown => SearchOutcome::Unconfirmed,
             OfferResult::Unavailable => SearchOutcome::Undecided,
-            OfferResult::Full if is_last_pass && self.verdict != SearchOutcome::Undecided => {
+            OfferResult::Full if is_last_pass && self.outcome != SearchOutcome::Undecided => {
                 SearchOutcome::Full
             },
-            OfferResult::Full | OfferResult::NoMember => self.verdict,
+            OfferResult::Full | OfferResult::NoMember => self.outcome,
         };
     }
 
     /// Returns the result of the round.
     pub const fn outcome(&self) -> SearchOutcome {
-        self.verdict
+        self.outcome
     }
 }
 

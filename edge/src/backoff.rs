@@ -5,8 +5,8 @@ use std::time::Duration;
 /// Exponential backoff with jitter.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Backoff {
-    first: Duration,
-    longest: Duration,
+    initial: Duration,
+    max: Duration,
     next: Duration,
 }
 
@@ -15,8 +15,8 @@ impl Backoff {
         // With a zero delay, retries would use a whole core.
         let initial = initial.max(Duration::from_millis(10));
         Self {
-            first: initial,
-            longest: max.max(initial),
+            initial,
+            max: max.max(initial),
             next: initial,
         }
     }
@@ -24,14 +24,14 @@ impl Backoff {
     /// Returns the next delay: the one that the server requested, plus 25% to 100% of an interval that doubles.
     pub(crate) fn next_delay(&mut self, retry_after: Option<Duration>) -> Duration {
         let base = self.next;
-        self.next = base.saturating_mul(2).min(self.longest);
+        self.next = base.saturating_mul(2).min(self.max);
         let jittered = base / 1000 * rand::random_range(250..=1000_u32);
         retry_after.unwrap_or_default().saturating_add(jittered)
     }
 
     /// Resets the delay after a success.
     pub(crate) fn reset(&mut self) {
-        self.next = self.first;
+        self.next = self.initial;
     }
 }
 

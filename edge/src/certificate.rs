@@ -38,7 +38,7 @@ pub struct Identity {
 /// A device certificate and its chain to the CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Chain {
-    pub(crate) all: Vec<Der>,
+    pub(crate) certificates: Vec<Der>,
     pub(crate) common_name: Option<String>,
     pub(crate) public_key: Vec<u8>,
     pub(crate) not_before: i64,
@@ -56,7 +56,7 @@ impl Chain {
             public_key: leaf.public_key().subject_public_key.data.to_vec(),
             not_before: leaf.validity().not_before.timestamp() * 1000,
             not_after: leaf.validity().not_after.timestamp() * 1000,
-            all: certificates,
+            certificates,
         })
     }
 
@@ -70,7 +70,7 @@ impl Chain {
     }
 
     pub(crate) fn identity(&self, device: &str) -> Identity {
-        let leaf = self.all.first().map(|leaf| digest(&SHA256, leaf));
+        let leaf = self.certificates.first().map(|leaf| digest(&SHA256, leaf));
         Identity {
             device_id: device.to_owned(),
             fingerprint: leaf.map(|hash| hex(hash.as_ref())).unwrap_or_default(),

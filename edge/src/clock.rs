@@ -27,7 +27,7 @@ pub(crate) struct Clock(Mutex<ClockState>);
 #[derive(Clone, Copy, Debug, Default)]
 struct ClockState {
     /// The last time received from the server, and the uptime at that moment.
-    heard: Option<(i64, i64)>,
+    server_time: Option<(i64, i64)>,
     /// The last time received from the server before this process started.
     floor: i64,
     /// The validity period of the device certificate.
@@ -36,7 +36,7 @@ struct ClockState {
 
 impl ClockState {
     fn now(self, system: i64, uptime: i64) -> i64 {
-        if let Some((server, synced_uptime)) = self.heard {
+        if let Some((server, synced_uptime)) = self.server_time {
             let server = server + (uptime - synced_uptime);
             let is_accurate = (server - system).abs() < TOLERANCE;
             return if is_accurate { system } else { server };
@@ -73,13 +73,13 @@ impl Clock {
     /// Records the server's time, which has a resolution of one second.
     pub(crate) fn record_server_time(&self, server_time: i64) {
         if (EARLIEST_VALID_TIME..EARLIEST_VALID_TIME * 100).contains(&server_time) {
-            self.0.lock().heard = Some((server_time + 500, uptime()));
+            self.0.lock().server_time = Some((server_time + 500, uptime()));
         }
     }
 
     /// Whether the server's time was received within the last day.
     pub(crate) fn is_fresh(&self) -> bool {
-        let server_time = self.0.lock().heard;
+        let server_time = self.0.lock().server_time;
         server_time.is_some_and(|(_, synced_uptime)| uptime() - synced_uptime < DAY)
     }
 
@@ -87,7 +87,7 @@ impl Clock {
     pub(crate) fn booted_at(&self) -> Option<i64> {
         self.0
             .lock()
-            .heard
+            .server_time
             .map(|(server, synced_uptime)| server - synced_uptime)
     }
 
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn the_system_clock_is_trusted_only_between_the_floor_and_certificate_expiry() {
         let known = ClockState {
-            heard: None,
+            server_time: None,
             floor: NOW - DAY,
             validity: Some((NOW - 100 * DAY, NOW + 100 * DAY)),
         };
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn server_time_advances_with_uptime() {
         let known = ClockState {
-            heard: Some((NOW, 1000)),
+            server_time: Some((NOW, 1000)),
             ..ClockState::default()
         };
         assert_eq!(known.now(5000, 3000), NOW + 2000);

@@ -45,9 +45,9 @@ pub(crate) type Inbox = Box<dyn Fn(&str, &[u8]) + Send>;
 /// A connection. Dropping it disconnects.
 pub(crate) struct MqttConnection {
     client: AsyncClient,
-    line: Arc<ConnectionShared>,
+    shared: Arc<ConnectionShared>,
     /// Held from sending a packet until its acknowledgment.
-    turn: Mutex<()>,
+    send_lock: Mutex<()>,
     server: String,
     timeout: Duration,
 }
@@ -56,7 +56,7 @@ pub(crate) struct MqttConnection {
 #[derive(Default)]
 struct ConnectionShared {
     state: Monitor<State>,
-    hang_up: Notify,
+    close_signal: Notify,
     clock: Arc<Clock>,
 }
 
@@ -66,25 +66,26 @@ struct State {
     packet_bytes_max: Option<usize>,
     /// The client ID, if the server assigned it.
     assigned_id: Option<String>,
-    end: Option<ConnectionFailure>,
+    close_reason: Option<ConnectionFailure>,
     acknowledgement: Option<Result<()>>,
     waiters: Vec<Waiter>,
-    waiters_made: u64,
+    last_waiter_id: u64,
 }
 
 /// A request that waits for its response.
 struct Waiter {
-    number: u64,
-    accepted: String,
-    rejected: String,
+    id: u64,
+    accepted_topic: String,
+    rejected_topic: String,
     token: Option<Value>,
-    answer: Option<Result<Value>>,
+    response: Option<Result<Value>>,
 }
 
 impl MqttConnection {
     /// Starts to connect. [`MqttConnection::wait_open`] returns the result.
     pub(crate) fn dial(
-        (broker, tls): (&Broker, Arc<ClientConfig>),
+        broker: &Broker,
+        tls: Arc<ClientConfig>,
         clock: &Arc<Clock>,
         client_id: &str,
         timeout: Duration,
@@ -125,8 +126,8 @@ impl MqttConnection {
 
         Ok(Self {
             client,
-            line: shared,
-            turn: Mutex::new(()),
+            shared,
+            send_lock: Mutex::new(()),
             server,
             timeout,
         })
@@ -139,7 +140,7 @@ impl MqttConnection {
     }
 
     pub(crate) fn assigned_id(&self) -> Option<String> {
-        self.line.state.with(|state| state.assigned_id.clone())
+        self.shared.state.with(|state| state.assigned_id.clone())
     }
 
     /// Waits until the connection closes, and returns the reason.
@@ -161,7 +162,7 @@ impl MqttConnection {
 
     /// Publishes with QoS 1, and waits for the acknowledgment.
     pub(crate) fn publish(&self, topic: &str, payload: Vec<u8>) -> Result<()> {
-        let limit = self.line.state.with(|state| state.packet_bytes_max);
+        let limit = self.shared.state.with(|state| state.packet_bytes_max);
         let size = topic.len() + payload.len() + HEADER_BYTES;
         if let Some(limit) = limit.filter(|limit| size > *limit) {
             let reason =
@@ -190,45 +191,46 @@ impl MqttConnection {
         body: &Value,
         response_topic: impl Fn(&'static str) -> String,
     ) -> Result<Value> {
-        let id = self.line.state.with(|state| {
-            state.waiters_made += 1;
+        let id = self.shared.state.with(|state| {
+            state.last_waiter_id += 1;
             state.waiters.push(Waiter {
-                number: state.waiters_made,
-                accepted: response_topic("accepted"),
-                rejected: response_topic("rejected"),
+                id: state.last_waiter_id,
+                accepted_topic: response_topic("accepted"),
+                rejected_topic: response_topic("rejected"),
                 token: client_token(body).cloned(),
-                answer: None,
+                response: None,
             });
-            state.waiters_made
+            state.last_waiter_id
         });
 
         let response = self.publish(topic, body.to_string().into_bytes());
         let response = response.and_then(|()| {
             self.wait(self.timeout, |state| {
                 let mut waiters = state.waiters.iter_mut();
-                waiters.find(|waiter| waiter.number == id)?.answer.take()
+                waiters.find(|waiter| waiter.id == id)?.response.take()
             })
         });
 
-        let remove_waiter = |state: &mut State| state.waiters.retain(|waiter| waiter.number != id);
-        self.line.state.with(remove_waiter);
+        let remove_waiter = |state: &mut State| state.waiters.retain(|waiter| waiter.id != id);
+        self.shared.state.with(remove_waiter);
         response
     }
 
     /// Sends DISCONNECT if possible, and closes the connection.
     pub(crate) fn close(&self) {
-        let is_open = |state: &mut State| state.packet_bytes_max.is_some() && state.end.is_none();
-        if self.line.state.with(is_open) && self.client.try_disconnect().is_ok() {
+        let is_open =
+            |state: &mut State| state.packet_bytes_max.is_some() && state.close_reason.is_none();
+        if self.shared.state.with(is_open) && self.client.try_disconnect().is_ok() {
             drop(self.wait::<()>(DISCONNECT_TIMEOUT, |_| None));
         }
-        self.line.end(closed());
+        self.shared.end(closed());
     }
 
     fn exchange(&self, send: impl FnOnce() -> Result<(), Box<ClientError>>) -> Result<()> {
-        let _guard = self.turn.lock();
-        self.line.state.with(|state| state.acknowledgement = None);
+        let _guard = self.send_lock.lock();
+        self.shared.state.with(|state| state.acknowledgement = None);
         if let Err(error) = send() {
-            self.line
+            self.shared
                 .end(ConnectionFailure::Unreachable(error.to_string()));
         }
 
@@ -236,7 +238,7 @@ impl MqttConnection {
         if matches!(result, Err(Error::Timeout { .. })) {
             // A late acknowledgment would be mistaken for that of the next packet.
             let reason = "it does not acknowledge".to_owned();
-            self.line.end(ConnectionFailure::Unreachable(reason));
+            self.shared.end(ConnectionFailure::Unreachable(reason));
         }
         result
     }
@@ -246,8 +248,8 @@ impl MqttConnection {
         timeout: Duration,
         mut check: impl FnMut(&mut State) -> Option<Result<T>>,
     ) -> Result<T> {
-        let result = self.line.state.wait(timeout, |state| {
-            check(state).or_else(|| Some(Err(state.end.clone()?.into_error(&self.server))))
+        let result = self.shared.state.wait(timeout, |state| {
+            check(state).or_else(|| Some(Err(state.close_reason.clone()?.into_error(&self.server))))
         });
         let timed_out = || Error::timeout(format_args!("an answer of {}", self.server));
         result.ok_or_else(timed_out)?
@@ -264,9 +266,9 @@ impl ConnectionShared {
     /// Closes the connection. Only the first reason is kept.
     fn end(&self, reason: ConnectionFailure) {
         self.state.update(|state| {
-            state.end.get_or_insert(reason);
+            state.close_reason.get_or_insert(reason);
         });
-        self.hang_up.notify_one();
+        self.close_signal.notify_one();
     }
 
     async fn serve(&self, mut event_loop: EventLoop, on_message: &Inbox) -> ConnectionFailure {
@@ -274,7 +276,7 @@ impl ConnectionShared {
         loop {
             let event = tokio::select! {
                 event = Box::pin(event_loop.poll()) => event,
-                () = self.hang_up.notified() => return closed(),
+                () = self.close_signal.notified() => return closed(),
             };
 
             match event {
@@ -313,7 +315,7 @@ impl ConnectionShared {
                     .and_then(|packet_bytes_max| usize::try_from(packet_bytes_max).ok());
                 let packet_bytes_max = Some(packet_bytes_max.unwrap_or(usize::MAX));
                 self.state.update(|state| {
-                    (state.packet_bytes_max, state.assigned_id) = (packet_bytes_max, id)
+                    (state.packet_bytes_max, state.assigned_id) = (packet_bytes_max, id);
                 });
             },
             Packet::PubAck(ack) => {
@@ -358,7 +360,8 @@ impl State {
         let waiters = self.waiters.iter_mut();
         let mut waiters = waiters
             .filter(|waiter| {
-                waiter.answer.is_none() && (waiter.accepted == topic || waiter.rejected == topic)
+                waiter.response.is_none()
+                    && (waiter.accepted_topic == topic || waiter.rejected_topic == topic)
             })
             .peekable();
         if waiters.peek().is_none() {
@@ -378,7 +381,7 @@ impl State {
         if let Some(seconds) = body.get("timestamp").and_then(Value::as_i64) {
             clock.record_server_time(seconds.saturating_mul(1000));
         }
-        waiter.answer = Some(if waiter.accepted == topic {
+        waiter.response = Some(if waiter.accepted_topic == topic {
             Ok(body)
         } else {
             Err(rejection(&body))

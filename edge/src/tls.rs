@@ -31,11 +31,11 @@ const CHAIN_MAX: usize = 4;
 /// The CAs that the device trusts to identify the server.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trust {
-    pub(crate) authorities: Vec<Der>,
+    pub(crate) cas: Vec<Der>,
     /// Also trust the system's CAs.
-    pub(crate) has_system: bool,
+    pub(crate) has_system_cas: bool,
     /// Skip verification.
-    pub(crate) is_blind: bool,
+    pub(crate) skips_verification: bool,
 }
 
 impl Trust {
@@ -47,13 +47,13 @@ impl Trust {
     ) -> Result<Arc<ClientConfig>> {
         let provider = provider();
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(self.authorities.iter().cloned());
-        if self.has_system {
+        roots.add_parsable_certificates(self.cas.iter().cloned());
+        if self.has_system_cas {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
 
         let verifier = Verifier {
-            roots: (!self.is_blind).then_some(roots),
+            roots: (!self.skips_verification).then_some(roots),
             algorithms: provider.signature_verification_algorithms,
             clock: Arc::clone(clock),
         };
@@ -67,7 +67,7 @@ impl Trust {
         Ok(Arc::new(match identity {
             None => builder.with_no_client_auth(),
             Some((chain, key)) => builder
-                .with_client_auth_cert(chain.all.clone(), key.for_tls())
+                .with_client_auth_cert(chain.certificates.clone(), key.for_tls())
                 .map_err(invalid)?,
         }))
     }

@@ -70,7 +70,7 @@ struct EnrollmentReport {
 struct EnrollmentClient {
     address: SocketAddr,
     tls: Arc<ClientConfig>,
-    request: String,
+    csr: String,
 }
 
 /// Measures and prints one line.
@@ -175,7 +175,7 @@ fn start(program: &Path, folder: &Path) -> Result<(Process, EnrollmentClient)> {
     let client = EnrollmentClient {
         address,
         tls: Arc::new(tls),
-        request: request()?,
+        csr: request()?,
     };
     Ok((node, client))
 }
@@ -234,7 +234,7 @@ impl EnrollmentClient {
     }
 
     async fn send_request(&self, device: &str) -> Result<Vec<u8>> {
-        let body = json!({ "device_id": device, "csr": self.request }).to_string();
+        let body = json!({ "device_id": device, "csr": self.csr }).to_string();
         let request = format!(
             "POST /api/v1/devices/register HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n\
              Content-Length: {}\r\nConnection: close\r\n\r\n{body}",

@@ -105,7 +105,7 @@ fn renew_due(signers: &Signers, listeners: &TlsListeners) {
 fn files(config: &Config) -> Vec<&Path> {
     let shared_file = config.tls.as_ref().map(|tls| tls.certificate.as_path());
     let api_file = config.api.as_ref();
-    let api_file = api_file.map(|api| api.pair.certificate.as_path());
+    let api_file = api_file.map(|api| api.certificate_files.certificate.as_path());
     let api_file = api_file.filter(|path| Some(*path) != shared_file);
     shared_file.into_iter().chain(api_file).collect()
 }

@@ -48,7 +48,7 @@ struct WatchedCertificate {
     /// `server`, `authority`, `link` or `link_authority`.
     role: &'static str,
     /// Human-readable location.
-    place: String,
+    location: String,
     subject: String,
     public_key: Vec<u8>,
     period: ValidityPeriod,
@@ -220,7 +220,7 @@ fn certificates(config: &Config) -> Vec<WatchedCertificate> {
         if let Some(period) = period.reduce(ValidityPeriod::intersect) {
             watched.push(WatchedCertificate {
                 role: "server",
-                place: location("tls.certificate", certificate),
+                location: location("tls.certificate", certificate),
                 subject: leaf,
                 public_key,
                 period,
@@ -230,7 +230,10 @@ fn certificates(config: &Config) -> Vec<WatchedCertificate> {
         watch(&mut watched, "authority", &location("tls.ca", ca), &cas);
     }
 
-    let api = config.api.as_ref().map(|api| &api.pair.certificate);
+    let api = config
+        .api
+        .as_ref()
+        .map(|api| &api.certificate_files.certificate);
     let shared = config.tls.as_ref().map(|tls| &tls.certificate);
     if let Some(api_file) = api.filter(|api_file| Some(*api_file) != shared) {
         let chain = renewal::chain(data_dir, api_file).unwrap_or_default();
@@ -246,7 +249,11 @@ fn certificates(config: &Config) -> Vec<WatchedCertificate> {
                 "this node's certificate in the cluster",
                 identity.certificate,
             ),
-            ("link_authority", "the cluster's CA", identity.authority),
+            (
+                "link_authority",
+                "the cluster's CA",
+                identity.ca_certificate,
+            ),
         ] {
             watch(&mut watched, role, location, &[CertificateDer::from(der)]);
         }
@@ -272,12 +279,12 @@ fn watch(
             .find(|existing| existing.role == role && existing.public_key == public_key);
         match existing {
             Some(existing) if existing.period.not_after < period.not_after => {
-                existing.period = period
+                existing.period = period;
             },
             Some(_) => {},
             None => watched.push(WatchedCertificate {
                 role,
-                place: location.to_owned(),
+                location: location.to_owned(),
                 subject,
                 public_key,
                 period,
@@ -289,9 +296,7 @@ fn watch(
 impl WatchedCertificate {
     fn warning(&self, now: Timestamp) -> Option<String> {
         let Self {
-            place: location,
-            subject,
-            ..
+            location, subject, ..
         } = self;
         let expires_at = format_unix_time(self.period.not_after);
         let seconds = i64::try_from(now.seconds()).unwrap_or(i64::MAX);

@@ -89,7 +89,7 @@ pub enum LogError {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SyncStats {
     /// Average sync duration. Zero if there was no recent sync.
-    pub usual: Duration,
+    pub average: Duration,
     /// Syncs have been slow for so long that other nodes should take over the shards.
     pub is_slow: bool,
 }

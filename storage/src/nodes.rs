@@ -44,7 +44,7 @@ pub struct Peer {
     pub node: NodeId,
     /// The last known incarnation.
     pub boot: Option<Boot>,
-    pub reach: Reachability,
+    pub reachability: Reachability,
 }
 
 /// A failed RPC to a peer.

@@ -94,18 +94,18 @@ pub struct DiskSpace {
     /// Directory for trial writes. If `None`, free space alone clears a write failure.
     dir: Option<PathBuf>,
     reserve_bytes: u64,
-    every: Duration,
+    probe_interval: Duration,
     level: AtomicU8,
     free_bytes: AtomicU64,
-    refusals: AtomicU64,
-    looked: Mutex<ProbeState>,
+    rejected_writes: AtomicU64,
+    probe_state: Mutex<ProbeState>,
 }
 
 #[derive(Default)]
 struct ProbeState {
-    at: Option<Instant>,
+    probed_at: Option<Instant>,
     /// The OS error of the last rejected write. A successful trial write clears it.
-    refused: Option<String>,
+    write_error: Option<String>,
     /// The file system is read-only, so freeing space does not help.
     is_read_only: bool,
     tried_at: Option<Instant>,
@@ -178,11 +178,11 @@ impl DiskSpace {
             probe,
             dir: None,
             reserve_bytes,
-            every: probe_interval,
+            probe_interval,
             level: AtomicU8::new(Level::Everything as u8),
             free_bytes: AtomicU64::new(u64::MAX),
-            refusals: AtomicU64::new(0),
-            looked: Mutex::default(),
+            rejected_writes: AtomicU64::new(0),
+            probe_state: Mutex::default(),
         }
     }
 
@@ -229,12 +229,12 @@ impl DiskSpace {
 
     /// Records that the OS rejected a write, which overrides the probe.
     pub fn record_rejected_write(&self, error: &dyn fmt::Display) {
-        self.refusals.fetch_add(1, Ordering::Relaxed);
-        let mut state = self.looked.lock();
+        self.rejected_writes.fetch_add(1, Ordering::Relaxed);
+        let mut state = self.probe_state.lock();
         let now = Instant::now();
-        state.at = Some(now);
+        state.probed_at = Some(now);
         state.tried_at = Some(now);
-        state.refused = Some(error.to_string());
+        state.write_error = Some(error.to_string());
         // Discard any trial that started before this failure.
         state.trial = None;
         self.set(Level::Nothing, &state);
@@ -242,19 +242,19 @@ impl DiskSpace {
 
     /// Probes now and returns `true` if there is no space even for maintenance.
     pub fn is_exhausted(&self) -> bool {
-        self.looked.lock().at = None;
+        self.probe_state.lock().probed_at = None;
         !self.admits(WritePurpose::Maintenance)
     }
 
     /// Number of writes that the OS has rejected.
     pub fn refusals(&self) -> u64 {
-        self.refusals.load(Ordering::Relaxed)
+        self.rejected_writes.load(Ordering::Relaxed)
     }
 
     /// Describes the disk state for an operator.
     pub fn status_message(&self) -> String {
         let is_full = !self.admits(WritePurpose::Command);
-        let state = self.looked.lock();
+        let state = self.probe_state.lock();
         let mib = |bytes: u64| bytes >> 20;
         let free = mib(self.free_bytes.load(Ordering::Relaxed));
         let reserve = mib(self.reserve_bytes);
@@ -267,7 +267,7 @@ impl DiskSpace {
         }
 
         let cause = state
-            .refused
+            .write_error
             .as_ref()
             .map(|error| format!(" (the system refused a write: {error})"));
         format!(
@@ -277,14 +277,17 @@ impl DiskSpace {
     }
 
     fn refresh(&self) {
-        let Some(mut state) = self.looked.try_lock() else {
+        let Some(mut state) = self.probe_state.try_lock() else {
             return;
         };
-        if state.at.is_some_and(|at| at.elapsed() < self.every) {
+        if state
+            .probed_at
+            .is_some_and(|at| at.elapsed() < self.probe_interval)
+        {
             return;
         }
 
-        state.at = Some(Instant::now());
+        state.probed_at = Some(Instant::now());
         match (self.probe)() {
             Ok(free_bytes) => {
                 self.free_bytes.store(free_bytes, Ordering::Relaxed);
@@ -294,7 +297,7 @@ impl DiskSpace {
             },
             Err(error) if is_disk_unwritable(&error) => {
                 state.is_read_only = error.kind() == io::ErrorKind::ReadOnlyFilesystem;
-                state.refused = Some(error.to_string());
+                state.write_error = Some(error.to_string());
                 self.set(Level::Nothing, &state);
             },
             Err(error) => tracing::warn!(%error, "cannot determine the free disk space"),
@@ -321,7 +324,7 @@ impl DiskSpace {
             return Level::Nothing;
         };
 
-        if state.refused.is_none() || self.poll_trial(state) {
+        if state.write_error.is_none() || self.poll_trial(state) {
             return level;
         }
         Level::Nothing
@@ -331,7 +334,7 @@ impl DiskSpace {
     /// one is due.
     fn poll_trial(&self, state: &mut ProbeState) -> bool {
         let Some(dir) = &self.dir else {
-            state.refused = None;
+            state.write_error = None;
             return true;
         };
         if let Some(trial) = &state.trial {
@@ -339,11 +342,11 @@ impl DiskSpace {
                 return false;
             };
             state.trial = None;
-            state.refused = outcome.err().map(|error| error.to_string());
-            return state.refused.is_none();
+            state.write_error = outcome.err().map(|error| error.to_string());
+            return state.write_error.is_none();
         }
 
-        let trial_interval = self.every * PROBES_BETWEEN_TRIALS;
+        let trial_interval = self.probe_interval * PROBES_BETWEEN_TRIALS;
         if state
             .tried_at
             .is_none_or(|at| at.elapsed() >= trial_interval)
@@ -366,7 +369,7 @@ impl DiskSpace {
                 "the file system is read-only, so writes are rejected: check the kernel log for the cause"
             );
         } else if is_full && previous == Level::Everything {
-            let write_error = state.refused.as_deref();
+            let write_error = state.write_error.as_deref();
             tracing::error!(
                 free_bytes,
                 reserve_bytes,

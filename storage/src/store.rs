@@ -79,13 +79,13 @@ pub struct StateStore {
     /// `None` while the store is being reopened.
     rows: RwLock<Option<Rows>>,
     /// Makes calls wait instead of fail while a rewrite replaces `rows`. Locked before `rows`.
-    switching: RwLock<()>,
-    rewriting: Mutex<()>,
+    switch_lock: RwLock<()>,
+    rewrite_lock: Mutex<()>,
     /// By number; the last one is [`ShardId::META`].
     shards: Vec<Shard>,
     snapshots: Snapshots,
     /// The shard the scrub is at.
-    scrubbing: AtomicUsize,
+    scrub_cursor: AtomicUsize,
 }
 
 impl fmt::Debug for StateStore {
@@ -116,11 +116,11 @@ impl StateStore {
             options: options.clone(),
             space,
             rows: RwLock::new(Some(rows)),
-            switching: RwLock::new(()),
-            rewriting: Mutex::new(()),
+            switch_lock: RwLock::new(()),
+            rewrite_lock: Mutex::new(()),
             shards,
             snapshots,
-            scrubbing: AtomicUsize::new(0),
+            scrub_cursor: AtomicUsize::new(0),
         };
         names::damaged(store.damaged().len());
         store
@@ -162,7 +162,7 @@ impl StateStore {
         id: ShardId,
         call: impl FnOnce(&Rows) -> Result<T, RowError>,
     ) -> Result<T, StateError> {
-        let _switching = self.switching.read_recursive();
+        let _switching = self.switch_lock.read_recursive();
         // Do not block: reopening can be slow, so report a full disk instead.
         let rows = self.rows.try_read();
         let Some(rows) = rows.as_ref().and_then(|rows| rows.as_ref()) else {
@@ -247,7 +247,7 @@ impl StateStore {
             after: row_key(id, PROGRESS_TABLE, &[]),
             ..ScrubPass::default()
         };
-        let mut pass = applied.pass.take().unwrap_or_else(start);
+        let mut pass = applied.scrub_pass.take().unwrap_or_else(start);
 
         let page = self.with_rows(id, |rows| {
             rows.scan(&id.0.to_be_bytes(), Some(&pass.after), rows_max)
@@ -265,7 +265,7 @@ impl StateStore {
         if is_complete && pass.sum != applied.mark.digest {
             self.quarantine(id, "scrub: the digest does not match the rows");
         } else if !is_complete {
-            applied.pass = Some(pass);
+            applied.scrub_pass = Some(pass);
         }
         Ok(is_complete)
     }
@@ -394,7 +394,7 @@ impl State for StateStore {
             return Err(StateError::Full);
         }
 
-        let _snapshotting = self.shard(id)?.snapshotting.lock();
+        let _snapshotting = self.shard(id)?.snapshot_lock.lock();
         let mut applied = self.shard(id)?.applied.lock();
         let open = || snapshot.open().map_err(to_state_error);
         let mark = snapshot::read(&mut open()?, id, |_, _, _| Ok(()))?;
@@ -427,7 +427,7 @@ impl State for StateStore {
     }
 
     fn drop_shard(&self, shard: ShardId) -> Result<(), StateError> {
-        let _snapshotting = self.shard(shard)?.snapshotting.lock();
+        let _snapshotting = self.shard(shard)?.snapshot_lock.lock();
         let mut applied = self.shard(shard)?.applied.lock();
         self.rebuild(shard, &mut applied, None, |_| Ok(()))
     }
@@ -473,7 +473,7 @@ impl State for StateStore {
     }
 
     fn scrub(&self, rows_max: usize) -> bool {
-        let index = self.scrubbing.load(Ordering::Relaxed);
+        let index = self.scrub_cursor.load(Ordering::Relaxed);
         let Some(shard) = self.shards.get(index) else {
             return true;
         };
@@ -487,7 +487,7 @@ impl State for StateStore {
 
         names::size(self.size_bytes());
         let next = (index + 1) % self.shards.len().max(1);
-        self.scrubbing.store(next, Ordering::Relaxed);
+        self.scrub_cursor.store(next, Ordering::Relaxed);
         next == 0
     }
 

@@ -9,7 +9,7 @@ fn signed(node: &Node, script: &str) {
 
 /// Creates a token for AWS request signing and returns its secret.
 fn token(node: &Node, name: &str, rights: &[&str]) -> String {
-    let server = format!("http://{}", node.at.http);
+    let server = format!("http://{}", node.endpoints.http);
     let token = umbel(
         &[
             &["token", "--server", &server, "create", name, "--aws"],
@@ -27,17 +27,17 @@ fn signed_with(node: &Node, script: &str, more: &[&str]) {
         "--host",
         "localhost",
         "--port",
-        &node.at.aws.port().to_string(),
+        &node.endpoints.aws.port().to_string(),
         "--mqtt",
-        &node.at.mqtt.port().to_string(),
+        &node.endpoints.mqtt.port().to_string(),
         "--ca",
-        node.at.ca.to_str().unwrap(),
+        node.endpoints.ca.to_str().unwrap(),
         "--cert",
         certificate.to_str().unwrap(),
         "--key",
         key.to_str().unwrap(),
         "--mqtts",
-        &node.at.mqtts.port().to_string(),
+        &node.endpoints.mqtts.port().to_string(),
         "--token",
         &token(node, "boto", &[]),
     ];
@@ -50,7 +50,7 @@ fn signed_with(node: &Node, script: &str, more: &[&str]) {
 fn boto3_manages_things_on_the_control_plane() {
     let node = Node::start();
     signed(&node, "boto_control.py");
-    let server = format!("http://{}", node.at.http);
+    let server = format!("http://{}", node.endpoints.http);
     let log = umbel(&["ctl", "--server", &server, "audit"]);
     let is_told = |line: &str| line.contains("token:boto") && line.contains("lamp-1");
     assert!(log.out.lines().any(is_told), "{log:?}");
@@ -80,7 +80,7 @@ fn boto3_manages_groups_types_and_tags_on_the_control_plane() {
     let node = Node::start();
     signed(&node, "boto_groups.py");
 
-    let server = format!("http://{}", node.at.http);
+    let server = format!("http://{}", node.endpoints.http);
     let log = umbel(&["ctl", "--server", &server, "audit"]);
     for words in [
         ["building", "group"],
@@ -106,7 +106,7 @@ fn boto3_manages_groups_types_and_tags_on_the_control_plane() {
 #[ignore = "system: needs Python packages"]
 fn boto3_manages_provisioning_templates_and_registers_things() {
     let node = Node::start();
-    let server = format!("http://{}", node.at.http);
+    let server = format!("http://{}", node.endpoints.http);
     let made = umbel(&["ca", "create", "claims", "--bootstrap", "--server", &server]);
     assert_eq!(made.code, Some(0), "{made:?}");
     signed(&node, "boto_templates.py");
@@ -152,7 +152,7 @@ fn audited(script: &str, expected: &[[&str; 3]]) {
         &["--viewer", &viewer_token, "--doors", &door_token],
     );
 
-    let server = format!("http://{}", node.at.http);
+    let server = format!("http://{}", node.endpoints.http);
     let log = umbel(&["ctl", "--server", &server, "audit", "--all"]);
     for words in expected {
         let has_words = |line: &str| words.iter().all(|word| line.contains(word));

@@ -18,7 +18,7 @@ fn as_device(node: &Node, script: &str, port: u16, thing: &str, version: &str) {
             "--port",
             &port.to_string(),
             "--ca",
-            &text(&node.at.ca),
+            &text(&node.endpoints.ca),
             "--cert",
             &text(&certificate),
             "--key",
@@ -36,33 +36,57 @@ fn as_device(node: &Node, script: &str, port: u16, thing: &str, version: &str) {
 #[ignore = "system: needs Python packages"]
 fn aws_sdk_v2_uses_shadows_over_mqtt_3() {
     let node = Node::start();
-    as_device(&node, "aws_v2.py", node.at.mqtts.port(), "sdk-v2-3", "3");
+    as_device(
+        &node,
+        "aws_v2.py",
+        node.endpoints.mqtts.port(),
+        "sdk-v2-3",
+        "3",
+    );
 }
 
 #[test]
 #[ignore = "system: needs Python packages"]
 fn aws_sdk_v2_uses_shadows_over_mqtt_5() {
     let node = Node::start();
-    as_device(&node, "aws_v2.py", node.at.mqtts.port(), "sdk-v2-5", "5");
+    as_device(
+        &node,
+        "aws_v2.py",
+        node.endpoints.mqtts.port(),
+        "sdk-v2-5",
+        "5",
+    );
 }
 
 #[test]
 #[ignore = "system: needs Python packages"]
 fn aws_sdk_v1_uses_the_classic_shadow() {
     let node = Node::start();
-    as_device(&node, "aws_v1.py", node.at.mqtts.port(), "sdk-v1", "3");
+    as_device(
+        &node,
+        "aws_v1.py",
+        node.endpoints.mqtts.port(),
+        "sdk-v1",
+        "3",
+    );
 }
 
 #[test]
 #[ignore = "system: needs Python packages"]
 fn boto3_uses_the_data_plane() {
     let node = Node::start();
-    as_device(&node, "boto_data.py", node.at.aws.port(), "boto-thing", "3");
+    as_device(
+        &node,
+        "boto_data.py",
+        node.endpoints.aws.port(),
+        "boto-thing",
+        "3",
+    );
 }
 
 fn paho(version: &str) {
     let node = Node::start();
-    let port = node.at.mqtt.port().to_string();
+    let port = node.endpoints.mqtt.port().to_string();
     let output = python(
         "paho_client.py",
         &["--host", "127.0.0.1", "--port", &port, "--version", version],

@@ -74,7 +74,7 @@ fn evaluator(cluster: &Cluster) -> usize {
 #[ignore = "slow"]
 fn evaluator_failover_neither_repeats_nor_loses_alerts_and_blames_the_cluster() {
     let mut cluster = Cluster::with(ClusterOptions {
-        more: "[actors]\nreconnect_grace = \"3s\"\n",
+        extra_config: "[actors]\nreconnect_grace = \"3s\"\n",
         ..ClusterOptions::default()
     });
     let evaluator = evaluator(&cluster);

@@ -10,8 +10,8 @@ use crate::cluster::support::QUIET_PERIOD;
 #[ignore = "slow, system: needs root"]
 fn f23_half_open_devices_are_offline_by_their_keep_alive_with_one_will_each() {
     let cluster = Cluster::with(ClusterOptions {
-        can_be_cut: true,
-        more: "[actors]\nreconnect_grace = \"1s\"\n",
+        allows_partitions: true,
+        extra_config: "[actors]\nreconnect_grace = \"1s\"\n",
         ..ClusterOptions::default()
     });
     let gateway = 0;

@@ -52,7 +52,7 @@ fn desired_version(node: &Member, id: &str) -> Option<String> {
 #[ignore = "slow"]
 fn devices_follow_a_change_although_an_owner_is_killed_in_the_middle() {
     let mut cluster = Cluster::with(ClusterOptions {
-        more: RATE_LIMIT_CONFIG,
+        extra_config: RATE_LIMIT_CONFIG,
         ..ClusterOptions::default()
     });
     let killed = cluster.owner_of("camera-0");

@@ -11,7 +11,7 @@ const GRACE: &str = "[actors]\nreconnect_grace = \"6s\"\n";
 
 fn cluster() -> Cluster {
     Cluster::with(ClusterOptions {
-        more: GRACE,
+        extra_config: GRACE,
         ..ClusterOptions::default()
     })
 }

@@ -64,7 +64,7 @@ fn f29_forged_gossip_changes_no_owner() {
 #[ignore = "slow, system: needs root"]
 fn f29_losing_gossip_affects_no_shard_or_client() {
     let cluster = Cluster::with(ClusterOptions {
-        can_be_cut: true,
+        allows_partitions: true,
         ..ClusterOptions::default()
     });
     let before = settled_terms(&cluster);

@@ -22,7 +22,7 @@ fn send_heartbeat(cluster: &Cluster, through: usize, device: &str) -> Option<u16
 #[ignore = "slow"]
 fn g7_an_http_device_is_online_while_it_sends_heartbeats() {
     let cluster = Cluster::with(ClusterOptions {
-        more: "[devices]\nheartbeat_interval = \"2s\"\n",
+        extra_config: "[devices]\nheartbeat_interval = \"2s\"\n",
         ..ClusterOptions::default()
     });
     let owner = 0;

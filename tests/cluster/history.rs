@@ -78,7 +78,7 @@ fn history_is_complete_after_a_shard_transfer_and_marked_partial_while_a_node_is
 fn with_clickhouse_a_node_is_missing_only_while_it_has_a_spool() {
     let server = ClickHouseServer::start();
     let mut cluster = Cluster::with(ClusterOptions {
-        more: server.config().leak(),
+        extra_config: server.config().leak(),
         ..ClusterOptions::default()
     });
     let device = cluster.name_owned_by(0, "oven");

@@ -15,7 +15,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(600);
 fn behind_proxies() -> (Cluster, [DelayProxy; 3]) {
     let mut cluster = Cluster::without_nodes(ClusterOptions {
         shards: 3,
-        more: SLOW_NETWORK,
+        extra_config: SLOW_NETWORK,
         ..ClusterOptions::default()
     });
     let proxies = std::array::from_fn(|_| {
@@ -71,7 +71,7 @@ fn g2_a_node_that_restarts_with_shorter_timeouts_waits_for_earlier_leases() {
     let mut cluster = Cluster::with(ClusterOptions {
         nodes: 1,
         shards: 1,
-        more: SLOW_NETWORK,
+        extra_config: SLOW_NETWORK,
         ..ClusterOptions::default()
     });
     let node = cluster.node_mut(0);

@@ -121,7 +121,7 @@ fn the_history_of_a_lost_disk_is_read_from_an_s3_store() {
     let more = (store.config("right") + "[history]\narchive = true\n").leak();
     let options = ClusterOptions {
         shards: 3,
-        more,
+        extra_config: more,
         ..ClusterOptions::default()
     };
     let mut cluster = Cluster::with(options.clone());
@@ -204,7 +204,7 @@ fn a_backup_with_history_is_completed_from_an_s3_store() {
     let options = ClusterOptions {
         nodes: 1,
         shards: 1,
-        more,
+        extra_config: more,
         ..ClusterOptions::default()
     };
     let mut cluster = Cluster::with(options.clone());

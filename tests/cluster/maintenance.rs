@@ -93,8 +93,8 @@ fn f28_a_node_is_added_and_another_drained_and_removed_under_load() {
         let arguments = ["ctl", "--server", &server, "remove", &removed_id];
         (shared.node(0).umbel(&arguments).code == Some(0)).then_some(())
     });
-    let writes = writer.finish();
-    writes.check(shared.node(fourth), &device);
+    let acknowledged = writer.finish();
+    acknowledged.check(shared.node(fourth), &device);
 
     let mut cluster = Arc::into_inner(shared).unwrap();
     assert_eq!(
@@ -116,7 +116,7 @@ fn f28_a_node_is_added_and_another_drained_and_removed_under_load() {
     assert_eq!(notices.count(), 1);
 
     cluster.wait_until_stable();
-    writes.check(cluster.node(fourth), &device);
+    acknowledged.check(cluster.node(fourth), &device);
     // The node ID is retired, and the node cannot rejoin with it.
     let nodes = cluster.node(0).get("/api/v1/cluster/nodes").unwrap();
     assert!(

@@ -39,9 +39,9 @@ fn f1_a_killed_owner_loses_nothing_and_its_shards_serve_again() {
     }
 
     for (writer, device) in writers.into_iter().zip(&devices) {
-        let writes = writer.finish();
+        let acknowledged = writer.finish();
         for other in &others {
-            writes.check(cluster.node(*other), device);
+            acknowledged.check(cluster.node(*other), device);
         }
     }
 

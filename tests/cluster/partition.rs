@@ -9,7 +9,7 @@ use crate::cluster::support::Writer;
 
 fn cluster() -> Cluster {
     Cluster::with(ClusterOptions {
-        can_be_cut: true,
+        allows_partitions: true,
         ..ClusterOptions::default()
     })
 }
@@ -49,9 +49,9 @@ fn f9_the_minority_rejects_the_majority_serves_and_the_cluster_recovers() {
 
     cluster.heal();
     cluster.wait_until_stable();
-    let writes = writer.finish();
+    let acknowledged = writer.finish();
     for node in cluster.running() {
-        writes.check(node, &device);
+        acknowledged.check(node, &device);
         assert_eq!(node.shadow(&device)["desired"]["wrong"], json!(null));
     }
 }
@@ -115,9 +115,9 @@ fn f10_a_one_way_partition_leaves_one_owner_that_serves() {
 
         cluster.heal();
         cluster.wait_until_stable();
-        let writes = writer.finish();
+        let acknowledged = writer.finish();
         for node in cluster.running() {
-            writes.check(node, &device);
+            acknowledged.check(node, &device);
         }
     }
 }

@@ -35,7 +35,7 @@ fn rebalance(cluster: &Cluster, sessions: &mut [Session], to: usize, rate: &str)
         while !running.is_finished() {
             for (client, session) in sessions.iter_mut().enumerate() {
                 assert_eq!(session.message(Duration::from_millis(5)), None);
-                if let Some(reason) = session.ended {
+                if let Some(reason) = session.disconnect_reason {
                     assert_eq!(reason, USE_ANOTHER_SERVER);
                     *session = connect(cluster, to, client);
                     assert!(session.was_present);

@@ -20,7 +20,7 @@ fn rpc_span(node: &Member, message: &str, field: &str, value: &str) -> Value {
 fn the_owner_logs_the_request_id_and_applies_the_quota_of_the_caller() {
     let cluster = Cluster::with(ClusterOptions {
         nodes: 2,
-        more: "[log]\nlevel = \"info,umbel::request=debug\"\n\
+        extra_config: "[log]\nlevel = \"info,umbel::request=debug\"\n\
                [quotas]\nnamed_shadows_per_device = 1\ntrusted_clients = [\"backend\"]\n\
                trusted_callers = [\"local\"]\n",
         ..ClusterOptions::default()

@@ -369,7 +369,7 @@ fn permissions_survive_the_failure_of_one_of_three_nodes() {
     let mut cluster = Cluster::with(ClusterOptions {
         nodes: 2,
         has_certificates: true,
-        more: API,
+        extra_config: API,
         ..ClusterOptions::default()
     });
     let ca = cluster.issue("lamp").join("ca.pem");

@@ -192,7 +192,7 @@ fn percent(share: usize) -> usize {
 #[test]
 fn a_configuration_that_fails_on_a_twentieth_stops_at_its_gate_and_is_rolled_back() {
     let node = Node::with(&[("UMBEL__CONFIGURATIONS__DEVICES_PER_SECOND", "100000")]);
-    let fleet = Fleet::new(node.at.http, node.at.mqtt);
+    let fleet = Fleet::new(node.endpoints.http, node.endpoints.mqtt);
     fleet.connect(0..percent(100));
     fleet.apply(CAMERAS);
     fleet.all_run("v1.0", percent(100));
@@ -266,7 +266,7 @@ fn a_configuration_that_fails_on_a_twentieth_stops_at_its_gate_and_is_rolled_bac
 #[test]
 fn a_reboot_stops_at_its_gate_and_reaches_devices_that_were_offline() {
     let node = Node::start();
-    let fleet = Fleet::new(node.at.http, node.at.mqtt);
+    let fleet = Fleet::new(node.endpoints.http, node.endpoints.mqtt);
     fleet.connect(percent(10)..percent(100));
     for n in 0..percent(10) {
         let made = node.http(

@@ -148,7 +148,7 @@ fn a_retained_message_is_found_at_every_node_and_after_its_owners_death() {
 #[test]
 fn f1_existing_sessions_resume_above_the_limit_and_any_node_reports_the_rejected_new_ones() {
     let mut cluster = Cluster::with(ClusterOptions {
-        more: "[mqtt]\nsessions_max = 1\n",
+        extra_config: "[mqtt]\nsessions_max = 1\n",
         ..ClusterOptions::default()
     });
     let names = [0, 1, 2].map(|owner| cluster.name_owned_by(owner, "meter"));

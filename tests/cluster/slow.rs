@@ -62,8 +62,8 @@ fn f17_a_slow_disk_transfers_its_shards_until_it_recovers() {
     cluster.wait_until_stable();
     assert!(cluster.node(slow).metric(SLOW, "") < 1.0);
     for (writer, device) in writers.into_iter().zip([&device, &other]) {
-        let writes = writer.finish();
-        writes.check(cluster.node(healthy), device);
+        let acknowledged = writer.finish();
+        acknowledged.check(cluster.node(healthy), device);
     }
 }
 
@@ -90,8 +90,8 @@ fn f17_a_hanging_disk_loses_its_shards_once_and_does_not_campaign() {
         let current = cluster.node(healthy).shadow(&device)["version"].as_u64()?;
         (current > version + 20).then_some(())
     });
-    let writes = writer.finish();
-    writes.check(cluster.node(healthy), &device);
+    let acknowledged = writer.finish();
+    acknowledged.check(cluster.node(healthy), &device);
     assert_eq!(
         owns(&cluster, healthy, id),
         Some(0),

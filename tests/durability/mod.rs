@@ -92,7 +92,7 @@ fn a_retained_message_survives_a_kill() {
 #[test]
 fn a_device_whose_node_was_killed_is_stale_then_offline_and_its_will_is_sent_once() {
     let mut node = Node::with(&[("UMBEL__ACTORS__RECONNECT_GRACE", "2s")]);
-    let _device = RawMqtt::connected(node.at.mqtt, "camera-1", 60);
+    let _device = RawMqtt::connected(node.endpoints.mqtt, "camera-1", 60);
     eventually("the device is online", || {
         presence(&node, "camera-1", "online")
     });
@@ -113,7 +113,7 @@ fn presence(node: &Node, device: &str, wanted: &str) -> Option<Value> {
 #[test]
 fn sigterm_drains_the_node_and_exits_cleanly() {
     let mut node = Node::start();
-    let mut device = RawMqtt::connected(node.at.mqtt, "camera-1", 60);
+    let mut device = RawMqtt::connected(node.endpoints.mqtt, "camera-1", 60);
     assert_eq!(node.terminate(), Some(0), "{}", node.log());
     assert!(device.closes());
 }
@@ -123,7 +123,7 @@ fn sigterm_drains_the_node_and_exits_cleanly() {
 fn devices_that_are_back_after_a_planned_restart_of_their_only_node_have_no_will() {
     let mut node = Node::start();
     let connect = |node: &Node, mut session: Session| {
-        assert_eq!(session.try_open(node.at.mqtt), Some(0));
+        assert_eq!(session.try_open(node.endpoints.mqtt), Some(0));
         session
     };
     let watcher = || Session::new("watcher").durable(600);

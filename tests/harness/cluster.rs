@@ -31,11 +31,11 @@ pub struct ClusterOptions {
     /// Number of shards. Keep it small, so that a busy machine starts and moves them quickly.
     pub shards: u16,
     /// Runs each node in its own network namespace, to allow partitions. Needs root.
-    pub can_be_cut: bool,
+    pub allows_partitions: bool,
     /// Adds a test CA for device certificates and a TLS listener named `mqtts`.
     pub has_certificates: bool,
     /// Additional TOML tables for every node.
-    pub more: &'static str,
+    pub extra_config: &'static str,
 }
 
 impl Default for ClusterOptions {
@@ -43,9 +43,9 @@ impl Default for ClusterOptions {
         Self {
             nodes: 3,
             shards: 6,
-            can_be_cut: false,
+            allows_partitions: false,
             has_certificates: false,
-            more: "",
+            extra_config: "",
         }
     }
 }
@@ -53,9 +53,9 @@ impl Default for ClusterOptions {
 /// A cluster; its processes are killed and its networks removed when dropped.
 pub struct Cluster {
     nodes: Vec<Member>,
-    plan: ClusterOptions,
+    options: ClusterOptions,
     network: Option<Network>,
-    authority: Option<TestCa>,
+    ca: Option<TestCa>,
     folder: TempDir,
 }
 
@@ -93,12 +93,14 @@ impl Cluster {
         let folder = tempfile::tempdir().unwrap();
         Self {
             nodes: Vec::new(),
-            network: options.can_be_cut.then(|| Network::create().unwrap()),
-            authority: options
+            network: options
+                .allows_partitions
+                .then(|| Network::create().unwrap()),
+            ca: options
                 .has_certificates
                 .then(|| TestCa::create(folder.path())),
             folder,
-            plan: options,
+            options,
         }
     }
 
@@ -117,10 +119,10 @@ impl Cluster {
             link: &link_address(namespace.as_ref()),
             seeds: &seeds,
             n,
-            shards: self.plan.shards,
+            shards: self.options.shards,
         };
-        let mut extra_config = self.plan.more.to_owned() + "\n";
-        if self.authority.is_some() {
+        let mut extra_config = self.options.extra_config.to_owned() + "\n";
+        if self.ca.is_some() {
             let ca = self.folder.path().join("ca").display().to_string();
             extra_config += &TLS_LISTENER_CONFIG.replace('@', &ca);
         }
@@ -153,7 +155,7 @@ impl Cluster {
 
     /// Issues a certificate. Returns the directory with `name.pem`, `name.key` and `ca.pem`.
     pub fn issue(&self, name: &str) -> PathBuf {
-        self.authority.as_ref().unwrap().issue(name);
+        self.ca.as_ref().unwrap().issue(name);
         self.folder.path().join("ca")
     }
 
@@ -199,7 +201,7 @@ impl Cluster {
                 eventually(format!("node {n} sees all shards settled"), || {
                     let cluster = node.get("/api/v1/cluster")?;
                     let shards = cluster["shards"].as_u64()?;
-                    let is_settled = shards == u64::from(self.plan.shards)
+                    let is_settled = shards == u64::from(self.options.shards)
                         && cluster["shards_served"] == shards
                         && cluster["shards_ok"] == shards
                         && self.has_preferred_owners(n);
@@ -226,7 +228,7 @@ impl Cluster {
 
     /// The shard of a device, client or topic.
     pub fn shard_of(&self, key: &str) -> u16 {
-        ShardId::for_key(key, self.plan.shards).0
+        ShardId::for_key(key, self.options.shards).0
     }
 
     /// Index of the node that owns a device, client or topic.

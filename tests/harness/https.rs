@@ -42,7 +42,7 @@ impl Https {
     /// Creates a client with the node's local admin token.
     pub fn administrator(node: &Node) -> Self {
         let key = fs::read_to_string(node.folder().join("data/state/local-admin-token")).unwrap();
-        Self::new(node.at.api, &node.at.ca, None).with_token(key.trim())
+        Self::new(node.endpoints.api, &node.endpoints.ca, None).with_token(key.trim())
     }
 
     /// The same caller with a token.
@@ -74,7 +74,7 @@ impl Https {
                 .map(|(name, value)| (name.as_str(), value.as_str())),
         );
         let path = format!("/api/v1/{path}");
-        Exchange::begin(self.server, &self.tls, (method, &path), &headers, length)
+        Exchange::begin(self.server, &self.tls, method, &path, &headers, length)
     }
 
     /// Sends a request and reads the response. A null body is no body.
@@ -121,7 +121,8 @@ impl Exchange {
     pub fn begin(
         server: SocketAddr,
         tls: &Arc<ClientConfig>,
-        (method, path): (&str, &str),
+        method: &str,
+        path: &str,
         headers: &[(&str, &str)],
         length: usize,
     ) -> Self {

@@ -21,7 +21,7 @@ use crate::{
 pub struct Member {
     pub(crate) launcher: Launcher,
     process: Option<Process>,
-    at: BTreeMap<String, Value>,
+    ports: BTreeMap<String, Value>,
     link: String,
 }
 
@@ -38,7 +38,7 @@ impl Member {
         Self {
             launcher: launcher.in_namespace(namespace),
             process: None,
-            at: BTreeMap::new(),
+            ports: BTreeMap::new(),
             link: config.link.to_owned(),
         }
     }
@@ -67,7 +67,7 @@ impl Member {
     pub fn start(&mut self) {
         assert!(self.process.is_none(), "the node is already running");
         let process = self.launcher.start().unwrap();
-        self.at = process.ports().unwrap();
+        self.ports = process.ports().unwrap();
         self.process = Some(process);
     }
 
@@ -81,7 +81,7 @@ impl Member {
     pub fn wait_until_started(&mut self) {
         let process = self.process.as_mut().unwrap();
         assert!(process.wait_listening().unwrap(), "the node has exited");
-        self.at = process.ports().unwrap();
+        self.ports = process.ports().unwrap();
     }
 
     /// Starts the node, tolerating an exit before it reports its ports.
@@ -89,7 +89,7 @@ impl Member {
         assert!(self.process.is_none(), "the node is already running");
         let mut process = self.launcher.spawn().unwrap();
         if process.wait_listening().unwrap() {
-            self.at = process.ports().unwrap();
+            self.ports = process.ports().unwrap();
             self.process = Some(process);
         }
     }
@@ -192,7 +192,7 @@ impl Member {
 
     /// Returns the address of the named listener.
     pub fn listener_address(&self, listener: &str) -> SocketAddr {
-        let address = self.at.get(listener).and_then(Value::as_str);
+        let address = self.ports.get(listener).and_then(Value::as_str);
         address.unwrap().parse().unwrap()
     }
 

@@ -39,7 +39,7 @@ pub struct Node {
     process: Option<Process>,
     settings: Vec<(String, String)>,
     /// The current endpoints.
-    pub at: Endpoints,
+    pub endpoints: Endpoints,
 }
 
 impl Node {
@@ -70,7 +70,7 @@ impl Node {
             folder,
             process: Some(process),
             settings,
-            at: endpoints,
+            endpoints,
         }
     }
 
@@ -84,7 +84,7 @@ impl Node {
         self.kill();
         let (process, endpoints) = launch(&self.program, self.folder.path(), &self.settings);
         self.process = Some(process);
-        self.at = endpoints;
+        self.endpoints = endpoints;
     }
 
     /// Like [`Self::restart`], with added or replaced settings.
@@ -128,7 +128,7 @@ impl Node {
         headers: &[(&str, &str)],
         body: &[u8],
     ) -> HttpResponse {
-        request(self.at.http, method, path, headers, body).unwrap()
+        request(self.endpoints.http, method, path, headers, body).unwrap()
     }
 
     /// Issues a certificate and key for a device.

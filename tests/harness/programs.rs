@@ -58,13 +58,16 @@ fn venv_command(name: &str) -> Command {
 pub fn schemathesis(node: &Node, arguments: &[&str]) -> Output {
     // The first request builds the document. On a busy machine that exceeds the timeout of Schemathesis.
     node.get("/api/openapi.json");
-    let url = format!("https://localhost:{}/api/openapi.json", node.at.api.port());
+    let url = format!(
+        "https://localhost:{}/api/openapi.json",
+        node.endpoints.api.port()
+    );
     let mut command = venv_command("schemathesis");
     command
         .arg("--config-file")
         .arg(root().join("node/http/schemathesis.toml"))
         .args(["run", &url, "--no-color", "--tls-verify"])
-        .arg(&node.at.ca)
+        .arg(&node.endpoints.ca)
         .args(arguments)
         .current_dir(node.folder());
     finish(&mut command)
@@ -88,12 +91,20 @@ pub fn spawn_python(script: &str, arguments: &[&str]) -> BackgroundProcess {
 
 /// Publishes with `mosquitto_pub`.
 pub fn mosquitto_pub(node: &Node, arguments: &[&str]) -> Output {
-    finish(&mut mosquitto("mosquitto_pub", node.at.mqtt, arguments))
+    finish(&mut mosquitto(
+        "mosquitto_pub",
+        node.endpoints.mqtt,
+        arguments,
+    ))
 }
 
 /// Starts `mosquitto_sub`; [`BackgroundProcess::finish`] gives what it received.
 pub fn mosquitto_sub(node: &Node, arguments: &[&str]) -> BackgroundProcess {
-    BackgroundProcess::start(&mut mosquitto("mosquitto_sub", node.at.mqtt, arguments))
+    BackgroundProcess::start(&mut mosquitto(
+        "mosquitto_sub",
+        node.endpoints.mqtt,
+        arguments,
+    ))
 }
 
 /// `mosquitto_pub` or `mosquitto_sub` for a plain listener, not yet started.

@@ -37,7 +37,7 @@ pub type Reply = fn(&str, usize) -> Option<(u16, &'static str)>;
 
 /// The mock server. It runs until the test process exits.
 pub struct Receiver {
-    at: SocketAddr,
+    address: SocketAddr,
     received: Arc<Mutex<Vec<Received>>>,
 }
 
@@ -54,14 +54,11 @@ impl Receiver {
                 thread::spawn(move || serve(&stream, &requests, reply));
             }
         });
-        Self {
-            at: address,
-            received,
-        }
+        Self { address, received }
     }
 
     pub fn url(&self, path: &str) -> String {
-        format!("http://{}{path}", self.at)
+        format!("http://{}{path}", self.address)
     }
 
     /// Returns the requests whose path starts with `path`.

@@ -20,7 +20,7 @@ pub fn venv() -> PathBuf {
 /// A third-party server process, killed when dropped.
 pub struct Server {
     command: Command,
-    at: SocketAddr,
+    address: SocketAddr,
     log: PathBuf,
     signal: Signal,
     child: Option<Child>,
@@ -32,7 +32,7 @@ impl Server {
         let child = None;
         let mut server = Self {
             command,
-            at: address,
+            address,
             log,
             signal,
             child,
@@ -63,7 +63,7 @@ impl Server {
                         .stdout(log.try_clone().unwrap());
                     self.child = command.stderr(log).spawn().ok();
                 }
-                TcpStream::connect(self.at).ok()
+                TcpStream::connect(self.address).ok()
             },
         );
     }

@@ -33,13 +33,13 @@ pub struct Session {
     keep_alive: u16,
     will: Option<Will>,
     tls: Option<Arc<rustls::ClientConfig>>,
-    wire: Option<RawMqtt>,
-    early: VecDeque<Message>,
+    connection: Option<RawMqtt>,
+    buffered: VecDeque<Message>,
     next_id: u16,
     /// The Session Present flag of the CONNACK.
     pub was_present: bool,
     /// Reason of the server's DISCONNECT, if it sent one.
-    pub ended: Option<u8>,
+    pub disconnect_reason: Option<u8>,
 }
 
 impl Session {
@@ -52,11 +52,11 @@ impl Session {
             keep_alive: 60,
             will: None,
             tls: None,
-            wire: None,
-            early: VecDeque::new(),
+            connection: None,
+            buffered: VecDeque::new(),
             next_id: 0,
             was_present: false,
-            ended: None,
+            disconnect_reason: None,
         }
     }
 
@@ -108,7 +108,7 @@ impl Session {
             return None;
         };
         self.was_present = present & 1 == 1;
-        self.wire = Some(connection);
+        self.connection = Some(connection);
         Some(code)
     }
 
@@ -140,7 +140,7 @@ impl Session {
     }
 
     fn wire(&mut self) -> &mut RawMqtt {
-        self.wire.as_mut().unwrap()
+        self.connection.as_mut().unwrap()
     }
 
     fn id(&mut self) -> u16 {
@@ -187,20 +187,23 @@ impl Session {
     fn wait_for_ack(&mut self, first_byte: u8, id: u16) -> Vec<u8> {
         loop {
             let packet = self.packet().unwrap_or_else(|| {
-                panic!("{}: the connection ended: {:?}", self.client, self.ended)
+                panic!(
+                    "{}: the connection ended: {:?}",
+                    self.client, self.disconnect_reason
+                )
             });
             if packet[0] == first_byte && packet[2..4] == id.to_be_bytes() {
                 return packet;
             }
             if let Some(message) = self.handle_incoming(&packet) {
-                self.early.push_back(message);
+                self.buffered.push_back(message);
             }
         }
     }
 
     /// Returns the next message, or `None` on timeout or disconnect.
     pub fn message(&mut self, timeout: Duration) -> Option<Message> {
-        if let Some(message) = self.early.pop_front() {
+        if let Some(message) = self.buffered.pop_front() {
             return Some(message);
         }
 
@@ -229,7 +232,7 @@ impl Session {
                 return;
             }
             if let Some(message) = self.handle_incoming(&packet) {
-                self.early.push_back(message);
+                self.buffered.push_back(message);
             }
         }
     }
@@ -237,14 +240,14 @@ impl Session {
     /// Waits until the server closes the connection. Returns its DISCONNECT reason code.
     pub fn wait_for_close(&mut self) -> Option<u8> {
         while self.packet().is_some() {}
-        self.ended
+        self.disconnect_reason
     }
 
     /// Reads the next packet of any type.
     fn packet(&mut self) -> Option<Vec<u8>> {
         let packet = self.wire().packet()?;
         if packet[0] == 0xe0 {
-            self.ended = Some(packet.get(2).copied().unwrap_or(0));
+            self.disconnect_reason = Some(packet.get(2).copied().unwrap_or(0));
         }
         Some(packet)
     }
@@ -289,7 +292,7 @@ impl Session {
 
     /// Resets the TCP connection without a DISCONNECT.
     pub fn reset(mut self) {
-        if let Some(connection) = self.wire.take() {
+        if let Some(connection) = self.connection.take() {
             connection.reset();
         }
     }

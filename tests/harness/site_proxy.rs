@@ -15,7 +15,7 @@ pub struct TcpProxy {
 
 struct State {
     targets: Vec<SocketAddr>,
-    open: Vec<TcpStream>,
+    connections: Vec<TcpStream>,
     bytes: u64,
     /// The byte count at which the proxy cuts all connections.
     cut_at: u64,
@@ -29,7 +29,7 @@ impl State {
 
     fn cut(&mut self) {
         self.cut_at = 0;
-        for stream in self.open.drain(..) {
+        for stream in self.connections.drain(..) {
             // The connection may be closed already.
             drop(stream.shutdown(Shutdown::Both));
         }
@@ -42,7 +42,7 @@ impl TcpProxy {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let state = Arc::new(Mutex::new(State {
             targets: targets.to_vec(),
-            open: Vec::new(),
+            connections: Vec::new(),
             bytes: 0,
             cut_at: u64::MAX,
             is_dropped: false,
@@ -130,7 +130,7 @@ fn connect(shared: &Arc<Mutex<State>>, client: TcpStream) {
         drop(to.set_nodelay(true));
         thread::spawn(move || forward_bytes(&shared, from, to));
     }
-    state.open.extend([client, server]);
+    state.connections.extend([client, server]);
 }
 
 fn forward_bytes(shared: &Mutex<State>, mut from: TcpStream, mut to: TcpStream) {

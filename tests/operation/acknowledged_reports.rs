@@ -29,7 +29,7 @@ fn total(node: &Node, metric: &str) -> u64 {
 #[test]
 fn acknowledged_reports_survive_a_kill_and_unstored_ones_are_rejected() {
     let mut node = Node::start();
-    let mut meter = RawMqtt::connected(node.at.mqtt, "meter", 60);
+    let mut meter = RawMqtt::connected(node.endpoints.mqtt, "meter", 60);
     // Every other message has no stream and completes at once, but must keep its place.
     let topic = |id: u8| [TOPIC, "umbel/devices/meter/other"][usize::from(id % 2)];
     meter.send(
@@ -45,7 +45,7 @@ fn acknowledged_reports_survive_a_kill_and_unstored_ones_are_rejected() {
     assert_eq!(series["points"][0]["count"], 100);
 
     let mut meter = Session::new("meter");
-    assert_eq!(meter.try_open(node.at.mqtt), Some(0));
+    assert_eq!(meter.try_open(node.endpoints.mqtt), Some(0));
     assert_eq!(meter.publish(TOPIC, r#"{"battery":5}"#), 0);
     meter.disconnect();
     assert_eq!(node.terminate(), Some(0));
@@ -57,7 +57,7 @@ fn acknowledged_reports_survive_a_kill_and_unstored_ones_are_rejected() {
         let latest = node.get("/api/v1/devices/meter/metrics");
         (latest["metrics"]["battery"]["value"] == 5.0).then_some(())
     });
-    let mut legacy = RawMqtt::connected(node.at.mqtt, "meter", 60);
+    let mut legacy = RawMqtt::connected(node.endpoints.mqtt, "meter", 60);
     legacy.send(&publish(TOPIC, 1));
     eventually("the session has retried the write twice", || {
         (total(&node, "umbel_history_dropped_total") >= 3).then_some(())
@@ -66,7 +66,7 @@ fn acknowledged_reports_survive_a_kill_and_unstored_ones_are_rejected() {
     assert_eq!(legacy.packet(), None);
 
     let mut meter = Session::new("meter");
-    assert_eq!(meter.try_open(node.at.mqtt), Some(0));
+    assert_eq!(meter.try_open(node.endpoints.mqtt), Some(0));
     assert_eq!(meter.publish(TOPIC, r#"{"n":1}"#), 0x83);
     assert_eq!(meter.publish(topic(1), "{}"), 0);
     let json = [("content-type", "application/json")];
@@ -87,7 +87,7 @@ fn a_retry_for_failed_spools_repeats_no_report_rule_or_delivery() {
     let node = Node::start();
     let spools = node.folder().join("data/state/spool");
     fs::write(&spools, "not a folder").unwrap();
-    let sink = json!({"type": "webhook", "url": format!("http://{}/", node.at.http), "paused": true, "topics": [TOPIC, "copies"]});
+    let sink = json!({"type": "webhook", "url": format!("http://{}/", node.endpoints.http), "paused": true, "topics": [TOPIC, "copies"]});
     define(&node, "sinks/hook", &sink);
     let actions = json!([{"type": "republish", "topic": "copies", "qos": 1}, {"type": "sink", "sink": "hook"}]);
     define(
@@ -96,14 +96,14 @@ fn a_retry_for_failed_spools_repeats_no_report_rule_or_delivery() {
         &json!({"sql": format!("SELECT * FROM '{TOPIC}'"), "actions": actions}),
     );
     let mut reader = Session::new("reader");
-    assert_eq!(reader.try_open(node.at.mqtt), Some(0));
+    assert_eq!(reader.try_open(node.endpoints.mqtt), Some(0));
     reader.subscribe("copies", 1);
     let sink_status = || node.get("/api/v1/sinks/hook")["status"].take();
     eventually("the sink has failed to open its spool", || {
         sink_status()["last_error"].is_object().then_some(())
     });
 
-    let mut meter = RawMqtt::connected(node.at.mqtt, "meter", 60);
+    let mut meter = RawMqtt::connected(node.endpoints.mqtt, "meter", 60);
     meter.send(&publish(TOPIC, 1));
     eventually("each of the three records has failed twice", || {
         (total(&node, "umbel_sink_dropped_total") >= 6).then_some(())

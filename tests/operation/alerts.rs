@@ -13,7 +13,13 @@ use umbel_tests::{
 pub(crate) const JSON: (&str, &str) = ("content-type", "application/json");
 
 pub(crate) fn ctl(node: &Node, arguments: &[&str], code: i32) -> String {
-    let done = umbel(&[&["ctl", "--server", &node.at.http.to_string()], arguments].concat());
+    let done = umbel(
+        &[
+            &["ctl", "--server", &node.endpoints.http.to_string()],
+            arguments,
+        ]
+        .concat(),
+    );
     assert_eq!(done.code, Some(code), "{done:?}");
     done.out + &done.error
 }
@@ -50,7 +56,7 @@ fn alerts_after_evaluation(node: &Node, rule: &str) -> Value {
 }
 
 fn connect(node: &Node, region: &str, number: usize) -> RawMqtt {
-    RawMqtt::connected(node.at.mqtt, &format!("{region}-{number}"), 0)
+    RawMqtt::connected(node.endpoints.mqtt, &format!("{region}-{number}"), 0)
 }
 
 fn region(node: &Node, region: &str, devices: usize) -> Vec<RawMqtt> {
@@ -133,7 +139,7 @@ fn a_regional_outage_notifies_once_on_firing_and_once_on_resolving() {
     wait_for_count(&node, firing["query"].as_str().unwrap(), 11);
     let link = format!(
         "https://{}/alerts/{}?action=acknowledge",
-        node.at.api, firing["id"]
+        node.endpoints.api, firing["id"]
     );
     assert_eq!(notification["alerts"][0]["links"]["acknowledge"], link);
 
@@ -177,7 +183,7 @@ fn a_reconnected_device_gets_its_pending_delta(node: &Node, device: &str) {
         &json!({"desired": {"fan_speed": 100}}),
     );
     let mut session = Session::new(device);
-    assert_eq!(session.try_open(node.at.mqtt), Some(0));
+    assert_eq!(session.try_open(node.endpoints.mqtt), Some(0));
     session.subscribe(&format!("{topic}/get/accepted"), 1);
     let mut report = |state: &str| {
         session.publish(&format!("{topic}/update"), state);
@@ -246,7 +252,7 @@ fn metrics_their_absence_and_silent_streams_fire_and_resolve() {
 
     let mut ovens = ["oven-1", "oven-2"].map(Session::new);
     for (oven, number) in ovens.iter_mut().zip(1..) {
-        assert_eq!(oven.try_open(node.at.mqtt), Some(0));
+        assert_eq!(oven.try_open(node.endpoints.mqtt), Some(0));
         oven.publish(
             &format!("umbel/devices/oven-{number}/telemetry"),
             r#"{"air":{"t":20}}"#,
@@ -294,7 +300,7 @@ fn sensors_behind_a_gateway_fire_and_the_next_one_reopens_an_acknowledged_alert(
     );
     send(&node, "PUT", "devices/registered", &json!({}));
     let mut gateway = Session::new("gateway");
-    assert_eq!(gateway.try_open(node.at.mqtt), Some(0));
+    assert_eq!(gateway.try_open(node.endpoints.mqtt), Some(0));
     let hours_ago = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() - 7 * 3_600;
     let warm = json!({"t": 8, "at": hours_ago}).to_string();
     eventually("the stream runs", || {
@@ -434,7 +440,7 @@ fn users_see_and_silence_only_alerts_in_their_scope_and_silences_survive_a_crash
             &format!("devices/{site}-door"),
             &json!({ "site": site }),
         );
-        RawMqtt::connected(node.at.mqtt, &format!("{site}-door"), 0).reset();
+        RawMqtt::connected(node.endpoints.mqtt, &format!("{site}-door"), 0).reset();
     }
     wait_for_count(&node, "state:offline", 2);
 
@@ -560,7 +566,7 @@ fn a_failing_sink_raises_an_alert_until_it_recovers() {
     let sink = |path| json!({"type": "webhook", "url": server.url(path), "streams": "*"});
     define(&node, "sinks/lake", &sink("/broken"));
     let mut device = Session::new("pump");
-    assert_eq!(device.try_open(node.at.mqtt), Some(0));
+    assert_eq!(device.try_open(node.endpoints.mqtt), Some(0));
     eventually("the sink attempts a delivery", || {
         device.publish("umbel/devices/pump/telemetry", r#"{"bar":2}"#);
         server.received("/broken").pop()

@@ -32,7 +32,7 @@ fn a_list_is_filtered_and_paged_without_gap_or_repetition() {
         register(&node, &format!("pump-{n:02}"), &body);
     }
     register(&node, "lamp", &json!({"type": "lamp"}));
-    let _online = RawMqtt::connected(node.at.mqtt, "pump-03", 60);
+    let _online = RawMqtt::connected(node.endpoints.mqtt, "pump-03", 60);
 
     let (mut path, mut seen, mut pages) = (
         "/api/v1/devices?type=pump&limit=10".to_owned(),
@@ -86,14 +86,14 @@ fn a_list_is_filtered_and_paged_without_gap_or_repetition() {
 #[test]
 fn an_event_stream_resumes_after_the_last_event_id() {
     let node = Node::start();
-    let mut events = Events::open(node.at.http, &[]);
-    let _first = RawMqtt::connected(node.at.mqtt, "door-1", 60);
+    let mut events = Events::open(node.endpoints.http, &[]);
+    let _first = RawMqtt::connected(node.endpoints.mqtt, "door-1", 60);
     let (last, text) = events.next_for_device("door-1");
     assert!(text.contains("online"), "{text}");
     drop(events);
-    let _second = RawMqtt::connected(node.at.mqtt, "door-2", 60);
-    let _third = RawMqtt::connected(node.at.mqtt, "door-3", 60);
-    let mut events = Events::open(node.at.http, &[("last-event-id", &last)]);
+    let _second = RawMqtt::connected(node.endpoints.mqtt, "door-2", 60);
+    let _third = RawMqtt::connected(node.endpoints.mqtt, "door-3", 60);
+    let mut events = Events::open(node.endpoints.http, &[("last-event-id", &last)]);
     let (second, text) = events.next_for_device("door-");
     assert!(text.contains("door-2"), "{text}");
     let (third, text) = events.next_for_device("door-");

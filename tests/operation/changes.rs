@@ -6,7 +6,7 @@ use serde_json::json;
 use umbel_tests::{BackgroundProcess, Events, Node, Receiver, eventually, outcome, umbel};
 
 fn ctl(node: &Node, arguments: &[&str]) -> String {
-    let server = format!("http://{}", node.at.http);
+    let server = format!("http://{}", node.endpoints.http);
     let done = umbel(&[&["ctl", "--server", &server], arguments].concat());
     assert_eq!(done.code, Some(0), "{done:?}");
     done.out
@@ -38,7 +38,7 @@ fn g14_a_sink_and_an_event_stream_get_every_change_after_a_kill_and_a_lost_spool
         (node.get("/api/v1/sinks/mirror")["status"]["state"] == "ok").then_some(())
     });
 
-    let mut events = Events::resumable(node.at.http, &[]);
+    let mut events = Events::resumable(node.endpoints.http, &[]);
     set(&node, "lamp", 1);
     let (last_id, _) = events.next_for_device("lamp");
     set(&node, "lamp", 2);
@@ -65,7 +65,7 @@ fn g14_a_sink_and_an_event_stream_get_every_change_after_a_kill_and_a_lost_spool
         requests[2].json()["data"]["payload"]["current"]["version"],
         2
     );
-    let mut events = Events::resumable(node.at.http, &[("last-event-id", &last_id)]);
+    let mut events = Events::resumable(node.endpoints.http, &[("last-event-id", &last_id)]);
     assert!(events.next_for_device("lamp").1.contains(r#""version":2"#));
     assert!(ctl(&node, &["changes"]).contains("$classic version 2"));
     assert!(ctl(&node, &["shadow", "export"]).contains(r#""desired":{"level":2}"#));
@@ -75,7 +75,7 @@ fn g14_a_sink_and_an_event_stream_get_every_change_after_a_kill_and_a_lost_spool
 fn a_numeric_event_id_resumes_after_a_clean_restart() {
     let mut node = Node::start();
     let (last_id, _) = {
-        let mut events = Events::open(node.at.http, &[]);
+        let mut events = Events::open(node.endpoints.http, &[]);
         set(&node, "lamp", 1);
         events.next_for_device("lamp")
     };
@@ -83,7 +83,7 @@ fn a_numeric_event_id_resumes_after_a_clean_restart() {
     assert_eq!(node.terminate(), Some(0));
     node.restart();
 
-    let mut events = Events::open(node.at.http, &[("last-event-id", &last_id)]);
+    let mut events = Events::open(node.endpoints.http, &[("last-event-id", &last_id)]);
     let (id, data) = events.next_for_device("lamp");
     assert!(data.contains(r#""version":2"#), "{data}");
     assert!(id.parse::<u64>().unwrap() > last_id.parse::<u64>().unwrap());
@@ -105,7 +105,7 @@ fn the_example_of_the_manual_mirrors_all_shadows_into_sqlite() {
         command
     };
     let start = |node: &Node| {
-        BackgroundProcess::start(python(example).arg(format!("http://{}", node.at.http)))
+        BackgroundProcess::start(python(example).arg(format!("http://{}", node.endpoints.http)))
     };
     let wait_for = |rows: &str| {
         eventually(rows, || {

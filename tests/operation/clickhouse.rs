@@ -8,7 +8,7 @@ const HISTORY: &str = "/api/v1/devices/oven/history?metric=t";
 /// Returns the reason code.
 fn report(node: &Node, payload: &Value) -> u8 {
     let mut oven = Session::new("oven");
-    assert_eq!(oven.try_open(node.at.mqtt), Some(0));
+    assert_eq!(oven.try_open(node.endpoints.mqtt), Some(0));
     oven.publish("umbel/devices/oven/telemetry", &payload.to_string())
 }
 
@@ -46,7 +46,7 @@ fn an_outage_affects_only_history_and_the_spool_survives_a_crash() {
     );
 
     let mut lamp = Session::new("lamp");
-    assert_eq!(lamp.try_open(node.at.mqtt), Some(0));
+    assert_eq!(lamp.try_open(node.endpoints.mqtt), Some(0));
     assert_eq!(
         lamp.publish(
             "$aws/things/lamp/shadow/update",

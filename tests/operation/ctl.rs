@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use umbel_tests::{Node, Outcome, RawMqtt, umbel};
 
 fn ctl(node: &Node, arguments: &[&str]) -> Outcome {
-    let server = format!("http://{}", node.at.http);
+    let server = format!("http://{}", node.endpoints.http);
     umbel(&[&["ctl", "--server", &server], arguments].concat())
 }
 
@@ -16,7 +16,7 @@ fn expect_success(outcome: Outcome) -> String {
 #[test]
 fn an_operator_sees_and_changes_a_fleet() {
     let node = Node::start();
-    let mut lamp = RawMqtt::connected(node.at.mqtt, "lamp", 60);
+    let mut lamp = RawMqtt::connected(node.endpoints.mqtt, "lamp", 60);
 
     let status = expect_success(ctl(&node, &["status"]));
     for check in ["shards", "storage", "state"] {

@@ -41,7 +41,7 @@ fn systemd_restarts_a_node_without_a_limit() {
 #[test]
 fn dashboard_and_alerts_name_only_metrics_and_labels_that_exist() {
     let node = Node::start();
-    let device = RawMqtt::connected(node.at.mqtt, "canary", 60);
+    let device = RawMqtt::connected(node.endpoints.mqtt, "canary", 60);
     drop(device);
     eventually("the device is offline", || {
         let device = node.get("/api/v1/devices/canary");

@@ -16,7 +16,7 @@ fn options() -> ClusterOptions {
     ClusterOptions {
         nodes: 1,
         shards: 2,
-        more: "[changes]\nkeep = '1s'\n[history]\nscrub_interval = '1s'\n",
+        extra_config: "[changes]\nkeep = '1s'\n[history]\nscrub_interval = '1s'\n",
         ..ClusterOptions::default()
     }
 }
@@ -93,7 +93,7 @@ fn a_scrub_removes_erased_bytes_from_three_nodes_under_writes() {
 #[ignore = "slow"]
 fn without_the_scrub_the_status_shows_that_the_bytes_remain() {
     let cluster = Cluster::with(ClusterOptions {
-        more: "[changes]\nkeep = '1s'\n[history]\nscrub_interval = '0s'\n",
+        extra_config: "[changes]\nkeep = '1s'\n[history]\nscrub_interval = '0s'\n",
         ..options()
     });
     store_canaries(&cluster);

@@ -23,17 +23,17 @@ fn responds_to_ping(wire: &mut RawMqtt) -> bool {
 fn a_thousand_stalled_handshakes_do_not_block_other_clients() {
     // No slot becomes free by a timeout.
     let node = Node::with(&[("UMBEL__MQTT__CONNECT_TIMEOUT", "10m")]);
-    let mut neighbour = RawMqtt::connected(node.at.mqtt, "neighbour", 600);
+    let mut neighbour = RawMqtt::connected(node.endpoints.mqtt, "neighbour", 600);
     let dribblers: Vec<TcpStream> = (0..1_000)
         .map(|_| {
-            let mut stream = TcpStream::connect(node.at.mqtt).unwrap();
+            let mut stream = TcpStream::connect(node.endpoints.mqtt).unwrap();
             // The start of a CONNECT, and then nothing.
             stream.write_all(&[0x10, 0x20, 0]).unwrap();
             stream
         })
         .collect();
     for client in ["honest-1", "honest-2", "honest-3"] {
-        let mut honest = RawMqtt::connected(node.at.mqtt, client, 60);
+        let mut honest = RawMqtt::connected(node.endpoints.mqtt, client, 60);
         assert!(responds_to_ping(&mut honest));
     }
     mosquitto_pub(&node, &["-t", "a", "-m", "b", "-q", "1"]);
@@ -60,7 +60,7 @@ fn a_thousand_stalled_handshakes_do_not_block_other_clients() {
 )]
 fn file_descriptor_exhaustion_neither_spins_nor_drops_connections() {
     let node = Node::start();
-    let mut neighbour = RawMqtt::connected(node.at.mqtt, "neighbour", 600);
+    let mut neighbour = RawMqtt::connected(node.endpoints.mqtt, "neighbour", 600);
     let open = fs::read_dir(format!("/proc/{}/fd", node.pid()))
         .unwrap()
         .count();
@@ -69,7 +69,7 @@ fn file_descriptor_exhaustion_neither_spins_nor_drops_connections() {
     let limited = outcome(Command::new("prlimit").args(["--pid", &pid, &limit]), "");
     assert_eq!(limited.code, Some(0), "{}", limited.error);
     let crowd: Vec<TcpStream> = (0..50)
-        .map(|_| TcpStream::connect(node.at.mqtt).unwrap())
+        .map(|_| TcpStream::connect(node.endpoints.mqtt).unwrap())
         .collect();
     assert!(
         responds_to_ping(&mut neighbour),
@@ -88,7 +88,7 @@ fn file_descriptor_exhaustion_neither_spins_nor_drops_connections() {
     );
     assert_eq!(unlimited.code, Some(0), "{}", unlimited.error);
     eventually("new connections are accepted again", || {
-        let mut wire = RawMqtt::open(node.at.mqtt);
+        let mut wire = RawMqtt::open(node.endpoints.mqtt);
         wire.send(&umbel_tests::connect_packet(4, "late", 60, 2));
         wire.packet()
     });

@@ -44,7 +44,7 @@ fn wait_for_entries(node: &Node, path: &str, list: &str, count: usize) -> Vec<Va
 }
 
 fn ctl(node: &Node, line: &str) -> String {
-    let server = format!("http://{}", node.at.http);
+    let server = format!("http://{}", node.endpoints.http);
     let words = ["ctl", "--server", &server]
         .into_iter()
         .chain(line.split(' '));
@@ -55,7 +55,7 @@ fn ctl(node: &Node, line: &str) -> String {
 
 fn connect(node: &Node, client: &str) -> Session {
     let mut session = Session::new(client);
-    assert_eq!(session.try_open(node.at.mqtt), Some(0));
+    assert_eq!(session.try_open(node.endpoints.mqtt), Some(0));
     session
 }
 

@@ -63,7 +63,7 @@ fn start(more: &'static str) -> Cluster {
     Cluster::with(ClusterOptions {
         nodes: 1,
         shards: 2,
-        more,
+        extra_config: more,
         ..ClusterOptions::default()
     })
 }

@@ -45,7 +45,7 @@ fn local_times_are_grouped_into_local_days(node: &Node) {
         time.split_once('T').unwrap().0.to_owned()
     });
     let mut meter = Session::new("meter");
-    assert_eq!(meter.try_open(node.at.mqtt), Some(0));
+    assert_eq!(meter.try_open(node.endpoints.mqtt), Some(0));
     let topic = "umbel/devices/meter/local";
     eventually("the stream reads messages", || {
         assert!(meter.publish(topic, r#"{"ready":1}"#) < 0x80);

@@ -23,7 +23,7 @@ fn send(at: SocketAddr, (method, path): (&str, &str), body: &Value, status: u16)
 
 fn report(node: &Node, device: &str, celsius: u32) {
     let mut session = Session::new(device);
-    assert_eq!(session.try_open(node.at.mqtt), Some(0));
+    assert_eq!(session.try_open(node.endpoints.mqtt), Some(0));
     let topic = format!("umbel/devices/{device}/telemetry");
     assert!(session.publish(&topic, &json!({"celsius": celsius}).to_string()) < 0x80);
 }
@@ -33,7 +33,7 @@ const ISSUE: (&str, &str) = ("POST", "devices/door/certificates");
 #[test]
 fn a_device_connects_with_the_files_and_the_endpoint_that_it_was_issued() {
     let node = Node::start();
-    let at = node.at.http;
+    let at = node.endpoints.http;
     send(at, ISSUE, &json!({}), 404);
     send(at, ("PUT", "devices/door"), &json!({"site": "hq"}), 201);
     send(at, ISSUE, &json!({"csr": "not a CSR"}), 400);
@@ -45,13 +45,13 @@ fn a_device_connects_with_the_files_and_the_endpoint_that_it_was_issued() {
         });
         Session::new("door")
             .with_certificate(&ca, &certificate, &key)
-            .try_open(node.at.mqtts)
+            .try_open(node.endpoints.mqtts)
             == Some(0)
     };
     let first = send(at, ISSUE, &json!({}), 201);
-    assert_eq!(first["mqtt"]["port"], node.at.mqtts.port());
+    assert_eq!(first["mqtt"]["port"], node.endpoints.mqtts.port());
     assert_eq!(first["mqtt"]["verified_by_ca"], true);
-    assert_eq!(first["api_port"], node.at.api.port());
+    assert_eq!(first["api_port"], node.endpoints.api.port());
     assert!(connects(&first));
     assert_eq!(
         node.get("/api/v1/devices/door/certificates")["items"][0]["id"],
@@ -130,7 +130,7 @@ fn an_installed_node_issues_once_it_has_a_ca_key_and_names_a_host_of_its_certifi
 #[test]
 fn a_preview_shows_what_a_rule_would_match_and_stores_nothing() {
     let node = Node::start();
-    let at = node.at.http;
+    let at = node.endpoints.http;
     for (device, site, celsius) in [("a", "cool", 10), ("b", "warm", 30), ("c", "warm", 0)] {
         send(
             at,
@@ -196,7 +196,12 @@ fn a_preview_shows_what_a_rule_would_match_and_stores_nothing() {
 fn a_metric_has_the_unit_that_its_streams_agree_on() {
     let node = Node::start();
     let define = |path, spec: Value, status| {
-        send(node.at.http, ("PUT", path), &json!({"spec": spec}), status)
+        send(
+            node.endpoints.http,
+            ("PUT", path),
+            &json!({"spec": spec}),
+            status,
+        )
     };
     define("streams/telemetry", json!({"units": {"celsius": 1}}), 400);
     define(
@@ -222,7 +227,7 @@ fn built_in_policies_are_listed_apart_from_the_catalog() {
     assert_eq!(device().get("overridden_by"), None);
     assert_eq!(node.get("/api/v1/policies")["items"], json!([]));
     send(
-        node.at.http,
+        node.endpoints.http,
         ("PUT", "policies/device"),
         &json!({"spec": device()["spec"]}),
         201,

@@ -11,7 +11,7 @@ fn both_names_of_a_timed_value_work_in_alerts_queries_and_history() {
     let device = admin.ok("PUT", "devices/freezer", &json!({})).json();
     let report = json!({ "ts": device["created_at"], "values": { "celsius": 8 } });
     let mut session = Session::new("freezer");
-    assert_eq!(session.try_open(node.at.mqtt), Some(0));
+    assert_eq!(session.try_open(node.endpoints.mqtt), Some(0));
     session.publish("umbel/devices/freezer/telemetry", &report.to_string());
 
     for (rule, metric) in [("old", "values.celsius"), ("new", "celsius")] {

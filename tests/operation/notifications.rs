@@ -92,10 +92,10 @@ fn each_channel_delivers_once_despite_failures_of_other_channels() {
     let (_mail_server, mail) = mail_server(folder.path());
     define_channels(&node, &web, &mail);
     let mut watcher = Session::new("watcher");
-    assert_eq!(watcher.try_open(node.at.mqtt), Some(0));
+    assert_eq!(watcher.try_open(node.endpoints.mqtt), Some(0));
     watcher.subscribe("alerts/#", 1);
     send(&node, "PUT", "devices/door", &json!({ "site": SITE }));
-    RawMqtt::connected(node.at.mqtt, "door", 0).reset();
+    RawMqtt::connected(node.endpoints.mqtt, "door", 0).reset();
     define(
         &node,
         "alert-rules/sites",

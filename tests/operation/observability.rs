@@ -24,7 +24,7 @@ fn metrics_are_named_by_the_convention_and_do_not_grow_with_the_fleet() {
     let node = Node::start();
     let come_and_go = |first: u32| {
         let crowd: Vec<RawMqtt> = (first..first + 100)
-            .map(|n| RawMqtt::connected(node.at.mqtt, &format!("canary-device-{n}"), 60))
+            .map(|n| RawMqtt::connected(node.endpoints.mqtt, &format!("canary-device-{n}"), 60))
             .collect();
         drop(crowd);
         for n in first..first + 100 {
@@ -98,13 +98,13 @@ fn no_client_id_can_forge_a_line_of_the_log() {
     let node = Node::with(&[("UMBEL__LOG__LEVEL", "debug,umbel_mqtt=trace")]);
     let forged = "x\r\n{\"level\":\"ERROR\",\"message\":\"forged\"}\u{1b}[31m";
     for level in [4, 5] {
-        let mut wire = RawMqtt::open(node.at.mqtt);
+        let mut wire = RawMqtt::open(node.endpoints.mqtt);
         wire.send(&umbel_tests::connect_packet(level, forged, 60, 0x02));
         drop(wire.packet());
         wire.reset();
     }
     // An unusual but valid client ID, disconnected through the API.
-    let mut odd = RawMqtt::connected(node.at.mqtt, "odd id; <b>", 60);
+    let mut odd = RawMqtt::connected(node.endpoints.mqtt, "odd id; <b>", 60);
     let kicked = node.http("DELETE", "/api/v1/clients/odd%20id%3B%20%3Cb%3E", &[], b"");
     assert_eq!(kicked.status, 204, "{}", kicked.text());
     assert!(odd.closes());
@@ -116,7 +116,7 @@ fn no_client_id_can_forge_a_line_of_the_log() {
         assert_ne!(line["message"], "forged");
     }
     // A client ID must not inject escape sequences into the operator's terminal either.
-    let server = format!("http://{}", node.at.http);
+    let server = format!("http://{}", node.endpoints.http);
     let mut list = Command::new(umbel_tests::program("umbel"));
     let shown = outcome(list.args(["ctl", "--server", &server, "clients"]), "");
     assert_eq!(shown.code, Some(0), "{}", shown.error);

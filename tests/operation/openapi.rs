@@ -35,7 +35,7 @@ fn every_operation_answers_as_it_is_described() {
 #[ignore = "system: needs Java, OpenAPI Generator and Node.js"]
 fn generated_clients_create_and_edit_every_kind() {
     let node = Node::with(&[("UMBEL__API__REQUESTS_PER_MINUTE", "1000000")]);
-    let url = format!("http://{}", node.at.http);
+    let url = format!("http://{}", node.endpoints.http);
     let folder = node.folder().to_str().unwrap();
 
     let output = python("generated/check.py", &[&url, folder]);

@@ -39,11 +39,11 @@ fn g12_a_flooded_node_rejects_messages_drops_a_stalled_subscriber_and_recovers()
     let node = small_node();
     let [mut publisher, mut subscriber] = ["sensor", "subscriber"].map(|client| {
         let mut session = Session::new(client).keep_alive(600);
-        assert_eq!(session.try_open(node.at.mqtt), Some(0));
+        assert_eq!(session.try_open(node.endpoints.mqtt), Some(0));
         session
     });
-    let mut legacy = RawMqtt::connected(node.at.mqtt, "legacy", 600);
-    let mut slow = RawMqtt::connected(node.at.mqtt, "slow", 600);
+    let mut legacy = RawMqtt::connected(node.endpoints.mqtt, "legacy", 600);
+    let mut slow = RawMqtt::connected(node.endpoints.mqtt, "slow", 600);
     slow.send(&framed(0x82, b"\0\x01\0\x05flood\x01"));
     slow.packet().unwrap();
     assert_eq!(subscriber.subscribe("news", 1), 1);
@@ -68,7 +68,7 @@ fn g12_a_flooded_node_rejects_messages_drops_a_stalled_subscriber_and_recovers()
     assert_eq!(legacy.packet().unwrap(), [0x40, 2, 0, 1], "a late PUBACK");
     assert!(subscriber.message(TEST_TIMEOUT).is_some());
     assert_eq!(publisher.publish("flood", "again"), 0);
-    RawMqtt::connected(node.at.mqtt, "new", 600);
+    RawMqtt::connected(node.endpoints.mqtt, "new", 600);
     assert!(upload(&node) < 300);
 }
 
@@ -76,14 +76,18 @@ fn g12_a_flooded_node_rejects_messages_drops_a_stalled_subscriber_and_recovers()
 fn g9_a_node_without_free_memory_serves_only_operators_and_heartbeats() {
     let node = Node::with(&[("UMBEL__MEMORY__LIMIT", "1MiB")]);
     Https::administrator(&node).ok("PUT", "devices/sensor", &json!({}));
-    let device = Https::new(node.at.api, &node.at.ca, Some(&node.issue("sensor")));
+    let device = Https::new(
+        node.endpoints.api,
+        &node.endpoints.ca,
+        Some(&node.issue("sensor")),
+    );
     device.ok("POST", "devices/sensor/heartbeat", &json!({}));
     assert_eq!(
         device.call("GET", "devices/sensor", &json!(null)).status,
         503
     );
     assert_eq!(upload(&node), 503);
-    assert_eq!(Session::new("sensor").try_open(node.at.mqtt), None);
+    assert_eq!(Session::new("sensor").try_open(node.endpoints.mqtt), None);
     for load in ["uploads", "connections", "requests"] {
         assert!(has_shed(&node, load), "{load}");
     }
@@ -97,5 +101,5 @@ fn load_shedding_can_be_turned_off() {
         ("UMBEL__MEMORY__LIMIT", "1MiB"),
         ("UMBEL__MEMORY__SHED_LOAD", "false"),
     ]);
-    RawMqtt::connected(node.at.mqtt, "sensor", 600);
+    RawMqtt::connected(node.endpoints.mqtt, "sensor", 600);
 }

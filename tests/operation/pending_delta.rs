@@ -7,7 +7,7 @@ const SHADOW: &str = "$aws/things/fan/shadow";
 
 fn connect(node: &Node, client: &str) -> Session {
     let mut session = Session::new(client);
-    assert_eq!(session.try_open(node.at.mqtt), Some(0));
+    assert_eq!(session.try_open(node.endpoints.mqtt), Some(0));
     session
 }
 

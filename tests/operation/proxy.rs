@@ -244,7 +244,7 @@ fn the_shipped_haproxy_configuration_balances_over_the_nodes_that_are_ready() {
 #[ignore = "system: needs Python packages"]
 fn paho_connects_over_websocket() {
     let node = Node::start();
-    let port = node.at.ws.port().to_string();
+    let port = node.endpoints.ws.port().to_string();
     for version in ["3", "5"] {
         let output = python(
             "paho_websocket.py",

@@ -40,12 +40,12 @@ impl Fleet {
     }
 
     fn https(&self, identity: Option<&(PathBuf, PathBuf)>) -> Https {
-        Https::new(self.node.at.api, &self.node.at.ca, identity)
+        Https::new(self.node.endpoints.api, &self.node.endpoints.ca, identity)
     }
 
     fn mqtt(&self, device: &str, (pem, key): &(PathBuf, PathBuf)) -> Session {
-        let mut session = Session::new(device).with_certificate(&self.node.at.ca, pem, key);
-        assert_eq!(session.try_open(self.node.at.mqtts), Some(0));
+        let mut session = Session::new(device).with_certificate(&self.node.endpoints.ca, pem, key);
+        assert_eq!(session.try_open(self.node.endpoints.mqtts), Some(0));
         session
     }
 

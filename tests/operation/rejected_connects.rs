@@ -9,8 +9,8 @@ fn a_certificate_is_recorded_at_its_first_connect_and_rejections_and_blocks_show
     let (admin, (pem, key)) = (Https::administrator(&node), node.issue("door"));
     admin.ok("PUT", "devices/other", &json!({}));
     let connect = |client: &str| {
-        let mut session = Session::new(client).with_certificate(&node.at.ca, &pem, &key);
-        let code = session.try_open(node.at.mqtts);
+        let mut session = Session::new(client).with_certificate(&node.endpoints.ca, &pem, &key);
+        let code = session.try_open(node.endpoints.mqtts);
         if code == Some(0) {
             session.disconnect();
         }

@@ -145,8 +145,8 @@ fn f34_new_certificates_are_offered_after_sighup_and_sessions_stay() {
     // connected.
     let merge = [("content-type", "application/merge-patch+json")];
     let path = "/api/v1/devices/viewer/shadows/$classic";
-    let patch = br#"{"desired":{"colour":"red"}}"#;
-    assert_eq!(node.http("PATCH", path, &merge, patch).status, 200);
+    let update = br#"{"desired":{"colour":"red"}}"#;
+    assert_eq!(node.http("PATCH", path, &merge, update).status, 200);
     let delta = subscriber.finish();
     assert!(delta.contains("red"), "{delta}");
 

@@ -12,7 +12,13 @@ use umbel_tests::{Events, Node, Session, TEST_TIMEOUT, eventually, umbel};
 const JSON: (&str, &str) = ("content-type", "application/json");
 
 fn ctl(node: &Node, arguments: &[&str], code: i32) -> String {
-    let done = umbel(&[&["ctl", "--server", &node.at.http.to_string()], arguments].concat());
+    let done = umbel(
+        &[
+            &["ctl", "--server", &node.endpoints.http.to_string()],
+            arguments,
+        ]
+        .concat(),
+    );
     assert_eq!(done.code, Some(code), "{done:?}");
     done.out + &done.error
 }
@@ -29,7 +35,7 @@ fn put(node: &Node, path: &str, body: &Value) {
 
 fn connect(node: &Node, device: &str, filter: &str) -> Session {
     let mut session = Session::new(device);
-    assert_eq!(session.try_open(node.at.mqtt), Some(0));
+    assert_eq!(session.try_open(node.endpoints.mqtt), Some(0));
     session.subscribe(filter, 1);
     session
 }
@@ -74,7 +80,7 @@ fn a_queued_command_survives_a_crash_and_is_idempotent_by_id() {
     assert_eq!(request.payload, r#"{"seconds":5}"#);
 
     device.subscribe(&format!("{base}/+/response/+/json"), 1);
-    let mut events = Events::open(node.at.http, &[]);
+    let mut events = Events::open(node.endpoints.http, &[]);
     for suffix in ["accepted", "rejected"] {
         device.publish(
             &format!("{base}/visit-1/response/json"),
@@ -208,7 +214,6 @@ fn a_gate_stays_closed_while_devices_are_offline_or_its_webhook_objects() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "one scenario")]
 fn a_device_scope_limits_rollouts_and_commands_and_both_are_audited() {
     let node = Node::start();
     let admin =
@@ -255,7 +260,7 @@ fn a_device_scope_limits_rollouts_and_commands_and_both_are_audited() {
     assert_eq!(request(&scoped, "PUT", "rollouts/r", &body).status, 403);
     assert_eq!(request(&unscoped, "PUT", "rollouts/r", &body).status, 201);
     body["spec"]["stages"] =
-        json!([{"size": "100%", "gate": {"webhook": format!("http://{}/", node.at.http)}}]);
+        json!([{"size": "100%", "gate": {"webhook": format!("http://{}/", node.endpoints.http)}}]);
     assert_eq!(
         request(&unscoped, "PUT", "rollouts/hook", &body).status,
         403

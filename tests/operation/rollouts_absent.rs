@@ -6,7 +6,13 @@ use umbel_tests::{Node, Session, TEST_TIMEOUT, eventually, umbel};
 const JSON: (&str, &str) = ("content-type", "application/json");
 
 pub(super) fn ctl(node: &Node, arguments: &[&str], code: i32) -> String {
-    let done = umbel(&[&["ctl", "--server", &node.at.http.to_string()], arguments].concat());
+    let done = umbel(
+        &[
+            &["ctl", "--server", &node.endpoints.http.to_string()],
+            arguments,
+        ]
+        .concat(),
+    );
     assert_eq!(done.code, Some(code), "{done:?}");
     done.out + &done.error
 }
@@ -27,7 +33,7 @@ pub(super) fn start(node: &Node, name: &str, spec: &Value) {
 
 pub(super) fn connect(node: &Node, device: &str) -> Session {
     let mut session = Session::new(device);
-    assert_eq!(session.try_open(node.at.mqtt), Some(0));
+    assert_eq!(session.try_open(node.endpoints.mqtt), Some(0));
     session
 }
 
@@ -112,7 +118,7 @@ fn a_persistent_session_does_not_deliver_a_canceled_change() {
     let node = Node::start();
     let resume = || {
         let mut session = Session::new("lamp").durable(3600);
-        assert_eq!(session.try_open(node.at.mqtt), Some(0));
+        assert_eq!(session.try_open(node.endpoints.mqtt), Some(0));
         session
     };
     let mut lamp = resume();

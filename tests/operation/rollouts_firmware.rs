@@ -47,7 +47,7 @@ fn a_sleeping_device_gets_a_renewed_url_and_its_version_is_recorded() {
 
     let resume = || {
         let mut session = Session::new("door").durable(3_600);
-        assert_eq!(session.try_open(node.at.mqtt), Some(0));
+        assert_eq!(session.try_open(node.endpoints.mqtt), Some(0));
         session
     };
     let mut client = resume();

@@ -93,7 +93,7 @@ fn an_upload_does_not_complete_after_its_certificate_was_revoked() {
     admin.ok("POST", "certificates", &pem);
     let running = upload(
         &node,
-        &Https::new(node.at.api, &node.at.ca, Some(&identity)),
+        &Https::new(node.endpoints.api, &node.endpoints.ca, Some(&identity)),
     );
     admin.ok("POST", "devices/cam/certificates/revoke", &json!({}));
     assert_upload_rejected(running, &admin);

@@ -43,14 +43,15 @@ pub(super) fn https(
     headers: &[(&str, &str)],
     body: &str,
 ) -> Option<HttpResponse> {
-    let mut exchange = Exchange::begin(server, tls, (method, target), headers, body.len());
+    let mut exchange = Exchange::begin(server, tls, method, target, headers, body.len());
     exchange.send(body.as_bytes());
     exchange.try_finish()
 }
 
 /// The `X-Amz-Date` and `Authorization` headers of a request. The query must be sorted and need no escaping.
 pub(super) fn signature(
-    (name, secret): (&str, &str),
+    name: &str,
+    secret: &str,
     (method, target): (&str, &str),
     body: &str,
 ) -> (String, String) {

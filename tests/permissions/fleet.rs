@@ -195,7 +195,7 @@ impl Fleet {
         body: &Value,
     ) -> HttpResponse {
         let body = body.to_string();
-        let (date, authorization) = signature((&token.name, &token.secret), request, &body);
+        let (date, authorization) = signature(&token.name, &token.secret, request, &body);
         let signed = [
             ("x-amz-date", date.as_str()),
             ("authorization", &authorization),

@@ -233,14 +233,14 @@ impl Intruder {
                             Value::Null
                         };
                         let answer = self.fleet.request_as(&self.token, &method, &path, &body);
-                        self.inspect((&method, &path), &answer);
+                        self.inspect(&method, &path, &answer);
                         // The guard rejects these before it reads the body.
                         if answer.status == 404 || answer.text().contains("has no permission to") {
                             break;
                         }
                     }
                 }
-                self.use_credentials(accepted, (&method, route));
+                self.use_credentials(accepted, &method, route);
             }
         }
     }
@@ -261,7 +261,7 @@ impl Intruder {
                 .fleet
                 .node
                 .http("POST", &path, &headers, file.as_bytes());
-            self.inspect(("POST", &path), &answer);
+            self.inspect("POST", &path, &answer);
             answer.json()
         });
 
@@ -274,7 +274,7 @@ impl Intruder {
         assert_eq!(import["counts"], preview["counts"]);
 
         let failures = self.fleet.get(&self.token, &format!("{path}/failures"));
-        self.inspect(("GET", &path), &failures);
+        self.inspect("GET", &path, &failures);
         let issued = self
             .fleet
             .get(&self.token, &format!("{path}/certificates"))
@@ -282,7 +282,7 @@ impl Intruder {
         assert_eq!(issued["items"][0]["device"], "hq-door");
         self.obtained
             .extend(self.fleet.credential_in(&issued["items"][0]));
-        self.use_credentials(accepted, ("POST", &path));
+        self.use_credentials(accepted, "POST", &path);
     }
 
     fn try_aws_api(&mut self) {
@@ -296,7 +296,7 @@ impl Intruder {
             for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
                 let accepted = self.accepted;
                 self.try_aws_route(method, route);
-                self.use_credentials(accepted, (method, route));
+                self.use_credentials(accepted, method, route);
             }
         }
     }
@@ -330,7 +330,7 @@ impl Intruder {
                     "{method} {path}: {}",
                     answer.text()
                 );
-                self.inspect((method, &path), &answer);
+                self.inspect(method, &path, &answer);
             }
         }
     }
@@ -361,7 +361,7 @@ impl Intruder {
     }
 
     /// Checks a response for data of the plant, and keeps the certificate in it.
-    fn inspect(&mut self, (method, path): (&str, &str), answer: &HttpResponse) {
+    fn inspect(&mut self, method: &str, path: &str, answer: &HttpResponse) {
         let text = answer.text();
         // The operator may get a new key for its own device. `use_credentials` tries that key too.
         let is_own_key = (method, path) == ("POST", "/api/v1/devices/hq-door/certificates");
@@ -381,7 +381,7 @@ impl Intruder {
     }
 
     /// Uses all certificates if a route accepted a write. Then replaces the operator's device if the route damaged it.
-    fn use_credentials(&mut self, accepted_before: usize, (method, route): (&str, &str)) {
+    fn use_credentials(&mut self, accepted_before: usize, method: &str, route: &str) {
         if self.accepted == accepted_before {
             return;
         }

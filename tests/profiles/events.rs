@@ -76,7 +76,6 @@ fn media(node: &Member) -> PathBuf {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "one scenario")]
 fn event_parts_merge_across_crashes_and_person_deletion_reaches_a_stopped_node() {
     let mut cluster = Cluster::start();
     let (owner, video) = (cluster.owner_of("cam"), ("content-type", "video/mp4"));

@@ -107,34 +107,30 @@ fn the_documented_example_can_be_tested_without_a_server() {
 }
 
 #[test]
-#[expect(
-    clippy::too_many_lines,
-    clippy::cognitive_complexity,
-    reason = "one scenario"
-)]
+#[expect(clippy::cognitive_complexity, reason = "one scenario")]
 fn a_custom_profile_makes_a_valve_a_regular_device() {
     let mut node = Node::start();
     let file = node.folder().join("valve.yaml");
     fs::write(&file, block("yaml")).unwrap();
     assert_eq!(
-        ctl(node.at.http, &format!("apply -f {}", file.display())).code,
+        ctl(node.endpoints.http, &format!("apply -f {}", file.display())).code,
         Some(0)
     );
     node.issue("valve-A17");
     let come = |node: &Node| {
         let valve = session_with_certificate(
             &node.folder().join("issued"),
-            &node.at.ca,
+            &node.endpoints.ca,
             "valve-A17",
             "aq_a17",
         );
-        let mut valve = open(valve.with_will("aq/A17/out/link", ""), node.at.mqtts);
+        let mut valve = open(valve.with_will("aq/A17/out/link", ""), node.endpoints.mqtts);
         // The valve announces itself before it subscribes.
         assert_eq!(valve.publish("aq/A17/out/link", "UP"), 0);
         assert_eq!(valve.subscribe("aq/A17/in/+", 1), 1);
         valve
     };
-    let (mut valve, api) = (come(&node), node.at.http);
+    let (mut valve, api) = (come(&node), node.endpoints.http);
     assert_eq!(valve.publish("aq/B2/out/link", "up"), NOT_AUTHORIZED);
     assert_eq!(
         valve.publish("aq/A17/out/state", r#"{"lpm":12.5,"open":true,"fw":"2.1"}"#),
@@ -185,7 +181,7 @@ fn a_custom_profile_makes_a_valve_a_regular_device() {
         assert_eq!(valve.publish("aq/A17/out/leak", r#"{"n":1,"l":3}"#), 0);
     }
     node.restart();
-    let api = node.at.http;
+    let api = node.endpoints.http;
     let events = &get(api, "devices/valve-A17/events")["items"];
     assert_eq!(
         (&events[0]["data"], &events[1]),
@@ -202,7 +198,7 @@ fn a_custom_profile_makes_a_valve_a_regular_device() {
     );
 
     // A bridge reports for a valve that has no connection of its own.
-    let mut bridge = open(Session::new("bridge.1"), node.at.mqtt);
+    let mut bridge = open(Session::new("bridge.1"), node.endpoints.mqtt);
     for (word, state) in [("up", "online"), ("down", "offline")] {
         assert_eq!(bridge.publish("aq/b2/out/link", word), 0);
         let device = get(api, "devices/valve-B2");
@@ -239,7 +235,6 @@ fn cluster_session(cluster: &Cluster, name: &str, client: &str) -> Session {
     session_with_certificate(&folder, &folder.join("ca.pem"), name, client)
 }
 
-#[expect(clippy::too_many_lines, reason = "one scenario")]
 fn cameras(cluster: &Cluster) {
     let (api, address) = (cluster.node(0).listener_address("http"), |node| {
         cluster.node(node).listener_address("mqtts")

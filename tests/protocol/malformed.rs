@@ -8,7 +8,7 @@ struct Bystander(RawMqtt);
 
 impl Bystander {
     fn connect(node: &Node) -> Self {
-        Self(RawMqtt::connected(node.at.mqtt, "neighbour", 600))
+        Self(RawMqtt::connected(node.endpoints.mqtt, "neighbour", 600))
     }
 
     fn assert_connected(&mut self) {
@@ -24,7 +24,7 @@ fn packets_before_connect_close_the_connection() {
     for first in [
         0x20, 0x30, 0x40, 0x50, 0x62, 0x70, 0x82, 0x90, 0xa2, 0xb0, 0xc0, 0xd0, 0xe0, 0xf0,
     ] {
-        let mut wire = RawMqtt::open(node.at.mqtt);
+        let mut wire = RawMqtt::open(node.endpoints.mqtt);
         wire.send(&[first, 0]);
         assert!(wire.closes(), "{first:#x}");
     }
@@ -36,7 +36,7 @@ fn packets_only_a_server_sends_close_the_connection() {
     let node = Node::start();
     let mut neighbour = Bystander::connect(&node);
     for first in [0x00, 0x10, 0x20, 0x90, 0xb0, 0xd0, 0xf0] {
-        let mut wire = RawMqtt::connected(node.at.mqtt, "rude", 60);
+        let mut wire = RawMqtt::connected(node.endpoints.mqtt, "rude", 60);
         wire.send(&[first, 2, 0, 1]);
         assert!(wire.closes(), "{first:#x}");
     }
@@ -46,7 +46,7 @@ fn packets_only_a_server_sends_close_the_connection() {
 #[test]
 fn an_unsupported_version_gets_a_connack_error() {
     let node = Node::start();
-    let mut wire = RawMqtt::open(node.at.mqtt);
+    let mut wire = RawMqtt::open(node.endpoints.mqtt);
     wire.send(&connect_packet(9, "x", 60, 0x02));
     let answer = wire.packet().expect("CONNACK");
     assert_eq!(answer.first(), Some(&0x20));
@@ -57,10 +57,10 @@ fn an_unsupported_version_gets_a_connack_error() {
 #[test]
 fn an_oversized_packet_is_rejected_at_its_header() {
     let node = Node::start();
-    let mut wire = RawMqtt::connected(node.at.mqtt, "huge", 60);
+    let mut wire = RawMqtt::connected(node.endpoints.mqtt, "huge", 60);
     wire.send(&[0x30, 0xff, 0xff, 0xff, 0x7f]);
     assert!(wire.closes());
-    let mut wire = RawMqtt::open(node.at.mqtt);
+    let mut wire = RawMqtt::open(node.endpoints.mqtt);
     wire.send(&[0x10, 0xff, 0xff, 0xff, 0x7f]);
     assert!(wire.closes());
 }
@@ -68,7 +68,7 @@ fn an_oversized_packet_is_rejected_at_its_header() {
 #[test]
 fn a_length_of_five_bytes_is_malformed() {
     let node = Node::start();
-    let mut wire = RawMqtt::connected(node.at.mqtt, "long", 60);
+    let mut wire = RawMqtt::connected(node.endpoints.mqtt, "long", 60);
     wire.send(&[0x30, 0x80, 0x80, 0x80, 0x80, 0x01]);
     assert!(wire.closes());
 }
@@ -76,7 +76,7 @@ fn a_length_of_five_bytes_is_malformed() {
 #[test]
 fn mqtt5_sends_a_reason_code_before_closing() {
     let node = Node::start();
-    let mut wire = RawMqtt::open(node.at.mqtt);
+    let mut wire = RawMqtt::open(node.endpoints.mqtt);
     wire.send(&connect_packet(5, "five", 60, 0x02));
     assert_eq!(wire.packet().expect("CONNACK").get(3), Some(&0));
     // A PUBLISH with QoS 3.
@@ -91,7 +91,7 @@ fn mqtt5_sends_a_reason_code_before_closing() {
 fn a_wildcard_in_a_topic_name_closes_the_connection() {
     let node = Node::start();
     let mut neighbour = Bystander::connect(&node);
-    let mut wire = RawMqtt::connected(node.at.mqtt, "wild", 60);
+    let mut wire = RawMqtt::connected(node.endpoints.mqtt, "wild", 60);
     wire.send(&framed(0x30, &[0, 3, b'a', b'/', b'+', b'x']));
     assert!(wire.closes());
     neighbour.assert_connected();
@@ -105,7 +105,7 @@ fn publishing_to_server_only_topics_is_rejected() {
         "$aws/things/a/shadow/update/accepted",
         "$aws/events/presence/connected/a",
     ] {
-        let mut wire = RawMqtt::connected(node.at.mqtt, "liar", 60);
+        let mut wire = RawMqtt::connected(node.endpoints.mqtt, "liar", 60);
         let mut body = u16::try_from(topic.len())
             .expect("short")
             .to_be_bytes()

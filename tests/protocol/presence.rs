@@ -13,7 +13,7 @@ fn view(node: &Node, device: &str, presence: &str) -> Value {
 
 /// Returns a client subscribed to the disconnect events of `camera-1`.
 fn watcher(node: &Node) -> RawMqtt {
-    let mut watcher = RawMqtt::connected(node.at.mqtt, "watcher", 60);
+    let mut watcher = RawMqtt::connected(node.endpoints.mqtt, "watcher", 60);
     let topic = b"$aws/events/presence/disconnected/camera-1";
     let length = u8::try_from(topic.len()).expect("a short topic");
     watcher.send(&framed(
@@ -35,7 +35,7 @@ fn event(watcher: &mut RawMqtt) -> Value {
 fn a_closed_socket_is_seen_in_the_api_and_as_an_event() {
     let node = Node::start();
     let mut watcher = watcher(&node);
-    let device = RawMqtt::connected(node.at.mqtt, "camera-1", 60);
+    let device = RawMqtt::connected(node.endpoints.mqtt, "camera-1", 60);
     let online = view(&node, "camera-1", "online");
     device.reset();
     let offline = view(&node, "camera-1", "offline");
@@ -51,7 +51,7 @@ fn a_disconnect_followed_by_an_immediate_reconnect_is_not_a_takeover() {
     let node = Node::start();
     let mut watcher = watcher(&node);
     for _ in 0..ROUNDS {
-        RawMqtt::connected(node.at.mqtt, "camera-1", 60).send(&[0xe0, 0]);
+        RawMqtt::connected(node.endpoints.mqtt, "camera-1", 60).send(&[0xe0, 0]);
     }
     for round in 0..ROUNDS {
         let event = event(&mut watcher);
@@ -63,7 +63,7 @@ fn a_disconnect_followed_by_an_immediate_reconnect_is_not_a_takeover() {
 #[test]
 fn a_silent_device_goes_offline_by_its_keep_alive() {
     let node = Node::start();
-    let _device = RawMqtt::connected(node.at.mqtt, "camera-1", 1);
+    let _device = RawMqtt::connected(node.endpoints.mqtt, "camera-1", 1);
     view(&node, "camera-1", "online");
     let offline = view(&node, "camera-1", "offline");
     assert!(
@@ -78,9 +78,9 @@ fn a_silent_device_goes_offline_by_its_keep_alive() {
 #[test]
 fn each_connection_has_a_higher_epoch_and_the_older_one_is_closed() {
     let node = Node::start();
-    let mut first = RawMqtt::connected(node.at.mqtt, "camera-1", 60);
+    let mut first = RawMqtt::connected(node.endpoints.mqtt, "camera-1", 60);
     let before = view(&node, "camera-1", "online")["epoch"].as_u64();
-    let _second = RawMqtt::connected(node.at.mqtt, "camera-1", 60);
+    let _second = RawMqtt::connected(node.endpoints.mqtt, "camera-1", 60);
     assert!(first.closes());
     let after = view(&node, "camera-1", "online")["epoch"].as_u64();
     assert!(before.is_some() && before < after, "{before:?} {after:?}");

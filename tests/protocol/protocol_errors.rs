@@ -141,7 +141,7 @@ fn mqtt5_disconnects_with_a_reason_code_for_every_violation() {
         .into_iter()
         .chain(publish_violations())
     {
-        let mut client = RawMqtt::open(node.at.mqtt);
+        let mut client = RawMqtt::open(node.endpoints.mqtt);
         client.send(&connect_packet(5, "mistaken", 60, 2));
         let response = client.packet().expect("CONNACK");
         assert_eq!(response.get(3), Some(&0), "{violation}: {response:?}");
@@ -207,7 +207,7 @@ fn connect_is_validated_before_authentication() {
             connect(2, &method, &[]),
         ),
     ] {
-        let mut wire = RawMqtt::open(node.at.mqtt);
+        let mut wire = RawMqtt::open(node.endpoints.mqtt);
         wire.send(&packet);
         let answer = wire.packet().expect(mistake);
         assert_eq!(answer.first(), Some(&0x20), "{mistake}: {answer:?}");
@@ -233,7 +233,7 @@ fn a_rejecting_connack_respects_the_clients_maximum_packet_size() {
         &text(&topic),
         &text("gone"),
     ];
-    let mut small = RawMqtt::open(node.at.mqtt);
+    let mut small = RawMqtt::open(node.endpoints.mqtt);
     small.send(&framed(0x10, &connect.concat()));
     let answer = small.packet().expect("CONNACK");
     assert_eq!(answer[0], 0x20);

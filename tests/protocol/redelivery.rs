@@ -25,7 +25,7 @@ fn parse_publish(packet: Option<Vec<u8>>) -> ReceivedPublish {
 
 /// An MQTT 3.1.1 connection that keeps its session.
 fn resume_session(node: &Node, client: &str) -> RawMqtt {
-    let mut wire = RawMqtt::open(node.at.mqtt);
+    let mut wire = RawMqtt::open(node.endpoints.mqtt);
     wire.send(&connect_packet(4, client, 60, 0));
     assert_eq!(wire.packet().expect("CONNACK")[3], 0);
     wire
@@ -42,7 +42,7 @@ fn in_flight_messages_are_redelivered_even_after_a_crash() {
     let mut receiver = resume_session(&node, "receiver");
     receiver.send(&framed(0x82, b"\0\x01\0\x01t\x02"));
     assert_eq!(receiver.packet().expect("SUBACK"), b"\x90\x03\0\x01\x02");
-    let mut sender = RawMqtt::connected(node.at.mqtt, "sender", 60);
+    let mut sender = RawMqtt::connected(node.endpoints.mqtt, "sender", 60);
     for (first, n) in [(0x32, b'0'), (0x34, b'1'), (0x32, b'2')] {
         sender.send(&framed(first, &[0, 1, b't', 0, n, n]));
         let answer = sender.packet().expect("PUBACK or PUBREC");
@@ -100,7 +100,7 @@ fn a_repeated_qos2_message_is_delivered_once_even_after_a_crash() {
     sender.send(&message(0x34));
     assert_eq!(sender.packet().expect("PUBREC"), [0x50, 2, 0, 7]);
     node.restart();
-    let mut receiver = RawMqtt::connected(node.at.mqtt, "receiver", 60);
+    let mut receiver = RawMqtt::connected(node.endpoints.mqtt, "receiver", 60);
     receiver.send(&framed(0x82, b"\0\x01\0\x01t\x01"));
     assert_eq!(receiver.packet().expect("SUBACK"), b"\x90\x03\0\x01\x01");
     let mut sender = resume_session(&node, "sender");

@@ -24,7 +24,7 @@ fn republish(topic: &str) -> Value {
 
 fn client(node: &Node, id: &str, filter: &str) -> Session {
     let mut session = Session::new(id);
-    assert_eq!(session.try_open(node.at.mqtt), Some(0));
+    assert_eq!(session.try_open(node.endpoints.mqtt), Some(0));
     session.subscribe(filter, 1);
     session
 }
@@ -92,7 +92,7 @@ fn results_reach_topics_and_sinks_and_survive_a_kill_once_acknowledged() {
     put(&node, "sinks/hook", &sink(false));
     assert!(receiver.wait_for("/hot", 2)[1].body.contains("\"temp\":32"));
 
-    let server = format!("http://{}", node.at.http);
+    let server = format!("http://{}", node.endpoints.http);
     let test = |arguments: &[&str]| {
         umbel(
             &[
@@ -255,7 +255,7 @@ fn a_will_posts_its_connection_and_shadow_as_a_plain_body() {
     put(&node, "rules/gone", &rule);
 
     let mut lamp = Session::new("lamp").with_will("gone", "{}");
-    assert_eq!(lamp.try_open(node.at.mqtt), Some(0));
+    assert_eq!(lamp.try_open(node.endpoints.mqtt), Some(0));
     lamp.publish(
         "$aws/things/lamp/shadow/update",
         r#"{"state":{"reported":{"room":7}}}"#,

@@ -182,8 +182,8 @@ fn both_versions_take_a_message_once_from_filters_that_overlap_partly() {
     let _broker = mosquitto(folder.path(), open, secure);
     for version in ["5", "3.1.1"] {
         let node = Node::start();
-        let api = Api(node.at.http);
-        let mut here = listener(node.at.mqtt, "in/#");
+        let api = Api(node.endpoints.http);
+        let mut here = listener(node.endpoints.mqtt, "in/#");
         let mut there = listener(open, "out");
         let spec = json!({
             "type": "mqtt", "url": format!("mqtt://{open}"), "mqtt_version": version, "client_id": version,

@@ -9,7 +9,7 @@ use super::support::Api;
 fn a_paused_webhook_gets_one_signed_test_event() {
     let node = Node::start();
     let endpoint = Receiver::start(|_, before| Some((if before == 0 { 200 } else { 401 }, "")));
-    let api = Api(node.at.http);
+    let api = Api(node.endpoints.http);
     assert_eq!(
         api.send("POST", "sinks/hook/test", &Value::Null).status,
         404
@@ -27,8 +27,8 @@ fn a_paused_webhook_gets_one_signed_test_event() {
 #[test]
 fn testing_a_bridge_does_not_disconnect_it() {
     let (node, remote) = (Node::start(), Node::start());
-    let api = Api(node.at.http);
-    let spec = json!({"type": "mqtt", "url": format!("mqtt://{}", remote.at.mqtt), "client_id": "hub", "out": [{"filter": "a"}]});
+    let api = Api(node.endpoints.http);
+    let spec = json!({"type": "mqtt", "url": format!("mqtt://{}", remote.endpoints.mqtt), "client_id": "hub", "out": [{"filter": "a"}]});
     api.put("sinks/hub", &spec);
     api.wait_for_delivered("hub", 0);
     let bridge = || remote.get("/api/v1/clients?prefix=hub-out")["items"][0].take();
@@ -38,7 +38,7 @@ fn testing_a_bridge_does_not_disconnect_it() {
     assert_eq!(bridge(), before);
     api.patch(
         "hub",
-        &json!({"url": format!("mqtts://{}", remote.at.mqtts)}),
+        &json!({"url": format!("mqtts://{}", remote.endpoints.mqtts)}),
     );
     api.test("hub", false, "no connection");
 }
@@ -47,7 +47,7 @@ fn testing_a_bridge_does_not_disconnect_it() {
 fn an_unsaved_sink_is_tested_and_saving_it_warns() {
     let node = Node::start();
     let endpoint = Receiver::start(|_, _| Some((200, "")));
-    let api = Api(node.at.http);
+    let api = Api(node.endpoints.http);
     let spec = json!({"type": "webhook", "url": endpoint.url("/hook"), "secret": "whsec_dGhlIGtleSBvZiB0aGUgdGVzdA=="});
     assert_eq!(api.send("POST", "sink-tests", &spec).json()["ok"], true);
     assert!(
@@ -82,7 +82,7 @@ fn an_unsaved_sink_uses_a_stored_secret_only_for_the_stored_endpoint() {
     let stored = json!({"type": "webhook", "url": original.url("/hook"), "secret": "whsec_dGhlIGtleSBvZiB0aGUgdGVzdA=="});
     // A request without a name tries this name first.
     let name = "unsaved-0";
-    Api(node.at.http).put(&format!("sinks/{name}"), &stored);
+    Api(node.endpoints.http).put(&format!("sinks/{name}"), &stored);
     let test = |body: Value| {
         let headers = [("content-type", "application/json")];
         node.http(

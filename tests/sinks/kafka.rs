@@ -30,14 +30,14 @@ fn numbers(records: &[Consumed]) -> BTreeMap<&str, Vec<f64>> {
 #[ignore = "system: needs a Kafka broker"]
 fn records_spooled_during_a_kafka_outage_arrive_in_per_device_order() {
     let (mut node, [at]) = (Node::start(), free_addresses().unwrap());
-    let (api, mut kafka) = (Api(node.at.http), tansu(node.folder(), at, at));
+    let (api, mut kafka) = (Api(node.endpoints.http), tansu(node.folder(), at, at));
     let spec = json!({"type": "kafka", "brokers": [at], "topic": "fleet", "partitions": 3, "streams": ["telemetry"]});
     api.put("sinks/lake", &spec);
     api.wait_for_delivered("lake", 0);
     api.test("lake", true, "`fleet` exists");
     let devices = ["a", "b", "c", "d", "e"];
     let send = |node: &Node, numbers: std::ops::Range<u32>| {
-        let mut app = client(node.at.mqtt, "gateway");
+        let mut app = client(node.endpoints.mqtt, "gateway");
         for (n, device) in numbers.flat_map(|n| devices.map(|device| (n, device))) {
             publish(&mut app, &telemetry(device), &json!({ "n": n }));
         }
@@ -72,7 +72,7 @@ fn records_spooled_during_a_kafka_outage_arrive_in_per_device_order() {
     send(&node, 40..50);
     node.restart();
     kafka.start_again();
-    Api(node.at.http).wait_for_status("lake", |status| {
+    Api(node.endpoints.http).wait_for_status("lake", |status| {
         status["waiting"] == 0 && status["delivered"] == 50
     });
     let held = consume(at, "fleet", 50);
@@ -88,7 +88,7 @@ fn records_spooled_during_a_kafka_outage_arrive_in_per_device_order() {
 fn consumers_of_the_f2_pipeline_and_of_cloud_events_get_their_formats() {
     let node = Node::with(&[("UMBEL__MQTT__MAX_PACKET_SIZE", "256KiB")]);
     let [at] = free_addresses().unwrap();
-    let (api, _kafka) = (Api(node.at.http), tansu(node.folder(), at, at));
+    let (api, _kafka) = (Api(node.endpoints.http), tansu(node.folder(), at, at));
     let ids = api.f2_stream(None);
     for (name, more) in [
         ("raw", json!({"format": "f2-raw"})),
@@ -107,7 +107,7 @@ fn consumers_of_the_f2_pipeline_and_of_cloud_events_get_their_formats() {
         api.put(&format!("sinks/{name}"), &spec);
         api.wait_for_delivered(name, 0);
     }
-    let mut app = client(node.at.mqtt, "app");
+    let mut app = client(node.endpoints.mqtt, "app");
     let payload = json!({"timestamp": "2026-12-05 08:00:30.250000", "data": F2_FRAME});
     for topic in [
         &F2_TOPIC.replace("sensor-1", "sensor-6"),
@@ -150,7 +150,10 @@ fn consumers_of_the_f2_pipeline_and_of_cloud_events_get_their_formats() {
 }
 
 fn a_record_too_large_blocks_no_cloud_event(node: &Node, at: SocketAddr) {
-    let (api, mut app) = (Api(node.at.http), client(node.at.mqtt, "other"));
+    let (api, mut app) = (
+        Api(node.endpoints.http),
+        client(node.endpoints.mqtt, "other"),
+    );
     // JSON escaping makes this six times longer, which exceeds Kafka's limit.
     assert!(app.publish("any/large", &"\u{1}".repeat(200_000)) < 0x80);
     publish(&mut app, "any/small", &json!(7));
@@ -176,7 +179,7 @@ fn a_record_too_large_blocks_no_cloud_event(node: &Node, at: SocketAddr) {
 #[ignore = "slow, system: needs OpenSSL and a Kafka broker"]
 fn the_kafka_sink_verifies_tls_and_authenticates() {
     let (node, [inner, outer]) = (Node::with_kafka_tls(), free_addresses().unwrap());
-    let (api, folder) = (Api(node.at.http), node.folder());
+    let (api, folder) = (Api(node.endpoints.http), node.folder());
     TestCa::create(folder).issue("umbel");
     let _kafka = tansu(folder, inner, outer);
     let mut command = Command::new(venv().join("bin/python"));
@@ -187,7 +190,7 @@ fn the_kafka_sink_verifies_tls_and_authenticates() {
     let _proxy = Server::start(command, outer, folder.join("proxy.log"), Signal::KILL);
     let mut spec = json!({
         "type": "kafka", "brokers": [outer], "topic": "t", "streams": "*",
-        "ca": fs::read_to_string(&node.at.ca).unwrap(), "certificate": pem(folder, "umbel.pem"), "key": pem(folder, "umbel.key"),
+        "ca": fs::read_to_string(&node.endpoints.ca).unwrap(), "certificate": pem(folder, "umbel.pem"), "key": pem(folder, "umbel.key"),
         "sasl": "SCRAM-SHA-512", "username": "umbel", "password": "not this one",
     });
     api.put("sinks/safe", &spec);
@@ -196,7 +199,7 @@ fn the_kafka_sink_verifies_tls_and_authenticates() {
     api.put("sinks/safe", &spec);
     api.wait_for_failure("safe", "wrong password");
     spec["password"] = "open sesame".into();
-    let mut device = client(node.at.mqtt, "d");
+    let mut device = client(node.endpoints.mqtt, "d");
     for (count, mechanism) in (1..).zip(["SCRAM-SHA-512", "PLAIN"]) {
         spec["sasl"] = mechanism.into();
         api.put("sinks/safe", &spec);

@@ -24,10 +24,10 @@ fn correct_password(api: Api) {
 #[ignore = "system: needs Postgres"]
 fn rows_survive_a_postgres_crash_and_a_rejected_record_blocks_nothing() {
     let (node, mut postgres) = (Node::start(), Postgres::start());
-    let (api, now) = (Api(node.at.http), postgres.now());
+    let (api, now) = (Api(node.endpoints.http), postgres.now());
     api.put(
         "sinks/db",
-        &postgres.sink(&json!({"ca": fs::read_to_string(&node.at.ca).unwrap()})),
+        &postgres.sink(&json!({"ca": fs::read_to_string(&node.endpoints.ca).unwrap()})),
     );
     api.wait_for_failure("db", "invalid peer certificate");
     api.put(
@@ -42,7 +42,7 @@ fn rows_survive_a_postgres_crash_and_a_rejected_record_blocks_nothing() {
             &postgres.sink(&json!({"schema": "user"})),
         );
     }
-    let mut app = client(node.at.mqtt, "gateway");
+    let mut app = client(node.endpoints.mqtt, "gateway");
     let odd = "x'); DROP TABLE umbel.readings; --";
     publish(&mut app, &telemetry("odd"), &json!({ odd: 1.5 }));
     api.wait_for_delivered("db", 1);
@@ -97,7 +97,10 @@ fn rows_survive_a_postgres_crash_and_a_rejected_record_blocks_nothing() {
 }
 
 fn dead_letters_are_retried_and_old_days_expire(node: &Node, postgres: &Postgres, now: u64) {
-    let (api, mut app) = (Api(node.at.http), client(node.at.mqtt, "other"));
+    let (api, mut app) = (
+        Api(node.endpoints.http),
+        client(node.endpoints.mqtt, "other"),
+    );
     postgres.sql("ALTER TABLE umbel.readings DROP CONSTRAINT lucky");
     assert_eq!(
         api.ctl(&["sink", "retry", "db"]),
@@ -130,7 +133,7 @@ fn dead_letters_are_retried_and_old_days_expire(node: &Node, postgres: &Postgres
 #[ignore = "system: needs Postgres"]
 fn emptied_name_tables_and_a_record_that_exceeds_a_limit_cost_no_other_row() {
     let (node, postgres) = (Node::start(), Postgres::start());
-    let (api, mut app) = (Api(node.at.http), client(node.at.mqtt, "app"));
+    let (api, mut app) = (Api(node.endpoints.http), client(node.endpoints.mqtt, "app"));
     api.put(
         "sinks/db",
         &postgres.sink(&json!({"streams": ["telemetry"]})),
@@ -157,7 +160,7 @@ fn emptied_name_tables_and_a_record_that_exceeds_a_limit_cost_no_other_row() {
 #[ignore = "system: needs Postgres"]
 fn a_long_reader_a_burst_and_a_huge_value_cost_no_row() {
     let (node, postgres) = (Node::start(), Postgres::start());
-    let api = Api(node.at.http);
+    let api = Api(node.endpoints.http);
     api.put("sinks/db", &postgres.sink(&json!({})));
     api.wait_for_delivered("db", 0);
     let url = format!("postgres://postgres@127.0.0.1:{}/fleet", postgres.port);
@@ -171,7 +174,7 @@ fn a_long_reader_a_burst_and_a_huge_value_cost_no_row() {
     let mut batch = vec![json!({"n": 1}); 200];
     batch.extend([json!({"n": 1e200}), old]);
     publish(
-        &mut client(node.at.mqtt, "d"),
+        &mut client(node.endpoints.mqtt, "d"),
         &telemetry("d"),
         &batch.into(),
     );
@@ -184,7 +187,7 @@ fn a_long_reader_a_burst_and_a_huge_value_cost_no_row() {
 #[ignore = "system: needs Postgres"]
 fn a_duplicate_point_is_one_row_with_the_later_value() {
     let (node, postgres) = (Node::start(), Postgres::start());
-    let api = Api(node.at.http);
+    let api = Api(node.endpoints.http);
     let ids = api.f2_stream(Some("/timestamp"));
     postgres.sql(
         "SET ROLE umbel; CREATE TABLE decoded_data (timestamp timestamptz NOT NULL, device_id integer NOT NULL, \
@@ -198,7 +201,7 @@ fn a_duplicate_point_is_one_row_with_the_later_value() {
         api.wait_for_status(schema, |status| status["state"] == "paused");
     }
     let (mut app, time) = (
-        client(node.at.mqtt, "app"),
+        client(node.endpoints.mqtt, "app"),
         Timestamp::from_millis(postgres.now()).rfc3339(),
     );
     let rows = |schema| {
@@ -238,11 +241,11 @@ fn a_duplicate_point_is_one_row_with_the_later_value() {
 #[ignore = "system: needs Postgres"]
 fn with_timescale_the_table_is_a_hypertable_with_policies() {
     let (node, postgres) = (Node::start(), Postgres::start());
-    let api = Api(node.at.http);
+    let api = Api(node.endpoints.http);
     postgres.sql(include_str!("timescale_stand_in.sql"));
     api.put("sinks/db", &postgres.sink(&json!({"retention": "90d"})));
     publish(
-        &mut client(node.at.mqtt, "d"),
+        &mut client(node.endpoints.mqtt, "d"),
         &telemetry("d"),
         &json!({"n": 1}),
     );
@@ -283,7 +286,10 @@ fn real_timescale_takes_the_hypertable_and_its_policies() {
         env_var("TIMESCALE_URL").expect("TIMESCALE_URL"),
         Node::start(),
     );
-    let (api, schema) = (Api(node.at.http), format!("umbel_test_{}", node.pid()));
+    let (api, schema) = (
+        Api(node.endpoints.http),
+        format!("umbel_test_{}", node.pid()),
+    );
     let spec = json!({
         "type": "postgres", "url": url, "password": env_var("PGPASSWORD"), "schema": schema, "streams": "*", "retention": "90d",
     });
@@ -291,7 +297,7 @@ fn real_timescale_takes_the_hypertable_and_its_policies() {
     api.put("sinks/db", &spec);
     api.wait_for_delivered("db", 0);
     publish(
-        &mut client(node.at.mqtt, "d"),
+        &mut client(node.endpoints.mqtt, "d"),
         &telemetry("d"),
         &json!({"n": 1}),
     );

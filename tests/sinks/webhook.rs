@@ -128,7 +128,7 @@ fn numbers(taken: &[AcceptedRequest]) -> Vec<f64> {
 #[test]
 fn requests_are_signed_and_retried_and_dead_letters_can_be_sent_again() {
     let (node, endpoint) = (Node::start(), Endpoint::start());
-    let api = Api(node.at.http);
+    let api = Api(node.endpoints.http);
     let secret = format!("whsec_{}", BASE64.encode("the key of the test"));
     let spec = json!({
         "type": "webhook", "url": endpoint.url(), "secret": secret, "authorization": "Bearer hush-hush",
@@ -145,7 +145,7 @@ fn requests_are_signed_and_retried_and_dead_letters_can_be_sent_again() {
     api.wait_for_delivered("mute", 0);
 
     endpoint.respond_with(Some(429));
-    let mut device = client(node.at.mqtt, "d");
+    let mut device = client(node.endpoints.mqtt, "d");
     for (n, status) in [(0, 200), (1, 400), (2, 200), (3, 500), (4, 200)] {
         publish(
             &mut device,
@@ -205,7 +205,7 @@ fn requests_are_signed_and_retried_and_dead_letters_can_be_sent_again() {
 #[test]
 fn an_outage_creates_no_dead_letter_and_keeps_the_order() {
     let (node, endpoint) = (Node::start(), Endpoint::start());
-    let api = Api(node.at.http);
+    let api = Api(node.endpoints.http);
     let spec =
         json!({"type": "webhook", "url": endpoint.url(), "attempts": 1, "streams": ["telemetry"]});
     api.put("sinks/hook", &spec);
@@ -213,7 +213,7 @@ fn an_outage_creates_no_dead_letter_and_keeps_the_order() {
     endpoint.respond_with(Some(502));
     // The worst moment: the endpoint accepts a probe while the earlier records have used up their attempts.
     endpoint.state.lock().unwrap().recovers_at = Some(2.0);
-    let mut device = client(node.at.mqtt, "d");
+    let mut device = client(node.endpoints.mqtt, "d");
     for n in 0..3 {
         publish(&mut device, &telemetry("d"), &json!({"n": n}));
     }
@@ -244,7 +244,7 @@ fn metrics_show_what_alerts_and_dashboard_read(node: &Node) {
 fn a_node_that_is_killed_with_full_spools_delivers_what_they_held() {
     const SENT: u64 = 300;
     let (mut node, endpoint) = (Node::start(), Endpoint::start());
-    let api = Api(node.at.http);
+    let api = Api(node.endpoints.http);
     endpoint.respond_with(Some(503));
     let choices = ["drop_oldest", "drop_newest"];
     for choice in choices {
@@ -254,7 +254,7 @@ fn a_node_that_is_killed_with_full_spools_delivers_what_they_held() {
         api.put(&format!("sinks/{choice}"), &spec);
         api.wait_for_delivered(choice, 0);
     }
-    let mut device = client(node.at.mqtt, "d");
+    let mut device = client(node.endpoints.mqtt, "d");
     for (n, choice) in (0..SENT).flat_map(|n| choices.map(|choice| (n, choice))) {
         publish(
             &mut device,
@@ -274,7 +274,7 @@ fn a_node_that_is_killed_with_full_spools_delivers_what_they_held() {
     node.kill();
     endpoint.respond_with(None);
     node.restart();
-    let api = Api(node.at.http);
+    let api = Api(node.endpoints.http);
     for (choice, dropped) in choices.into_iter().zip(dropped) {
         api.wait_for_delivered(choice, SENT - dropped);
     }
@@ -306,7 +306,7 @@ fn a_node_that_is_killed_with_full_spools_delivers_what_they_held() {
 #[test]
 fn a_secret_is_never_shown_stored_in_plaintext_or_sent_to_another_endpoint() {
     let (node, ours, theirs) = (Node::start(), Endpoint::start(), Endpoint::start());
-    let (api, file) = (Api(node.at.http), node.folder().join("sink.yaml"));
+    let (api, file) = (Api(node.endpoints.http), node.folder().join("sink.yaml"));
     let text = format!(
         "kind: sink\nname: hook\nspec:\n  type: webhook\n  url: {}\n  streams: [telemetry]\n  authorization: Bearer hush-hush\n",
         ours.url()
@@ -336,7 +336,7 @@ fn a_secret_is_never_shown_stored_in_plaintext_or_sent_to_another_endpoint() {
     fs::write(&file, shown.replace("telemetry", "'*'")).unwrap();
     assert_eq!(api.ctl(&["apply", "-f", path]), "sink hook changed\n");
     publish(
-        &mut client(node.at.mqtt, "d"),
+        &mut client(node.endpoints.mqtt, "d"),
         &telemetry("d"),
         &json!({"n": 1}),
     );
@@ -344,7 +344,7 @@ fn a_secret_is_never_shown_stored_in_plaintext_or_sent_to_another_endpoint() {
     assert_eq!(taken.headers["authorization"], "Bearer hush-hush");
 
     let saved = node.folder().join("cluster.backup");
-    let server = format!("http://{}", node.at.http);
+    let server = format!("http://{}", node.endpoints.http);
     let done = umbel(&[
         "backup",
         "--server",

@@ -141,7 +141,7 @@ fn survey_shard(
                 probe.concern.evaluate_latest(
                     latest,
                     MetricContext {
-                        listened,
+                        observed_for: listened,
                         is_tracked,
                         was_online,
                     },
@@ -154,7 +154,7 @@ fn survey_shard(
         shard
             .index
             .read()
-            .evaluate_probe(probe, (group_by, now), &evaluate_metric, groups);
+            .evaluate_probe(probe, group_by, now, &evaluate_metric, groups);
 
     let mut count = |device: &DeviceId, record: &DeviceRecord, flapping| {
         let queryable = QueryableDevice {
@@ -164,7 +164,8 @@ fn survey_shard(
         };
         probe.count(
             &queryable,
-            (group_by, now),
+            group_by,
+            now,
             |was_online| evaluate_metric(device, was_online),
             groups,
         );

@@ -77,7 +77,6 @@ fn alert_row_encoding_is_stable() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "one list of cases")]
 fn alert_rpc_encoding_is_stable() {
     let (query, window) = (Query::parse("x").expect("a query"), Duration::from_secs(9));
     let bound = Bound {

@@ -53,7 +53,7 @@ impl FleetRouter {
     /// Returns all shards, starting with the next one in turn.
     fn audit_shards(&self) -> impl Iterator<Item = &Arc<Shard>> + Clone {
         let shards = &self.0.fleet.shards;
-        let offset = self.0.entries.fetch_add(1, Ordering::Relaxed) % shards.len().max(1);
+        let offset = self.0.audit_writes.fetch_add(1, Ordering::Relaxed) % shards.len().max(1);
         let (before, rest) = shards.split_at_checked(offset).unwrap_or((shards, &[]));
         rest.iter().chain(before)
     }

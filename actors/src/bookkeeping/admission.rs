@@ -12,20 +12,20 @@ use std::sync::{
 /// A non-blocking counting semaphore.
 #[derive(Debug)]
 pub(crate) struct PermitPool {
-    taken: AtomicUsize,
+    in_use: AtomicUsize,
     max: usize,
 }
 
 impl PermitPool {
     pub(crate) fn new(max: usize) -> Arc<Self> {
         Arc::new(Self {
-            taken: AtomicUsize::new(0),
+            in_use: AtomicUsize::new(0),
             max,
         })
     }
 
     pub(crate) fn try_acquire(self: &Arc<Self>) -> Option<PoolPermit> {
-        let before = self.taken.fetch_add(1, Ordering::AcqRel);
+        let before = self.in_use.fetch_add(1, Ordering::AcqRel);
         let permit = PoolPermit(Arc::clone(self));
         // Over the limit, dropping the permit undoes the increment.
         (before < self.max).then_some(permit)
@@ -42,7 +42,7 @@ impl PermitPool {
     }
 
     pub(crate) fn taken(&self) -> usize {
-        self.taken.load(Ordering::Acquire)
+        self.in_use.load(Ordering::Acquire)
     }
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct PoolPermit(Arc<PermitPool>);
 
 impl Drop for PoolPermit {
     fn drop(&mut self) {
-        self.0.taken.fetch_sub(1, Ordering::AcqRel);
+        self.0.in_use.fetch_sub(1, Ordering::AcqRel);
     }
 }
 

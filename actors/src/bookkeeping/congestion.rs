@@ -43,11 +43,11 @@ impl QueueOrder {
 /// Initial size and bounds of a window.
 #[derive(Clone, Copy, Debug)]
 pub struct WindowLimits {
-    pub first: u16,
+    pub initial: u16,
     pub min: u16,
     pub max: u16,
     /// Latency at or above this signals congestion.
-    pub quick: Duration,
+    pub latency_threshold: Duration,
     pub order: QueueOrder,
 }
 
@@ -55,10 +55,10 @@ impl WindowLimits {
     /// A window of constant size.
     pub const fn fixed(size: u16, order: QueueOrder) -> Self {
         Self {
-            first: size,
+            initial: size,
             min: size,
             max: size,
-            quick: Duration::MAX,
+            latency_threshold: Duration::MAX,
             order,
         }
     }
@@ -110,7 +110,7 @@ impl CongestionWindow {
     pub fn new(limits: WindowLimits) -> Self {
         Self(Arc::new(Mutex::new(State {
             limits,
-            size: limits.first.into(),
+            size: limits.initial.into(),
             in_flight: 0,
             last_decrease: None,
             queue: BTreeMap::new(),
@@ -225,13 +225,13 @@ impl State {
     /// Resizes the window after a request that started at `since`.
     fn adapt(&mut self, started_at: Instant, is_refused: bool) {
         let latency = started_at.elapsed();
-        if is_refused || latency >= self.limits.quick {
+        if is_refused || latency >= self.limits.latency_threshold {
             // Ignore requests that started before the last decrease.
             if self
                 .last_decrease
                 .is_none_or(|decrease| started_at > decrease)
             {
-                let factor = self.limits.quick.div_duration_f64(latency);
+                let factor = self.limits.latency_threshold.div_duration_f64(latency);
                 self.size *= factor.clamp(DECREASE_FACTOR_MIN, DECREASE_FACTOR_MAX);
                 self.last_decrease = Some(Instant::now());
             }
@@ -282,10 +282,10 @@ mod tests {
     use super::*;
 
     const SIZES: WindowLimits = WindowLimits {
-        first: 8,
+        initial: 8,
         min: 2,
         max: 1_000,
-        quick: Duration::from_millis(500),
+        latency_threshold: Duration::from_millis(500),
         order: QueueOrder::Fifo,
     };
 
@@ -320,7 +320,7 @@ mod tests {
             drop(window.try_acquire());
         }
         let all: Vec<_> = std::iter::from_fn(|| window.try_acquire()).collect();
-        assert_eq!(all.len(), usize::from(SIZES.first));
+        assert_eq!(all.len(), usize::from(SIZES.initial));
     }
 
     #[tokio::test(start_paused = true)]

@@ -69,7 +69,7 @@ struct Known {
     /// rate limit than the node.
     node_total: Arc<AtomicUsize>,
     /// `true` once this owner has published the command's effects.
-    told: HashMap<RequestId, bool>,
+    published: HashMap<RequestId, bool>,
     order: VecDeque<(Tick, RequestId)>,
 }
 
@@ -82,15 +82,15 @@ impl DedupIndex {
     }
 
     pub(crate) fn contains(&self, id: &RequestId) -> bool {
-        self.0.lock().told.contains_key(id)
+        self.0.lock().published.contains_key(id)
     }
 
     pub(crate) fn is_published(&self, id: &RequestId) -> bool {
-        self.0.lock().told.get(id).copied().unwrap_or(false)
+        self.0.lock().published.get(id).copied().unwrap_or(false)
     }
 
     pub(crate) fn set_published(&self, id: &RequestId) {
-        if let Some(is_published) = self.0.lock().told.get_mut(id) {
+        if let Some(is_published) = self.0.lock().published.get_mut(id) {
             *is_published = true;
         }
     }
@@ -98,7 +98,7 @@ impl DedupIndex {
     /// Records a committed command.
     pub(crate) fn insert(&self, id: RequestId, now: Tick) {
         let mut state = self.0.lock();
-        if state.told.insert(id, false).is_none() {
+        if state.published.insert(id, false).is_none() {
             state.order.push_back((now, id));
             state.node_total.fetch_add(1, Ordering::Relaxed);
         }
@@ -108,13 +108,13 @@ impl DedupIndex {
         let mut state = self.0.lock();
         state
             .node_total
-            .fetch_sub(state.told.len(), Ordering::Relaxed);
-        state.told = HashMap::new();
+            .fetch_sub(state.published.len(), Ordering::Relaxed);
+        state.published = HashMap::new();
         state.order = VecDeque::new();
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.lock().told.len()
+        self.0.lock().published.len()
     }
 
     /// Removes and returns the expired IDs, once they are worth a log entry.
@@ -135,7 +135,7 @@ impl DedupIndex {
         }
 
         for id in &expired {
-            state.told.remove(id);
+            state.published.remove(id);
         }
         state.node_total.fetch_sub(expired.len(), Ordering::Relaxed);
         expired
@@ -243,7 +243,8 @@ pub(crate) async fn recover(rows: Rows<'_>, index: &DedupIndex, now: Tick) -> Re
 /// Deletes expired rows. Writes nothing if there are none.
 pub(crate) fn prune(
     ledger: &dyn Ledger,
-    (shard, term): (ShardId, Term),
+    shard: ShardId,
+    term: Term,
     index: &Arc<DedupIndex>,
     now: Tick,
 ) {

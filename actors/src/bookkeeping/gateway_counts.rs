@@ -28,14 +28,18 @@ pub(crate) struct GatewayCounts(Mutex<Counted>);
 
 #[derive(Debug, Default)]
 struct Counted {
-    lives: BTreeMap<u32, GatewayClients>,
+    by_incarnation: BTreeMap<u32, GatewayClients>,
     arrivals: u64,
 }
 
 impl GatewayCounts {
     pub(crate) fn get(&self, incarnation: u32) -> GatewayClients {
         let state = self.0.lock();
-        state.lives.get(&incarnation).copied().unwrap_or_default()
+        state
+            .by_incarnation
+            .get(&incarnation)
+            .copied()
+            .unwrap_or_default()
     }
 
     /// The digest of an incarnation's clients, excluding `without`, which is evaluated under the
@@ -46,7 +50,11 @@ impl GatewayCounts {
         excluded: impl Iterator<Item = ClientEntry>,
     ) -> Digest {
         let state = self.0.lock();
-        let clients = state.lives.get(&incarnation).copied().unwrap_or_default();
+        let clients = state
+            .by_incarnation
+            .get(&incarnation)
+            .copied()
+            .unwrap_or_default();
         let excluded = excluded.filter(|(other, _)| *other == incarnation);
         clients.digest - excluded.map(|(_, digest)| digest).sum()
     }
@@ -66,7 +74,7 @@ impl GatewayCounts {
         if to != NO_INCARNATION {
             state.arrivals += 1;
             let arrival = state.arrivals;
-            let clients = state.lives.entry(to).or_default();
+            let clients = state.by_incarnation.entry(to).or_default();
             clients.present += 1;
             clients.digest = clients.digest + after;
             if from != to {
@@ -74,11 +82,11 @@ impl GatewayCounts {
             }
         }
 
-        if let Some(clients) = state.lives.get_mut(&from) {
+        if let Some(clients) = state.by_incarnation.get_mut(&from) {
             clients.present -= 1;
             clients.digest = clients.digest - before;
             if clients.present == 0 {
-                state.lives.remove(&from);
+                state.by_incarnation.remove(&from);
             }
         }
         result

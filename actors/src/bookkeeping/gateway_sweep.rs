@@ -27,32 +27,32 @@ use super::incarnations::{Incarnation, Liveness, check_liveness, is_linked};
 
 /// A sweep over one gateway's clients in one shard.
 pub(crate) struct GatewaySweep {
-    pub(crate) life: Incarnation,
+    pub(crate) incarnation: Incarnation,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    answered: HashSet<ClientId>,
+    confirmed: HashSet<ClientId>,
     /// The gateway confirmed all clients without listing them.
     is_confirmed: bool,
     /// Deadline at which the sweep closes.
-    until: Option<Tick>,
+    deadline: Option<Tick>,
     /// The gateway's reconciliation round.
     round: Option<u64>,
     is_closing: bool,
     /// Position of the table scan.
     cursor: Option<ClientId>,
-    is_walked: bool,
+    is_scanned: bool,
     /// Clients whose check must be retried.
-    again: Vec<ClientId>,
-    doubted: usize,
+    retries: Vec<ClientId>,
+    unconfirmed_count: usize,
 }
 
 impl GatewaySweep {
     pub(crate) fn is_client_confirmed(&self, client: &ClientId) -> bool {
         let state = self.state.lock();
-        state.is_confirmed || state.answered.contains(client)
+        state.is_confirmed || state.confirmed.contains(client)
     }
 
     /// Returns the confirmed clients if their number is within `expected`.
@@ -60,13 +60,13 @@ impl GatewaySweep {
         &self,
         expected: RangeInclusive<usize>,
     ) -> Option<Vec<ClientId>> {
-        let confirmed = &self.state.lock().answered;
+        let confirmed = &self.state.lock().confirmed;
         let is_expected = expected.contains(&confirmed.len());
         is_expected.then(|| confirmed.iter().cloned().collect())
     }
 
     pub(crate) fn confirm(&self, client: ClientId) {
-        self.state.lock().answered.insert(client);
+        self.state.lock().confirmed.insert(client);
     }
 
     /// Marks the gateway's list as complete.
@@ -77,26 +77,26 @@ impl GatewaySweep {
     /// Extends the deadline while the gateway is sending its list.
     pub(crate) fn prolong(&self, deadline: Tick) {
         let mut state = self.state.lock();
-        state.until = state.until.map(|current| current.max(deadline));
+        state.deadline = state.deadline.map(|current| current.max(deadline));
     }
 
     /// Queues a client whose actor could not run the check.
     pub(crate) fn retry(&self, client: ClientId) {
-        self.state.lock().again.push(client);
+        self.state.lock().retries.push(client);
     }
 
     pub(crate) fn take_retries(&self) -> Vec<ClientId> {
-        std::mem::take(&mut self.state.lock().again)
+        std::mem::take(&mut self.state.lock().retries)
     }
 
     /// Requeues clients that did not fit into this tick.
     pub(crate) fn put_back(&self, clients: &[ClientId]) {
-        self.state.lock().again.extend_from_slice(clients);
+        self.state.lock().retries.extend_from_slice(clients);
     }
 
     /// Counts a check that was sent to an actor.
     pub(crate) fn count_check(&self) {
-        self.state.lock().doubted += 1;
+        self.state.lock().unconfirmed_count += 1;
     }
 
     /// The client after which the scan continues.
@@ -107,17 +107,17 @@ impl GatewaySweep {
     pub(crate) fn set_cursor(&self, cursor: Option<ClientId>, is_last: bool) {
         let mut state = self.state.lock();
         state.cursor = cursor;
-        state.is_walked = is_last;
+        state.is_scanned = is_last;
     }
 
     pub(crate) fn is_scanned(&self) -> bool {
         let state = self.state.lock();
-        state.is_walked || state.is_confirmed
+        state.is_scanned || state.is_confirmed
     }
 
     fn is_due(&self, now: Tick) -> bool {
         let mut state = self.state.lock();
-        state.is_closing |= state.until.is_some_and(|deadline| deadline <= now);
+        state.is_closing |= state.deadline.is_some_and(|deadline| deadline <= now);
         state.is_closing
     }
 }
@@ -127,7 +127,7 @@ impl GatewaySweep {
 pub(crate) struct GatewaySweeps {
     open: Mutex<Vec<Arc<GatewaySweep>>>,
     /// Lets a connect skip the lock if no sweep is open.
-    is_any: AtomicBool,
+    has_open: AtomicBool,
     /// Gateways that may have clients here, and whether they are known to be gone.
     gateways: Mutex<BTreeMap<Incarnation, bool>>,
 }
@@ -140,7 +140,7 @@ impl GatewaySweeps {
             sweep.state.lock().is_confirmed = true;
         }
         self.gateways.lock().clear();
-        self.is_any.store(false, Ordering::Release);
+        self.has_open.store(false, Ordering::Release);
     }
 
     /// Records that this gateway has a client in the shard.
@@ -162,7 +162,7 @@ impl GatewaySweeps {
     /// Confirms a client that just connected.
     pub(crate) fn connected(&self, incarnation: Incarnation, client: &ClientId) {
         self.track(incarnation);
-        if self.is_any.load(Ordering::Acquire) {
+        if self.has_open.load(Ordering::Acquire) {
             self.confirm(incarnation, client);
         }
     }
@@ -172,7 +172,7 @@ impl GatewaySweeps {
             .open
             .lock()
             .iter()
-            .filter(|sweep| sweep.life == incarnation)
+            .filter(|sweep| sweep.incarnation == incarnation)
         {
             sweep.confirm(client.clone());
         }
@@ -184,7 +184,7 @@ impl GatewaySweeps {
             .open
             .lock()
             .iter()
-            .filter(|sweep| sweep.life == incarnation)
+            .filter(|sweep| sweep.incarnation == incarnation)
         {
             let mut state = sweep.state.lock();
             state.is_confirmed = true;
@@ -199,13 +199,13 @@ impl GatewaySweeps {
         let mut open = self.open.lock();
         let existing = open
             .iter()
-            .find(|sweep| sweep.life == incarnation && !sweep.state.lock().is_closing);
+            .find(|sweep| sweep.incarnation == incarnation && !sweep.state.lock().is_closing);
         if let Some(sweep) = existing {
             return Arc::clone(sweep);
         }
 
         let state = State {
-            until: Some(deadline),
+            deadline: Some(deadline),
             ..State::default()
         };
         self.add(&mut open, incarnation, state)
@@ -227,12 +227,9 @@ impl GatewaySweeps {
         state: State,
     ) -> Arc<GatewaySweep> {
         let state = Mutex::new(state);
-        let sweep = Arc::new(GatewaySweep {
-            life: incarnation,
-            state,
-        });
+        let sweep = Arc::new(GatewaySweep { incarnation, state });
         open.push(Arc::clone(&sweep));
-        self.is_any.store(true, Ordering::Release);
+        self.has_open.store(true, Ordering::Release);
         sweep
     }
 
@@ -247,7 +244,9 @@ impl GatewaySweeps {
     /// Extends the deadline of sweeps whose gateway is connected.
     pub(crate) fn prolong_linked(&self, nodes: &dyn Nodes, deadline: Tick) {
         let open = self.open.lock();
-        let linked = open.iter().filter(|sweep| is_linked(sweep.life, nodes));
+        let linked = open
+            .iter()
+            .filter(|sweep| is_linked(sweep.incarnation, nodes));
         linked.for_each(|sweep| sweep.prolong(deadline));
     }
 
@@ -268,20 +267,20 @@ impl GatewaySweeps {
         let open = self.open.lock();
         let matching = open.iter().find(|sweep| {
             let state = sweep.state.lock();
-            sweep.life == incarnation && state.round == Some(round) && !state.is_closing
+            sweep.incarnation == incarnation && state.round == Some(round) && !state.is_closing
         });
         matching.map(Arc::clone)
     }
 
     pub(crate) fn is_any_open(&self) -> bool {
-        self.is_any.load(Ordering::Acquire)
+        self.has_open.load(Ordering::Acquire)
     }
 
     fn is_open(&self, incarnation: Incarnation) -> bool {
         self.open
             .lock()
             .iter()
-            .any(|sweep| sweep.life == incarnation)
+            .any(|sweep| sweep.incarnation == incarnation)
     }
 
     /// Returns the lost gateways that have not been swept yet.
@@ -308,7 +307,7 @@ impl GatewaySweeps {
     }
 
     pub(crate) fn due(&self, now: Tick) -> Vec<Arc<GatewaySweep>> {
-        if !self.is_any.load(Ordering::Acquire) {
+        if !self.has_open.load(Ordering::Acquire) {
             return Vec::new();
         }
         let open = self.open.lock();
@@ -322,17 +321,17 @@ impl GatewaySweeps {
     pub(crate) fn end(&self, sweep: &Arc<GatewaySweep>) {
         let mut open = self.open.lock();
         // The caller and the list hold two references.
-        if Arc::strong_count(sweep) > 2 || !sweep.state.lock().again.is_empty() {
+        if Arc::strong_count(sweep) > 2 || !sweep.state.lock().retries.is_empty() {
             return;
         }
 
         open.retain(|other| !Arc::ptr_eq(other, sweep));
-        self.is_any.store(!open.is_empty(), Ordering::Release);
+        self.has_open.store(!open.is_empty(), Ordering::Release);
         drop(open);
 
-        let unconfirmed_count = sweep.state.lock().doubted;
+        let unconfirmed_count = sweep.state.lock().unconfirmed_count;
         if unconfirmed_count > 0 {
-            debug!(gateway = %sweep.life, doubted = unconfirmed_count, "checked the unconfirmed clients of a gateway");
+            debug!(gateway = %sweep.incarnation, doubted = unconfirmed_count, "checked the unconfirmed clients of a gateway");
         }
     }
 }

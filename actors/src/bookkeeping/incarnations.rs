@@ -75,7 +75,7 @@ pub(crate) fn check_liveness(incarnation: Incarnation, nodes: &dyn Nodes) -> Liv
     };
 
     let is_replaced = peer.boot.is_some_and(|boot| boot.0 > incarnation.boot);
-    if peer.reach == Reachability::Gone || is_replaced {
+    if peer.reachability == Reachability::Gone || is_replaced {
         Liveness::Gone
     } else {
         Liveness::Alive
@@ -90,7 +90,7 @@ pub(crate) fn is_cut_off(incarnation: Incarnation, nodes: &dyn Nodes) -> bool {
     }
     let peers = nodes.peers();
     let peer = peers.iter().find(|peer| peer.node == incarnation.node);
-    peer.is_some_and(|peer| peer.reach != Reachability::Connected)
+    peer.is_some_and(|peer| peer.reachability != Reachability::Connected)
 }
 
 /// Returns `true` if exactly this incarnation is connected. Restored records may name later boots
@@ -102,7 +102,7 @@ pub(crate) fn is_linked(incarnation: Incarnation, nodes: &dyn Nodes) -> bool {
     let peers = nodes.peers();
     let peer = peers.iter().find(|peer| peer.node == incarnation.node);
     peer.is_some_and(|peer| {
-        peer.reach == Reachability::Connected && peer.boot == Some(Boot(incarnation.boot))
+        peer.reachability == Reachability::Connected && peer.boot == Some(Boot(incarnation.boot))
     })
 }
 

@@ -22,9 +22,9 @@ const OUTAGE_THRESHOLD: Duration = Duration::from_secs(5);
 struct Seen {
     boot: Option<Boot>,
     /// Time by which all earlier incarnations had ended.
-    began: Tick,
+    started_at: Tick,
     /// Time at which the peer was first seen gone.
-    gone: Option<Tick>,
+    gone_at: Option<Tick>,
 }
 
 /// Loss times, one entry per peer.
@@ -38,20 +38,17 @@ impl Departures {
         for peer in nodes.peers() {
             let new = Seen {
                 boot: peer.boot,
-                began: now,
-                gone: None,
+                started_at: now,
+                gone_at: None,
             };
             let entry = peers.entry(peer.node).or_insert(new);
 
             if entry.boot != peer.boot {
-                let started_at = entry.gone.unwrap_or(now);
-                *entry = Seen {
-                    began: started_at,
-                    ..new
-                };
+                let started_at = entry.gone_at.unwrap_or(now);
+                *entry = Seen { started_at, ..new };
             }
-            entry.gone = match peer.reach {
-                Reachability::Gone => entry.gone.or(Some(now)),
+            entry.gone_at = match peer.reachability {
+                Reachability::Gone => entry.gone_at.or(Some(now)),
                 Reachability::Connected | Reachability::Unreachable => None,
             };
         }
@@ -64,8 +61,10 @@ impl Departures {
         }
         self.follow(nodes, now);
         match self.0.lock().get(&incarnation.node) {
-            Some(peer) if peer.boot.is_some_and(|boot| boot.0 > incarnation.boot) => peer.began,
-            Some(peer) => peer.gone.unwrap_or(now),
+            Some(peer) if peer.boot.is_some_and(|boot| boot.0 > incarnation.boot) => {
+                peer.started_at
+            },
+            Some(peer) => peer.gone_at.unwrap_or(now),
             None => now,
         }
     }
@@ -119,7 +118,7 @@ mod tests {
             nodes.set_peer(Peer {
                 node: NodeId(2),
                 boot: Some(Boot(boot)),
-                reach,
+                reachability: reach,
             });
         };
         let incarnation = |boot| Incarnation {

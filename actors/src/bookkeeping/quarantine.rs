@@ -18,7 +18,7 @@ const MESSAGE_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 struct FailureRecord {
-    strikes: RecentFailures,
+    failures: RecentFailures,
     message: String,
     quarantined_at: Option<Timestamp>,
 }
@@ -26,9 +26,9 @@ struct FailureRecord {
 /// Failures and quarantines by device.
 #[derive(Debug, Default)]
 pub(crate) struct FailureTable {
-    cases: BTreeMap<ClientId, FailureRecord>,
+    records: BTreeMap<ClientId, FailureRecord>,
     /// Table size after the last pruning.
-    left: usize,
+    len_after_prune: usize,
 }
 
 impl FailureTable {
@@ -41,21 +41,21 @@ impl FailureTable {
         (now, wall): (Tick, Timestamp),
     ) -> Directive {
         // Doubling keeps the amortized cost constant when a whole fleet fails at once.
-        if self.cases.len() > PRUNE_THRESHOLD.max(2 * self.left) {
-            self.cases.retain(|_, record| {
-                record.quarantined_at.is_some() || !record.strikes.is_forgotten(policy, now)
+        if self.records.len() > PRUNE_THRESHOLD.max(2 * self.len_after_prune) {
+            self.records.retain(|_, record| {
+                record.quarantined_at.is_some() || !record.failures.is_forgotten(policy, now)
             });
-            self.left = self.cases.len();
+            self.len_after_prune = self.records.len();
         }
 
-        let record = self.cases.entry(device.clone()).or_default();
+        let record = self.records.entry(device.clone()).or_default();
         let end = message.floor_char_boundary(MESSAGE_BYTES_MAX);
         message
             .get(..end)
             .unwrap_or_default()
             .clone_into(&mut record.message);
 
-        let directive = record.strikes.record_failure(policy, now);
+        let directive = record.failures.record_failure(policy, now);
         if directive == Directive::Quarantine {
             record.quarantined_at = Some(wall);
         }
@@ -64,34 +64,36 @@ impl FailureTable {
 
     /// The last failure of a device.
     pub(crate) fn message(&self, device: &ClientId) -> Option<&str> {
-        self.cases.get(device).map(|record| record.message.as_str())
+        self.records
+            .get(device)
+            .map(|record| record.message.as_str())
     }
 
     /// Releases a device and clears its failures. Returns `false` if it was not quarantined.
     pub(crate) fn release(&mut self, device: &ClientId) -> bool {
         let is_quarantined = self
-            .cases
+            .records
             .get(device)
             .is_some_and(|record| record.quarantined_at.is_some());
         if is_quarantined {
-            self.cases.remove(device);
+            self.records.remove(device);
         }
         is_quarantined
     }
 
     pub(crate) fn quarantined(&self) -> impl Iterator<Item = Quarantined> {
-        self.cases.iter().filter_map(|(device, record)| {
+        self.records.iter().filter_map(|(device, record)| {
             record.quarantined_at.map(|since| Quarantined {
                 device: device.clone(),
                 since,
-                failures: record.strikes.count(),
+                failures: record.failures.count(),
                 message: record.message.clone(),
             })
         })
     }
 
     pub(crate) fn quarantined_count(&self) -> usize {
-        self.cases
+        self.records
             .values()
             .filter(|record| record.quarantined_at.is_some())
             .count()

@@ -8,22 +8,22 @@ use umbel_core::time::Tick;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestartPolicy {
     /// Delay after the first failure. Doubles with each further failure in the window.
-    pub rest_min: Duration,
+    pub backoff_min: Duration,
     /// Maximum delay.
-    pub rest_max: Duration,
+    pub backoff_max: Duration,
     /// Failures older than this are forgotten.
     pub window: Duration,
     /// This many failures inside the window quarantine the device.
-    pub strikes_max: usize,
+    pub failures_max: usize,
 }
 
 impl Default for RestartPolicy {
     fn default() -> Self {
         Self {
-            rest_min: Duration::from_millis(100),
-            rest_max: Duration::from_secs(10),
+            backoff_min: Duration::from_millis(100),
+            backoff_max: Duration::from_secs(10),
             window: Duration::from_mins(1),
-            strikes_max: 5,
+            failures_max: 5,
         }
     }
 }
@@ -46,14 +46,14 @@ impl RecentFailures {
     pub(crate) fn record_failure(&mut self, policy: &RestartPolicy, now: Tick) -> Directive {
         self.forget(policy, now);
         self.0.push_back(now);
-        if self.0.len() >= policy.strikes_max.max(1) {
+        if self.0.len() >= policy.failures_max.max(1) {
             return Directive::Quarantine;
         }
         let doublings = u32::try_from(self.0.len() - 1).unwrap_or(u32::MAX).min(20);
         let backoff = policy
-            .rest_min
+            .backoff_min
             .saturating_mul(1 << doublings)
-            .min(policy.rest_max);
+            .min(policy.backoff_max);
         Directive::RestartAfter(backoff)
     }
 
@@ -109,7 +109,7 @@ mod tests {
         let mut strikes = RecentFailures::default();
         for hour in 0..100 {
             let directive = strikes.record_failure(&policy, at(hour * 3600));
-            assert_eq!(directive, Directive::RestartAfter(policy.rest_min));
+            assert_eq!(directive, Directive::RestartAfter(policy.backoff_min));
             assert_eq!(strikes.count(), 1);
         }
         assert!(strikes.is_forgotten(&policy, at(1_000_000)));
@@ -118,13 +118,13 @@ mod tests {
     #[test]
     fn the_delay_is_bounded() {
         let policy = RestartPolicy {
-            strikes_max: 100,
+            failures_max: 100,
             ..RestartPolicy::default()
         };
         let mut strikes = RecentFailures::default();
         let last = (0..50)
             .map(|_| strikes.record_failure(&policy, at(1)))
             .last();
-        assert_eq!(last, Some(Directive::RestartAfter(policy.rest_max)));
+        assert_eq!(last, Some(Directive::RestartAfter(policy.backoff_max)));
     }
 }

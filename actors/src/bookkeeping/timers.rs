@@ -71,9 +71,9 @@ enum Subject {
 type Key = (ClientId, Subject);
 
 struct Pending {
-    at: Tick,
+    due_at: Tick,
     alarm: Alarm,
-    armed: TimerEntry,
+    timer: TimerEntry,
 }
 
 /// The alarms of a shard. They are never cancelled: a stale one does no harm.
@@ -96,14 +96,14 @@ impl Alarms {
     pub(crate) fn set(&mut self, device: ClientId, due_at: Tick, alarm: Alarm) {
         let key = (device, alarm.subject());
         let fresh = Pending {
-            at: due_at,
+            due_at,
             alarm,
-            armed: TimerEntry::default(),
+            timer: TimerEntry::default(),
         };
         let pending = self.pending.entry(key.clone()).or_insert(fresh);
-        pending.at = due_at;
+        pending.due_at = due_at;
         pending.alarm = alarm;
-        pending.armed.arm(&mut self.wheel, key, due_at);
+        pending.timer.arm(&mut self.wheel, key, due_at);
     }
 
     /// Reschedules an undelivered alarm unless a newer one has the same subject.
@@ -135,8 +135,8 @@ impl Alarms {
             |key, generation| {
                 let pending = pending.get_mut(key)?;
                 pending
-                    .armed
-                    .resolve_deadline(generation, Some(pending.at), now)
+                    .timer
+                    .resolve_deadline(generation, Some(pending.due_at), now)
             },
             |key, _| keys.push(key),
         );

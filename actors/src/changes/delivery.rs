@@ -91,7 +91,7 @@ pub(super) struct Backlog {
     pub(super) checkpoint: Checkpoint,
     pub(super) saved_at: Instant,
     /// Messages up to here were passed to the consumer, or counted as lost.
-    pub(super) taken: u64,
+    pub(super) dispatched: u64,
     /// No later record names the consumer.
     pub(super) end: u64,
     has_task: bool,
@@ -106,7 +106,7 @@ impl Backlog {
                 finished,
             },
             saved_at: Instant::now(),
-            taken: finished,
+            dispatched: finished,
             end,
             is_draining: false,
             has_task: false,
@@ -146,7 +146,7 @@ struct Waiting {
 #[derive(Default)]
 struct Progress {
     /// The starts of the unfinished batches.
-    running: Vec<Waiting>,
+    in_flight: Vec<Waiting>,
     /// The next confirmed offset.
     spooled: Option<Waiting>,
     /// The start of the messages to repeat, once the spool has drained.
@@ -191,7 +191,7 @@ impl Delivery {
 
     async fn deliver_all(&self) {
         // An earlier task may have ended in the middle of a batch.
-        let Some(initial) = self.update(|backlog| backlog.taken = backlog.checkpoint.finished)
+        let Some(initial) = self.update(|backlog| backlog.dispatched = backlog.checkpoint.finished)
         else {
             return;
         };
@@ -244,11 +244,11 @@ impl Delivery {
     fn advance(&self, consumers: &dyn Consumers, progress: &mut Progress) -> Option<Backlog> {
         let Backlog {
             mut checkpoint,
-            taken: dispatched,
+            dispatched,
             ..
         } = self.update(|_| ())?;
-        progress.running.retain(|batch| !(batch.is_done)());
-        let starts = progress.running.iter().map(|batch| batch.offset);
+        progress.in_flight.retain(|batch| !(batch.is_done)());
+        let starts = progress.in_flight.iter().map(|batch| batch.offset);
         let finished = starts.fold(dispatched, u64::min);
         checkpoint.finished = checkpoint.finished.max(finished);
 
@@ -282,22 +282,22 @@ impl Delivery {
         // The repeat includes the messages of this term, so that the newest state arrives last.
         if let Some(repeat) = progress.repeat.as_mut().filter(|repeat| (repeat.is_done)()) {
             let offset = repeat.offset;
-            let batch = self.read(offset, backlog.taken)?;
+            let batch = self.read(offset, backlog.dispatched)?;
             repeat.offset = batch.end;
             if batch.end == offset {
                 progress.repeat = None;
             } else {
                 let is_done = consumers.repeat(&self.consumer, batch.messages).await;
-                progress.running.push(Waiting { offset, is_done });
+                progress.in_flight.push(Waiting { offset, is_done });
             }
             return Ok(true);
         }
 
-        if backlog.taken >= backlog.end {
+        if backlog.dispatched >= backlog.end {
             return Ok(false);
         }
 
-        let offset = backlog.taken;
+        let offset = backlog.dispatched;
         let Batch {
             end,
             messages,
@@ -305,11 +305,11 @@ impl Delivery {
         } = self.read(offset, u64::MAX)?;
         if !messages.is_empty() {
             let is_done = consumers.deliver(&self.consumer, messages).await;
-            progress.running.push(Waiting { offset, is_done });
+            progress.in_flight.push(Waiting { offset, is_done });
         }
 
         // Until here, retention counts the batch as lost, because a stalled consumer may never take it.
-        self.update(|backlog| backlog.taken = backlog.taken.max(end));
+        self.update(|backlog| backlog.dispatched = backlog.dispatched.max(end));
         self.shard
             .common
             .record_log_loss(&self.consumer, unreadable);

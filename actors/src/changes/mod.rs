@@ -32,7 +32,7 @@ pub use self::{
 #[derive(Clone, Copy, Debug)]
 pub struct ChangeLogConfig {
     pub is_enabled: bool,
-    pub keep: Duration,
+    pub retention: Duration,
     /// Limit for all shards together.
     pub bytes_max: u64,
     /// Changes of `desired` to keep for each shadow. Independent of `is_enabled`.
@@ -43,7 +43,7 @@ impl Default for ChangeLogConfig {
     fn default() -> Self {
         Self {
             is_enabled: true,
-            keep: Duration::from_hours(24),
+            retention: Duration::from_hours(24),
             bytes_max: 256 << 20,
             history_entries: 20,
         }

@@ -40,7 +40,7 @@ const CHECKS_PER_SHARE: u64 = 16;
 
 /// Fires when a shard moves or its log has grown.
 struct Wakeup {
-    moves: watch::Receiver<u64>,
+    owner_changes: watch::Receiver<u64>,
     common: Arc<Common>,
 }
 
@@ -49,7 +49,7 @@ impl Trigger for Wakeup {
         Box::pin(async {
             tokio::select! {
                 biased;
-                moved = self.moves.changed() => moved.is_ok(),
+                moved = self.owner_changes.changed() => moved.is_ok(),
                 () = self.common.change_log_full.notified() => true,
             }
         })
@@ -59,11 +59,11 @@ impl Trigger for Wakeup {
 impl LocalFleet {
     pub fn spawn_change_retention(&self) -> TaskHandle {
         let wakeup = Wakeup {
-            moves: self.common.moves.subscribe(),
+            owner_changes: self.common.owner_changes.subscribe(),
             common: Arc::clone(&self.common),
         };
         Task::new("change_retention")
-            .every(AGE_CHECK_INTERVAL.min(self.common.config.changes.keep))
+            .every(AGE_CHECK_INTERVAL.min(self.common.config.changes.retention))
             .backoff(BACKOFF)
             .on(wakeup)
             .spawn(self.clone(), |fleet| Box::pin(run(fleet)))
@@ -131,7 +131,7 @@ async fn maintain(shard: Arc<Shard>, bytes_max: u64) -> Result<bool, Refused> {
     };
 
     let now = shard.common.clock.shared();
-    let retention = shard.common.config.changes.keep;
+    let retention = shard.common.config.changes.retention;
     let is_due = {
         let mut tail = shard.tail(term)?;
         for (consumer, backlog) in &mut tail.backlogs {
@@ -232,8 +232,8 @@ impl Cut {
                 rows::decode::<ChangeRecord>(shard.rows(), &bytes).ok()
             };
             let written_at = record.as_ref().map(|record| record.at).unwrap_or_default();
-            let is_old =
-                end <= confirmed_end && now.since(written_at) >= shard.common.config.changes.keep;
+            let is_old = end <= confirmed_end
+                && now.since(written_at) >= shard.common.config.changes.retention;
             cut.is_partial = scanner
                 .row_ends
                 .get(ROWS_MAX)
@@ -288,12 +288,12 @@ impl Cut {
 
         for (consumer, ends) in &self.messages {
             if let Some(backlog) = tail.backlogs.get(consumer.reader()) {
-                let lost = ends.iter().filter(|end| **end > backlog.taken).count();
+                let lost = ends.iter().filter(|end| **end > backlog.dispatched).count();
                 losses.push((consumer, lost as u64));
             }
         }
         for backlog in tail.backlogs.values_mut() {
-            backlog.taken = backlog.taken.max(self.end);
+            backlog.dispatched = backlog.dispatched.max(self.end);
         }
         drop(tail);
 

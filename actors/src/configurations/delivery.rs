@@ -68,13 +68,13 @@ impl LocalFleet {
     pub fn spawn_configuration_delivery(&self) -> TaskHandle {
         let distributor = Distributor {
             fleet: self.clone(),
-            under_way: JoinSet::new(),
-            next: Instant::now(),
-            answers: (0, DesiredCache::new()),
+            in_flight: JoinSet::new(),
+            next_update_at: Instant::now(),
+            cache: (0, DesiredCache::new()),
         };
         Task::new("configuration_delivery")
             .every(SCAN_INTERVAL)
-            .on(Arc::clone(&self.common.configurations.prompt))
+            .on(Arc::clone(&self.common.configurations.wakeup))
             .spawn(distributor, |distributor| Box::pin(distributor.run()))
     }
 
@@ -95,7 +95,7 @@ impl LocalFleet {
         let mut total = ConfigurationProgress::default();
         for shard in self.owned(shards)? {
             let round = self.common.configurations.round(shard.term()?);
-            let mut progress = shard.configured.progress(round);
+            let mut progress = shard.config_tally.progress(round);
 
             if progress.misfits + progress.left_alone > 0 && total.stuck.len() < stuck_max {
                 let table = shard.table.read();
@@ -138,11 +138,11 @@ impl LocalFleet {
 /// Scans devices and updates outdated configurations.
 struct Distributor {
     fleet: LocalFleet,
-    under_way: JoinSet<UpdateOutcome>,
+    in_flight: JoinSet<UpdateOutcome>,
     /// Earliest time of the next update.
-    next: Instant,
+    next_update_at: Instant,
     /// The cache, and the plan number that it is valid for.
-    answers: (u64, DesiredCache),
+    cache: (u64, DesiredCache),
 }
 
 impl Distributor {
@@ -163,12 +163,12 @@ impl Distributor {
         let Ok(term) = shard.term() else { return };
         let round = configurations.round(term);
 
-        if shard.configured.last_scan() == Some(round) {
+        if shard.config_tally.last_scan() == Some(round) {
             return;
         }
         if configurations.plan().generation() == 0 {
             // No configuration was ever defined.
-            shard.configured.set_last_scan(round);
+            shard.config_tally.set_last_scan(round);
             return;
         }
 
@@ -200,7 +200,7 @@ impl Distributor {
         }
 
         // Record the round at the start, so that a change during the scan triggers another scan.
-        shard.configured.set_last_scan(round);
+        shard.config_tally.set_last_scan(round);
     }
 
     /// Reconciles the devices that are marked as changed.
@@ -221,7 +221,7 @@ impl Distributor {
     async fn reconcile(&mut self, shard: &Arc<Shard>, slot: &Arc<Slot>) {
         match self.evaluate(shard, slot) {
             Ok(DeviceAction::Keep(state)) => shard
-                .configured
+                .config_tally
                 .set_state(slot.configuration_state(), state),
             Ok(DeviceAction::Update {
                 device,
@@ -230,12 +230,12 @@ impl Distributor {
                 is_restored,
             }) => {
                 shard
-                    .configured
+                    .config_tally
                     .set_state(slot.configuration_state(), SyncState::Pending);
                 self.throttle().await;
 
                 let fleet = self.fleet.clone();
-                self.under_way.spawn(async move {
+                self.in_flight.spawn(async move {
                     let author = Author::configuration(is_restored);
                     let update = fleet.call_shadow(&device, request, None);
                     let reply = caller::with_author(author, update).await;
@@ -247,7 +247,7 @@ impl Distributor {
             },
             Ok(DeviceAction::ReportError(state, message)) => {
                 shard
-                    .configured
+                    .config_tally
                     .set_state(slot.configuration_state(), state);
                 self.throttle().await;
                 self.fleet.record_error(slot.id(), message);
@@ -347,7 +347,7 @@ impl Distributor {
             return resolve();
         }
 
-        let (generation, cache) = &mut self.answers;
+        let (generation, cache) = &mut self.cache;
         if *generation != plan.generation() || cache.len() >= CACHE_ENTRIES_MAX {
             *generation = plan.generation();
             cache.clear();
@@ -370,21 +370,23 @@ impl Distributor {
         }
 
         let now = Instant::now();
-        if self.next > now {
-            sleep_until(self.next).await;
+        if self.next_update_at > now {
+            sleep_until(self.next_update_at).await;
         }
         // Allow catching up: timers fire a millisecond late, which would otherwise cap the rate.
-        self.next =
-            self.next.max(now.checked_sub(PAUSE).unwrap_or(now)) + Duration::from_secs(1) / rate;
+        self.next_update_at = self
+            .next_update_at
+            .max(now.checked_sub(PAUSE).unwrap_or(now))
+            + Duration::from_secs(1) / rate;
     }
 
     /// Handles completed updates, and waits until at most `left` are in flight.
     async fn drain_to(&mut self, limit: usize) {
         loop {
-            let result = if self.under_way.len() > limit {
-                self.under_way.join_next().await
+            let result = if self.in_flight.len() > limit {
+                self.in_flight.join_next().await
             } else {
-                self.under_way.try_join_next()
+                self.in_flight.try_join_next()
             };
             match result {
                 Some(Ok((device, result))) => self.on_result(&device, result),
@@ -429,7 +431,7 @@ impl Distributor {
         let shard = self.fleet.shard(device);
         if let Some(slot) = shard.find(device) {
             shard
-                .configured
+                .config_tally
                 .set_state(slot.configuration_state(), state);
         }
     }

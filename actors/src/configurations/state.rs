@@ -24,11 +24,11 @@ const DUE_MAX: usize = 50_000;
 /// The configuration plan and the dirty devices.
 pub(crate) struct Configurations {
     plan: Mutex<Arc<ConfigPlan>>,
-    following: Mutex<()>,
-    due: Mutex<BTreeSet<ClientId>>,
+    update_lock: Mutex<()>,
+    dirty: Mutex<BTreeSet<ClientId>>,
     /// Number of extra scans, after an overflow of the dirty set or a changed contract.
-    forgotten: AtomicU64,
-    pub(super) prompt: Arc<Notify>,
+    rescans: AtomicU64,
+    pub(super) wakeup: Arc<Notify>,
 }
 
 /// Identifies a full scan: term, plan number and number of extra scans.
@@ -38,10 +38,10 @@ impl Configurations {
     pub(crate) fn new(delivery: &ConfigDelivery) -> Self {
         Self {
             plan: Mutex::new(Arc::new(ConfigPlan::new(delivery.clone()))),
-            following: Mutex::default(),
-            due: Mutex::default(),
-            forgotten: AtomicU64::new(0),
-            prompt: Arc::default(),
+            update_lock: Mutex::default(),
+            dirty: Mutex::default(),
+            rescans: AtomicU64::new(0),
+            wakeup: Arc::default(),
         }
     }
 
@@ -52,22 +52,22 @@ impl Configurations {
     /// Updates the plan from `read`. Calls are serialized, so an older plan never overwrites a
     /// newer one.
     pub(crate) fn follow(&self, read: impl FnOnce() -> Resources) {
-        let _guard = self.following.lock();
+        let _guard = self.update_lock.lock();
         if let Some(next) = self.plan().updated(&read()) {
             *self.plan.lock() = Arc::new(next);
-            self.prompt.notify_one();
+            self.wakeup.notify_one();
         }
     }
 
     /// Starts a new scan of all devices.
     pub(crate) fn rescan(&self) {
-        self.forgotten.fetch_add(1, Ordering::AcqRel);
-        self.prompt.notify_one();
+        self.rescans.fetch_add(1, Ordering::AcqRel);
+        self.wakeup.notify_one();
     }
 
     /// The scan round that this term requires.
     pub(crate) fn round(&self, term: Term) -> ScanRound {
-        let rescans = self.forgotten.load(Ordering::Acquire);
+        let rescans = self.rescans.load(Ordering::Acquire);
         (term, self.plan().generation(), rescans)
     }
 
@@ -75,23 +75,23 @@ impl Configurations {
     pub(crate) fn changed(&self, device: &ClientId) {
         if !self.plan().is_empty() {
             self.mark_dirty(device);
-            self.prompt.notify_one();
+            self.wakeup.notify_one();
         }
     }
 
     /// Marks a device dirty for the next pass.
     pub(crate) fn mark_dirty(&self, device: &ClientId) {
-        let mut dirty = self.due.lock();
+        let mut dirty = self.dirty.lock();
         if dirty.len() < DUE_MAX {
             dirty.insert(device.clone());
         } else if !dirty.contains(device) {
-            self.forgotten.fetch_add(1, Ordering::AcqRel);
+            self.rescans.fetch_add(1, Ordering::AcqRel);
         }
     }
 
     /// Takes the dirty devices.
     pub(crate) fn take_due(&self) -> BTreeSet<ClientId> {
-        std::mem::take(&mut self.due.lock())
+        std::mem::take(&mut self.dirty.lock())
     }
 }
 
@@ -136,7 +136,7 @@ impl AtomicSyncState {
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     devices: [AtomicI64; SyncState::ALL.len()],
-    looked_through: Mutex<Option<ScanRound>>,
+    last_scan: Mutex<Option<ScanRound>>,
 }
 
 impl Tally {
@@ -157,17 +157,17 @@ impl Tally {
 
     /// The last completed scan round.
     pub(super) fn last_scan(&self) -> Option<ScanRound> {
-        *self.looked_through.lock()
+        *self.last_scan.lock()
     }
 
     /// Invalidates the last scan.
     pub(crate) fn forget(&self) {
-        *self.looked_through.lock() = None;
+        *self.last_scan.lock() = None;
     }
 
     /// Records a completed scan.
     pub(super) fn set_last_scan(&self, round: ScanRound) {
-        *self.looked_through.lock() = Some(round);
+        *self.last_scan.lock() = Some(round);
     }
 
     /// Returns the counts, and whether the scan for `round` is still pending.

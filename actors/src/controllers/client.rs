@@ -109,12 +109,12 @@ impl ControllerStore {
             shard,
             after,
             groups: VecDeque::new(),
-            is_over: false,
+            is_exhausted: false,
         };
         GroupScan {
             store: self.clone(),
             table: table.root(),
-            lanes: self
+            cursors: self
                 .0
                 .0
                 .fleet
@@ -155,7 +155,7 @@ impl ControllerStore {
                         return Ok(Ok(std::mem::take(reported_plan)));
                     }
                     snapshot = Snapshot::default();
-                    attempts = attempts + 1;
+                    attempts += 1;
                 },
             }
         }
@@ -241,29 +241,29 @@ impl ControllerStore {
 pub struct GroupScan {
     store: ControllerStore,
     table: Table,
-    lanes: Vec<ShardCursor>,
+    cursors: Vec<ShardCursor>,
 }
 
 struct ShardCursor {
     shard: ShardId,
     after: Option<Id>,
     groups: VecDeque<Group>,
-    is_over: bool,
+    is_exhausted: bool,
 }
 
 impl GroupScan {
     /// Returns the next group, or `None` at the end.
     pub async fn advance(&mut self) -> Result<Option<Group>, Refused> {
         let empty = self
-            .lanes
+            .cursors
             .iter_mut()
-            .filter(|cursor| cursor.groups.is_empty() && !cursor.is_over);
+            .filter(|cursor| cursor.groups.is_empty() && !cursor.is_exhausted);
         let fills: Vec<_> = empty
             .map(|cursor| cursor.fill(&self.store, self.table))
             .collect();
         try_join_all(fills).await?;
         let cursors = self
-            .lanes
+            .cursors
             .iter_mut()
             .filter(|cursor| !cursor.groups.is_empty());
         let first = cursors.min_by_key(|cursor| cursor.groups.front().map(|group| group.id));
@@ -280,7 +280,7 @@ impl ShardCursor {
             limit: SCAN_PAGE,
         };
         let groups = store.0.0.call_with(request, FailoverWait::Long).await?;
-        self.is_over = groups.len() < SCAN_PAGE as usize;
+        self.is_exhausted = groups.len() < SCAN_PAGE as usize;
         self.after = groups.last().map(|group| group.id);
         self.groups = groups.into();
         Ok(())

@@ -61,7 +61,7 @@ struct QueuedFrame {
     message: Message,
     bytes: usize,
     /// Set if the publisher waits.
-    decoded: Option<oneshot::Sender<SpoolFuture>>,
+    spool_sender: Option<oneshot::Sender<SpoolFuture>>,
 }
 
 impl FrameQueue {
@@ -128,7 +128,7 @@ impl Inner {
             topic,
             message,
             bytes,
-            decoded: is_awaited.then_some(spool_sender),
+            spool_sender: is_awaited.then_some(spool_sender),
         });
         self.frames.has_work.notify_one();
         is_awaited.then(|| wait_for_frame(spool_receiver))
@@ -225,7 +225,7 @@ impl Inner {
         }
 
         let ids = frame.ids.as_ref();
-        let mut writes = Writes::new(queued.decoded.is_some());
+        let mut writes = Writes::new(queued.spool_sender.is_some());
         let reports = writes.is_awaited.then(|| frame.decoded.reports.clone());
         self.dispatch_decoded(running, &queued.message, frame.decoded, ids, &mut writes);
         self.frames.bytes.fetch_sub(queued.bytes, Relaxed);
@@ -235,7 +235,7 @@ impl Inner {
                 .spooled
                 .push(Arc::clone(self).wait_for_history(receipt, reports));
         }
-        if let Some(spool_sender) = queued.decoded {
+        if let Some(spool_sender) = queued.spool_sender {
             drop(spool_sender.send(join_spools(writes.spooled)));
         }
     }

@@ -26,7 +26,8 @@ pub(crate) fn record(
     shard: &Shard,
     slot: &Slot,
     before: Option<&DeviceRecord>,
-    (change, is_stored): (&RecordChange, bool),
+    change: &RecordChange,
+    is_stored: bool,
     now: Timestamp,
 ) -> Vec<FleetEventKind> {
     let mut events = Vec::new();
@@ -80,7 +81,7 @@ pub(crate) fn record(
         RecordChange::Remove => {
             observe(None);
             shard.set_volatile(slot.id(), None);
-            shard.last_words.forget(slot.id());
+            shard.last_heartbeats.forget(slot.id());
 
             // The record may belong to an application with the same name. Such a record is removed
             // with its session.
@@ -103,11 +104,16 @@ pub(crate) fn record(
 /// Updates the table, the search index and the counters from a committed record.
 pub(crate) fn index_record(shard: &Shard, slot: &Slot, record: &DeviceRecord, is_flapping: bool) {
     let incarnation = Incarnation::from_record(record).map_or(NO_INCARNATION, |incarnation| {
-        shard.common.lives.intern(incarnation)
+        shard.common.incarnations.intern(incarnation)
     });
     let update_slot = || slot.update_from(record, incarnation);
-    let before = shard.headcount.update(|| slot.client_entry(), update_slot);
-    shard.common.census.moved(before, slot.census_bucket());
+    let before = shard
+        .gateway_counts
+        .update(|| slot.client_entry(), update_slot);
+    shard
+        .common
+        .presence_totals
+        .moved(before, slot.census_bucket());
     shard.common.relays.set(slot.id(), record.relay_watch());
 
     let timeout = shard.common.config.rules.heartbeat_timeout(record);
@@ -169,7 +175,7 @@ fn track_new_session(
     if next.is_connected() && before.is_none_or(|before| before.epoch != next.epoch) {
         shard.common.meters.sessions_opened.increment(1);
         if let Some(incarnation) = Incarnation::from_record(next) {
-            shard.rolls.connected(incarnation, slot.id());
+            shard.sweeps.connected(incarnation, slot.id());
         }
     }
 }

@@ -88,7 +88,7 @@ impl DeviceCache {
             self.keep_shadow(
                 kind.clone(),
                 shadow.clone(),
-                shard.common.config.hot_shadows_max,
+                shard.common.config.cached_shadows_max,
             );
         }
         Ok(shadow)

@@ -67,7 +67,7 @@ impl CommandContext<'_> {
         if outcome == Err(ProposeError::Unknown) {
             self.slot.set_in_doubt(true);
             if let Some(witness) = witness {
-                self.asker.respond(Err(Refused::Unknown));
+                self.responder.respond(Err(Refused::Unknown));
                 return self.resolve_outcome(&witness).await;
             }
         }
@@ -77,7 +77,7 @@ impl CommandContext<'_> {
     /// Waits until the change is known to be committed or lost. If the shard moves first, the next
     /// owner takes over.
     async fn resolve_outcome(&self, witness: &Write) -> Result<(), Refused> {
-        let guard = self.shard.unsettled.wait(self.slot.id());
+        let guard = self.shard.in_doubt.wait(self.slot.id());
         for attempt in 0.. {
             tokio::time::sleep(SETTLE_BACKOFF.delay(attempt, 0)).await;
             if self.shard.common.is_stopping() || self.shard.loaded_term() != Some(self.term) {

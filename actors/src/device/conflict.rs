@@ -32,7 +32,7 @@ impl CommandContext<'_> {
         {
             let row = deduplication::row(&dedup.id, Outcome::Conflict)?;
             self.persist(vec![row], true).await?;
-            self.shard.applied.insert(dedup.id, common.clock.tick());
+            self.shard.dedup.insert(dedup.id, common.clock.tick());
         }
         Ok(())
     }

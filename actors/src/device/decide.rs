@@ -39,7 +39,8 @@ use crate::{
 
 /// Executes one command. On error, nothing was applied or published.
 pub(crate) async fn decide(
-    (shard, slot): (&Arc<Shard>, &Arc<Slot>),
+    shard: &Arc<Shard>,
+    slot: &Arc<Slot>,
     work: Work,
     call: Option<Call>,
     responder: &Responder,
@@ -53,7 +54,7 @@ pub(crate) async fn decide(
     let command_context = CommandContext {
         shard,
         slot,
-        asker: responder,
+        responder,
         is_trusted: context.is_trusted,
         caller: context.author.as_ref(),
         registry_events: context.registry_events,
@@ -102,7 +103,7 @@ impl DedupInfo {
 pub(super) struct CommandContext<'a> {
     pub(super) shard: &'a Arc<Shard>,
     pub(super) slot: &'a Arc<Slot>,
-    pub(super) asker: &'a Responder,
+    pub(super) responder: &'a Responder,
     /// The HTTP caller has raised quotas.
     pub(super) is_trusted: bool,
     /// The user or the component that sent the command. See [`Author::of`].
@@ -193,7 +194,7 @@ impl CommandContext<'_> {
 
         let reply = self.apply(input, dedup.as_ref(), cache).await?;
         if let Some(dedup) = dedup {
-            self.shard.applied.set_published(&dedup.id);
+            self.shard.dedup.set_published(&dedup.id);
         }
         Ok(reply)
     }
@@ -247,7 +248,7 @@ impl CommandContext<'_> {
         let has_epoch = |publication: &mut Publication| publication.has_epoch(epoch);
         let publication = publications.extract_if(.., has_epoch).next();
         if let Some(publication) = publication {
-            publishes.publish_will(common, (epoch, message), publication);
+            publishes.publish_will(common, epoch, message, publication);
         } else if !common.wills.is_publishing(&(self.slot.id().clone(), epoch)) {
             wills.push(epoch);
         }
@@ -270,7 +271,7 @@ impl CommandContext<'_> {
     fn unconfirmed_epoch(&self, sweep: &GatewaySweep, cache: &DeviceCache) -> Option<SessionEpoch> {
         let session = cache.record()?.session.as_ref()?;
         let is_covered =
-            Incarnation::from_session(session) == sweep.life && session.link == Link::Up;
+            Incarnation::from_session(session) == sweep.incarnation && session.link == Link::Up;
         if !is_covered || sweep.is_client_confirmed(self.slot.id()) {
             return None;
         }
@@ -280,7 +281,7 @@ impl CommandContext<'_> {
 
     /// Returns the stored outcome if this remote command was already applied.
     fn applied_before(&self, call: &Call) -> Result<Option<Outcome>, Refused> {
-        if call.again || self.shard.applied.contains(&call.id) {
+        if call.again || self.shard.dedup.contains(&call.id) {
             deduplication::find(self.shard.rows(), &call.id)
         } else {
             Ok(None)
@@ -297,7 +298,7 @@ impl CommandContext<'_> {
         cache: &mut DeviceCache,
     ) -> CommandResult {
         let common = &self.shard.common;
-        common.meters.repeats.increment(1);
+        common.meters.replays.increment(1);
 
         let mut is_logged = false;
         let (reply, messages) = match (outcome, work) {
@@ -320,7 +321,7 @@ impl CommandContext<'_> {
                 let current = cache.load_shadow(self.shard, self.slot, &request.shadow)?;
                 let limits = &self.shard.shadow_limits(self.slot.id(), &request.shadow)?;
                 let replayed =
-                    shadow::handle_retry(&device, &current, &request, (version, at), limits);
+                    shadow::handle_retry(&device, &current, &request, version, at, limits);
                 is_logged = self.shard.has_logged(self.term, self.slot.id(), at)?;
                 (Reply::Shadow(replayed.reply), replayed.messages)
             },
@@ -340,7 +341,7 @@ impl CommandContext<'_> {
         };
 
         self.shard.ensure_term_for(self.slot.id(), self.term)?;
-        if !self.shard.applied.is_published(id) {
+        if !self.shard.dedup.is_published(id) {
             let mut publishes = PendingPublishes::default();
             for mut message in messages {
                 if is_logged {
@@ -350,7 +351,7 @@ impl CommandContext<'_> {
                 publishes.publish(common, message);
             }
             publishes.wait_delivered(self.shard, self.slot.id()).await;
-            self.shard.applied.set_published(id);
+            self.shard.dedup.set_published(id);
         }
         Ok(Some(reply))
     }
@@ -449,7 +450,7 @@ impl CommandContext<'_> {
                     crash::point("actor.persist.after");
 
                     if let Some(dedup) = dedup.filter(|_| has_dedup_row) {
-                        self.shard.applied.insert(dedup.id, common.clock.tick());
+                        self.shard.dedup.insert(dedup.id, common.clock.tick());
                     }
                     self.adopt(next.take(), true, append, cache, now);
                     crash::point("actor.adopted");
@@ -491,7 +492,8 @@ impl CommandContext<'_> {
             self.shard,
             self.slot,
             cache.record(),
-            (&record, is_stored),
+            &record,
+            is_stored,
             now,
         );
         match record {
@@ -506,7 +508,7 @@ impl CommandContext<'_> {
                 named.update(&kind, &shadow);
             }
             if shadow.version() > 0 {
-                cache.keep_shadow(kind, shadow, self.shard.common.config.hot_shadows_max);
+                cache.keep_shadow(kind, shadow, self.shard.common.config.cached_shadows_max);
             } else {
                 cache.shadows.remove(&kind);
             }

@@ -84,7 +84,7 @@ pub(crate) struct Command {
     pub(crate) call: Option<Call>,
     pub(crate) permit: Permit,
     pub(crate) reply: oneshot::Sender<CommandResult>,
-    pub(crate) asked: Instant,
+    pub(crate) requested_at: Instant,
     /// After this time, the command is rejected instead of started.
     pub(crate) start_deadline: Option<Instant>,
     pub(crate) context: RequestContext,
@@ -160,11 +160,11 @@ impl Actor for Device {
 /// A completed command whose response has not been sent.
 struct Completion {
     kind: CommandKind,
-    asked: Instant,
-    answer: CommandResult,
-    asker: Responder,
+    requested_at: Instant,
+    result: CommandResult,
+    responder: Responder,
     alarm: Option<Alarm>,
-    roll: Option<Arc<GatewaySweep>>,
+    sweep: Option<Arc<GatewaySweep>>,
 }
 
 /// Executes a command.
@@ -180,7 +180,7 @@ async fn work(
         call,
         permit,
         reply,
-        asked: requested_at,
+        requested_at,
         start_deadline,
         context,
         span,
@@ -198,18 +198,18 @@ async fn work(
     };
     let responder = Responder(Mutex::new(Some(reply)));
 
-    let connect_timeout = shard.common.config.connect_within;
+    let connect_timeout = shard.common.config.connect_timeout;
     // Applying a connect after its gateway has timed out would show the client online without a
     // connection.
     let is_late_connect =
         call.is_some() && is_connect(&work) && requested_at.elapsed() >= connect_timeout;
     let is_expired = start_deadline.is_some_and(|deadline| Instant::now() >= deadline)
-        && !call.is_some_and(|call| shard.applied.contains(&call.id));
+        && !call.is_some_and(|call| shard.dedup.contains(&call.id));
 
     let result = if is_late_connect || is_expired {
         Err(Refused::Overloaded)
     } else {
-        decide((shard, slot), work, call, &responder, &context, cache)
+        decide(shard, slot, work, call, &responder, &context, cache)
             .instrument(span.clone())
             .await
     };
@@ -220,11 +220,11 @@ async fn work(
 
     let completion = Completion {
         kind,
-        asked: requested_at,
-        answer: result,
-        asker: responder,
+        requested_at,
+        result,
+        responder,
         alarm,
-        roll: sweep,
+        sweep,
     };
     (permit, completion)
 }
@@ -233,19 +233,19 @@ impl Completion {
     /// Sends the response, and schedules a retry of a failed alarm or sweep check.
     fn respond(self, shard: &Arc<Shard>, slot: &Slot) {
         let meters = &shard.common.meters;
-        meters.record_latency(self.kind, self.asked.elapsed());
+        meters.record_latency(self.kind, self.requested_at.elapsed());
 
-        if let Err(error) = &self.answer {
+        if let Err(error) = &self.result {
             meters.refused(*error);
             if let Some(alarm) = self.alarm {
                 shard.retry_alarm(slot.id(), alarm, *error);
             }
-            if let Some(sweep) = self.roll.filter(|_| shard.may_retry(*error)) {
+            if let Some(sweep) = self.sweep.filter(|_| shard.may_retry(*error)) {
                 sweep.retry(slot.id().clone());
             }
         }
 
-        self.asker.respond(self.answer);
+        self.responder.respond(self.result);
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) fn register_will(
 /// In-flight publishes. A will resolves to its connection's epoch.
 #[derive(Default)]
 pub(crate) struct PendingPublishes {
-    under_way: FuturesUnordered<BoxFuture<'static, Option<SessionEpoch>>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, Option<SessionEpoch>>>,
     wills: Vec<SessionEpoch>,
 }
 
@@ -49,7 +49,7 @@ impl PendingPublishes {
     pub(crate) fn publish(&mut self, common: &Common, message: Message) {
         let mut delivery = common.outbox.publish(Arc::new(message));
         if (&mut delivery).now_or_never().is_none() {
-            self.under_way.push(Box::pin(delivery.map(|()| None)));
+            self.in_flight.push(Box::pin(delivery.map(|()| None)));
         }
     }
 
@@ -57,7 +57,8 @@ impl PendingPublishes {
     pub(super) fn publish_will(
         &mut self,
         common: &Common,
-        (epoch, message): (SessionEpoch, Message),
+        epoch: SessionEpoch,
+        message: Message,
         publication: Publication,
     ) {
         crash::point("will.before");
@@ -71,7 +72,7 @@ impl PendingPublishes {
 
         match (&mut delivery).now_or_never() {
             Some(epoch) => self.wills.extend(epoch),
-            None => self.under_way.push(delivery),
+            None => self.in_flight.push(delivery),
         }
     }
 
@@ -83,7 +84,7 @@ impl PendingPublishes {
         client: &ClientId,
     ) -> Vec<SessionEpoch> {
         let Self {
-            under_way: mut in_flight,
+            mut in_flight,
             mut wills,
         } = self;
         if in_flight.is_empty() {

@@ -187,7 +187,7 @@ impl CommandContext<'_> {
         let shard_rows = self.shard.rows();
         let mut items = BTreeSet::new();
         let prefix = rows::replica_prefix(&link.site, Some(device));
-        rows::scan_while(shard_rows, (Table::Replica, &prefix), None, |_, value| {
+        rows::scan_while(shard_rows, Table::Replica, &prefix, None, |_, value| {
             items.insert(rows::decode::<StoredReplica>(shard_rows, value)?.item);
             Ok(true)
         })?;
@@ -198,7 +198,7 @@ impl CommandContext<'_> {
                 SyncItem::Presence(device.clone()),
             ]);
             let prefix = format!("{device}\0");
-            rows::scan_while(shard_rows, (Table::Shadow, &prefix), None, |name, _| {
+            rows::scan_while(shard_rows, Table::Shadow, &prefix, None, |name, _| {
                 let shadow = records::parse_shadow_key(&[prefix.as_bytes(), name].concat());
                 items.extend(shadow.map(|(_, kind)| SyncItem::Shadow(device.clone(), kind)));
                 Ok(true)
@@ -299,7 +299,7 @@ impl CommandContext<'_> {
         let mut stored = changes.load(&echo.item)?;
 
         if echo.replica.exists() && !stored.replica.has_seen(&echo.replica) {
-            stored.replica = reconcile_incoming(&stored.replica, echo, (link.end, now), 0).replica;
+            stored.replica = reconcile_incoming(&stored.replica, echo, link.end, now, 0).replica;
             let local_presence =
                 filter_device_record(cache.record()).and_then(content::encode_presence);
             stored
@@ -329,7 +329,7 @@ impl CommandContext<'_> {
         }
 
         let bytes_max = self.shard.common.config.rules.shadow.document_bytes;
-        let merged = reconcile_incoming(&stored.replica, &incoming, (link.end, now), bytes_max);
+        let merged = reconcile_incoming(&stored.replica, &incoming, link.end, now, bytes_max);
         let must_send = merged.replica != incoming.replica && item.is_writable_by(link.end);
 
         if matches!(item, SyncItem::Device(_)) {
@@ -349,7 +349,7 @@ impl CommandContext<'_> {
 
         let merged_content = merged.replica.content();
         stored.replica = merged.replica;
-        changes.log_conflicts(item, merged.clashes)?;
+        changes.log_conflicts(item, merged.conflicts)?;
         changes.store(stored, must_send)?;
         let received = Received {
             item: item.clone(),
@@ -365,7 +365,7 @@ impl CommandContext<'_> {
         let changes_group =
             |path: &String| has(local.as_ref(), path) != has(merged_content.as_ref(), path);
         let has_new_permissions = incoming.guarded.iter().any(changes_group);
-        if let Some(input) = self.input(link, &incoming, (local, merged_content), cache)? {
+        if let Some(input) = self.input(link, &incoming, local, merged_content, cache)? {
             let context = CommandContext {
                 received: Some(&received),
                 ..*self
@@ -398,7 +398,8 @@ impl CommandContext<'_> {
         &self,
         link: &LinkedSite,
         incoming: &Incoming,
-        (local, merged): (Option<Content>, Option<Content>),
+        local: Option<Content>,
+        merged: Option<Content>,
         cache: &mut DeviceCache,
     ) -> Result<Option<Input>, Refused> {
         let is_same = content::has_same_values(local.as_ref(), merged.as_ref());
@@ -412,7 +413,8 @@ impl CommandContext<'_> {
                 kind.clone(),
                 current,
                 contents,
-                (incoming.version, self.now()),
+                incoming.version,
+                self.now(),
             )
             .map(Some);
         }
@@ -477,7 +479,8 @@ fn shadow_input(
     kind: ShadowKind,
     current: Shadow,
     (local, merged): (Content, Option<Content>),
-    (version, now): (u64, Timestamp),
+    version: u64,
+    now: Timestamp,
 ) -> Result<Input, Refused> {
     let Some(merged) = merged else {
         let request = Request {

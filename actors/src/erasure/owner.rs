@@ -113,7 +113,7 @@ pub(super) async fn clear(fleet: &LocalFleet, erasure: Erasure) -> Result<(), Re
     };
     // From now on, a delayed report or handover cannot bring the values back.
     fleet.common.erasures.write().insert(erasure);
-    shard.last_words.forget(&client);
+    shard.last_heartbeats.forget(&client);
     let work = Work::DeleteHistory(None);
     fleet
         .call_actor(&client, CommandKind::Shadow, work, None)

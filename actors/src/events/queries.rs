@@ -47,7 +47,7 @@ struct IndexCursor<'a> {
     positions: VecDeque<Position>,
     /// The last key read. `None` at the end.
     after: Option<Vec<u8>>,
-    at_once: usize,
+    batch_size: usize,
 }
 
 impl<'a> IndexCursor<'a> {
@@ -58,7 +58,7 @@ impl<'a> IndexCursor<'a> {
             after: Some([prefix.clone(), suffix].concat()),
             prefix,
             positions: VecDeque::new(),
-            at_once: *KEYS.start(),
+            batch_size: *KEYS.start(),
         }
     }
 
@@ -67,11 +67,11 @@ impl<'a> IndexCursor<'a> {
             && let Some(after) = self.after.take()
         {
             let rows = self.shard.rows();
-            let keys = rows.scan(Table::Event, &self.prefix, Some(&after), self.at_once)?;
-            if keys.len() == self.at_once {
+            let keys = rows.scan(Table::Event, &self.prefix, Some(&after), self.batch_size)?;
+            if keys.len() == self.batch_size {
                 self.after = keys.last().map(|(key, _)| key.clone());
             }
-            self.at_once = (self.at_once * 4).min(*KEYS.end());
+            self.batch_size = (self.batch_size * 4).min(*KEYS.end());
 
             for (key, _) in keys {
                 let position = key.get(self.prefix.len()..).and_then(Position::from_key);
@@ -117,21 +117,21 @@ fn is_in_shard(shard: &Shard, device: &DeviceId) -> bool {
 
 /// Caches which devices match a listing.
 struct DeviceMatchCache {
-    wanted: model::Filter,
-    judged: BTreeMap<DeviceId, bool>,
+    filter: model::Filter,
+    matches: BTreeMap<DeviceId, bool>,
 }
 
 impl DeviceMatchCache {
     fn has(&mut self, shard: &Shard, device: &DeviceId) -> Result<bool, Refused> {
-        if let Some(is_match) = self.judged.get(device) {
+        if let Some(is_match) = self.matches.get(device) {
             return Ok(*is_match);
         }
         let mut is_match = !Batch::new(shard.rows()).is_purged(device)?;
-        if is_match && self.wanted.query.is_some() {
+        if is_match && self.filter.query.is_some() {
             let view = query::device(shard, &device.clone().into())?;
-            is_match = view.is_some_and(|view| self.wanted.matches(shard, &view));
+            is_match = view.is_some_and(|view| self.filter.matches(shard, &view));
         }
-        self.judged.insert(device.clone(), is_match);
+        self.matches.insert(device.clone(), is_match);
         Ok(is_match)
     }
 }
@@ -146,17 +146,17 @@ pub(super) fn page(
     let until = filter.until.map(Position::start_of);
     let before = before.into_iter().chain(until).min();
     let mut match_cache = DeviceMatchCache {
-        wanted: model::Filter {
+        filter: model::Filter {
             query: filter.devices.clone(),
             ..model::Filter::default()
         },
-        judged: BTreeMap::new(),
+        matches: BTreeMap::new(),
     };
 
     let mut sources = Vec::new();
     let mut heads = BinaryHeap::new();
     for shard in shards {
-        for prefix in prefixes(shard, filter, &match_cache.wanted) {
+        for prefix in prefixes(shard, filter, &match_cache.filter) {
             let mut source = IndexCursor::new(shard, prefix, before);
             heads.extend(source.next()?.map(|first| (first, sources.len())));
             sources.push(source);

@@ -16,7 +16,9 @@ use super::rows::{EVENT, FORMAT};
 /// Returns the write that restores a row. If the row is an event, its files on the disk of any node
 /// are assigned to `node` and added to `files`.
 pub fn relocate_media(
-    (table, key, value): (Table, &[u8], &[u8]),
+    table: Table,
+    key: &[u8],
+    value: &[u8],
     node: NodeId,
     files: &mut BTreeSet<FileId>,
 ) -> Write {

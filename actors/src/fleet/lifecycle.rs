@@ -20,7 +20,7 @@ use crate::{
 /// timer task.
 pub struct Running {
     fleet: LocalFleet,
-    clockwork: TimerTask,
+    timer_task: TimerTask,
     root: ActorRef<()>,
 }
 
@@ -43,7 +43,7 @@ impl LocalFleet {
     ) -> BoxFuture<'static, Result<(Self, Running), StartError>> {
         Box::pin(async move {
             let count = ledger.shards().max(1);
-            let common = Common::new(config, (ledger, nodes), outbox, clock);
+            let common = Common::new(config, ledger, nodes, outbox, clock);
             let shards: Arc<[Arc<Shard>]> = (0..count)
                 .map(|number| Shard::new(ShardId(number), &common))
                 .collect();
@@ -54,7 +54,7 @@ impl LocalFleet {
             let fleet = Self { common, shards };
             let running = Running {
                 fleet: fleet.clone(),
-                clockwork: timer_task,
+                timer_task,
                 root,
             };
             Ok((fleet, running))
@@ -75,7 +75,7 @@ impl Running {
     pub async fn shutdown(self, timeout: Duration) {
         let Self {
             fleet,
-            clockwork: timer_task,
+            timer_task,
             root,
         } = self;
         fleet.common.stop();

@@ -86,7 +86,7 @@ impl LocalFleet {
         // Local connects wait longer: another node retries cheaply, but a local client would have
         // to reconnect.
         let timeout = match call {
-            Some(_) => self.common.config.connect_within / 3,
+            Some(_) => self.common.config.connect_timeout / 3,
             None => QUEUE_TIMEOUT,
         };
         let Some(_permit) = self.common.connects.acquire(timeout).await else {
@@ -134,7 +134,7 @@ impl LocalFleet {
         };
         let current_gateway = self
             .common
-            .lives
+            .incarnations
             .resolve(slot.incarnation_id())
             .map(|incarnation| incarnation.node);
         let is_elsewhere = current_gateway.is_some_and(|node| node != connect.gateway);
@@ -143,7 +143,7 @@ impl LocalFleet {
             && slot.presence() == Presence::Online
             && !self
                 .common
-                .take_overs
+                .takeover_limiter
                 .admit(client, self.common.clock.tick())
     }
 
@@ -158,7 +158,7 @@ impl LocalFleet {
         let verb = request.verb;
         let get_request = (verb == shadow::Verb::Get).then(|| request.clone());
         if let Some(get_request) = &get_request
-            && self.shard(&client).unsettled.has(&client)
+            && self.shard(&client).in_doubt.has(&client)
         {
             return self.stored_shadow(device, get_request).await;
         }
@@ -236,7 +236,7 @@ impl LocalFleet {
     /// Releases a device from quarantine. Returns `false` if it was not quarantined.
     pub(crate) fn release(&self, client: &ClientId) -> bool {
         let shard = self.shard(client);
-        if !shard.troubles.lock().release(client) {
+        if !shard.failures.lock().release(client) {
             return false;
         }
 

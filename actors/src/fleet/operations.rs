@@ -163,7 +163,12 @@ impl LocalFleet {
             return Some(Incarnation::from_record(&shard.rows().device(client).ok()??)?.node);
         }
         let slot = shard.find(client)?;
-        Some(self.common.lives.resolve(slot.incarnation_id())?.node)
+        Some(
+            self.common
+                .incarnations
+                .resolve(slot.incarnation_id())?
+                .node,
+        )
     }
 
     /// The epoch of a client's last connection, if this node owns the client and knows it.

@@ -33,7 +33,7 @@ pub struct OpenedSession {
     /// The open connection that was taken over.
     pub taken_over: Option<SessionEpoch>,
     /// Records the connection's activity.
-    pub pulse: ActivityHandle,
+    pub activity: ActivityHandle,
 }
 
 /// Handle for recording the activity of one client.
@@ -42,7 +42,7 @@ pub struct ActivityHandle {
     /// The owner's slot, if this node owns the client.
     slot: Option<Arc<Slot>>,
     /// The gateway's timestamp, which it reports to the owner.
-    beat: Arc<LastActivity>,
+    last_activity: Arc<LastActivity>,
 }
 
 impl OpenedSession {
@@ -51,7 +51,7 @@ impl OpenedSession {
             epoch: opened.epoch,
             session_present: opened.session_present,
             taken_over: opened.taken_over,
-            pulse: activity,
+            activity,
         }
     }
 }
@@ -60,7 +60,7 @@ impl ActivityHandle {
     pub(crate) const fn new(slot: Option<Arc<Slot>>, last_activity: Arc<LastActivity>) -> Self {
         Self {
             slot,
-            beat: last_activity,
+            last_activity,
         }
     }
 
@@ -69,7 +69,7 @@ impl ActivityHandle {
         // A slot is cleared when its shard moves to another node.
         match self.slot.as_ref().filter(|slot| slot.is_stored()) {
             Some(slot) => slot.touch(now),
-            None => self.beat.touch(now),
+            None => self.last_activity.touch(now),
         }
     }
 }
@@ -77,29 +77,29 @@ impl ActivityHandle {
 /// Time of a connection's last activity.
 #[derive(Debug, Default)]
 pub(crate) struct LastActivity {
-    heard: AtomicU64,
-    told: AtomicU64,
+    last_seen: AtomicU64,
+    last_reported: AtomicU64,
 }
 
 impl LastActivity {
     pub(crate) fn touch(&self, now: Tick) {
-        self.heard.store(now.millis().max(1), Ordering::Relaxed);
+        self.last_seen.store(now.millis().max(1), Ordering::Relaxed);
     }
 
     /// Returns the time of the last activity, unless an earlier call already returned it.
     pub(crate) fn take(&self) -> Option<Tick> {
-        let last_seen = self.heard.load(Ordering::Relaxed);
+        let last_seen = self.last_seen.load(Ordering::Relaxed);
         // A single reader scans all connections in sequence. An atomic swap would stall on each
         // memory access before the next could start.
-        (last_seen > self.told.load(Ordering::Relaxed)).then(|| {
-            self.told.store(last_seen, Ordering::Relaxed);
+        (last_seen > self.last_reported.load(Ordering::Relaxed)).then(|| {
+            self.last_reported.store(last_seen, Ordering::Relaxed);
             Tick::from_millis(last_seen)
         })
     }
 }
 
 pub(super) fn spawn_reports(inner: Arc<Inner>) -> TaskHandle {
-    let task = Task::new("activity_reports").every(inner.timing.touches_every);
+    let task = Task::new("activity_reports").every(inner.timing.activity_interval);
     task.spawn(inner, |inner| {
         Box::pin(async {
             report(inner).await;

@@ -31,8 +31,8 @@ const SHARD_DISCONNECTS_MIN: usize = 2;
 
 /// One congestion window per shard.
 pub(crate) struct ShardLimiter {
-    shards: Vec<CongestionWindow>,
-    patience: Duration,
+    windows: Vec<CongestionWindow>,
+    queue_timeout: Duration,
 }
 
 impl ShardLimiter {
@@ -40,7 +40,7 @@ impl ShardLimiter {
         let permits = permits_per_shard(CONNECTS_MAX, shards, SHARD_CONNECTS_MIN);
         let limits = WindowLimits {
             min: 1,
-            quick: scale.apply(TARGET_LATENCY),
+            latency_threshold: scale.apply(TARGET_LATENCY),
             ..WindowLimits::fixed(permits, QueueOrder::AdaptiveLifo)
         };
         Self::new(shards, limits)
@@ -58,33 +58,33 @@ impl ShardLimiter {
 
     fn new(shards: usize, limits: WindowLimits) -> Self {
         Self {
-            shards: (0..shards).map(|_| CongestionWindow::new(limits)).collect(),
-            patience: QUEUE_TIMEOUT,
+            windows: (0..shards).map(|_| CongestionWindow::new(limits)).collect(),
+            queue_timeout: QUEUE_TIMEOUT,
         }
     }
 
     pub(crate) async fn acquire(&self, shard: ShardId) -> Result<Option<WindowPermit>, Refused> {
-        let Some(window) = self.shards.get(usize::from(shard.0)) else {
+        let Some(window) = self.windows.get(usize::from(shard.0)) else {
             return Ok(None);
         };
-        let permit = window.acquire(self.patience).await;
+        let permit = window.acquire(self.queue_timeout).await;
         permit.map(Some).ok_or(Refused::Overloaded)
     }
 
     /// Whether requests wait for most shards. A few stalled shards are no reason to turn away the
     /// clients of all others.
     pub(crate) fn is_congested(&self) -> bool {
-        let congested = self.shards.iter().filter(|window| window.has_waiters());
-        congested.count() * 2 > self.shards.len()
+        let congested = self.windows.iter().filter(|window| window.has_waiters());
+        congested.count() * 2 > self.windows.len()
     }
 
     pub(crate) fn in_flight(&self, shard: ShardId) -> u16 {
-        let window = self.shards.get(usize::from(shard.0));
+        let window = self.windows.get(usize::from(shard.0));
         window.map_or(0, CongestionWindow::in_flight)
     }
 
     pub(crate) fn try_acquire(&self, shard: ShardId) -> Option<WindowPermit> {
-        self.shards.get(usize::from(shard.0))?.try_acquire()
+        self.windows.get(usize::from(shard.0))?.try_acquire()
     }
 }
 
@@ -115,7 +115,7 @@ mod tests {
 
         drop(taken);
 
-        turns.patience = Duration::ZERO;
+        turns.queue_timeout = Duration::ZERO;
         let mut taken = Vec::new();
         while let Ok(turn) = turns.acquire(ShardId(0)).await {
             taken.push(turn);

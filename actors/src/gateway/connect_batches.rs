@@ -45,7 +45,7 @@ impl Rpc for OpenSessions {
         let connects = self.0.into_iter().map(|connect| async move {
             let response = server::serve(fleet, from, Box::new(connect).into_request());
             // One blocked device must not make the other connects time out.
-            let response = timeout(fleet.common.config.connect_within * 3 / 4, response).await;
+            let response = timeout(fleet.common.config.connect_timeout * 3 / 4, response).await;
             response.unwrap_or(FleetResponse::Refused(Refused::Unknown))
         });
         Ok(join_all(connects).await)
@@ -54,7 +54,7 @@ impl Rpc for OpenSessions {
 
 impl Inner {
     pub(crate) fn has_connect_backlog(&self) -> bool {
-        self.fleet.common.connects.has_waiters() || self.turns.is_congested()
+        self.fleet.common.connects.has_waiters() || self.connect_limiter.is_congested()
     }
 
     /// A connect with little time left cannot wait for the slowest one of a batch. A request with a
@@ -66,8 +66,8 @@ impl Inner {
         remaining: Duration,
     ) -> bool {
         const WILL_BYTES_MAX: usize = 512;
-        self.turns.in_flight(shard) > SINGLE_CONNECTS_MAX
-            && remaining > self.timing.deadline * 3 / 4
+        self.connect_limiter.in_flight(shard) > SINGLE_CONNECTS_MAX
+            && remaining > self.timing.request_timeout * 3 / 4
             && umbel_storage::codec::encode(0, &connect.connect.will)
                 .is_ok_and(|will| will.len() <= WILL_BYTES_MAX)
             && self.supports::<OpenSessions>()

@@ -30,24 +30,24 @@ const DRAIN_SETTLE_TIME: Duration = Duration::from_mins(10);
 /// A client's pending and abandoned connects.
 #[derive(Default)]
 struct TransientState {
-    opening: u32,
+    pending_connects: u32,
     /// Pending connects up to this epoch must fail, because the gateway reported to an owner that it does
     /// not hold them.
     disclaimed: SessionEpoch,
     /// An abandoned connect with an unknown outcome.
-    doubt: Option<AbandonedConnect>,
+    abandoned: Option<AbandonedConnect>,
 }
 
 /// A connect that the owner may have recorded although the gateway has no such connection.
 struct AbandonedConnect {
-    since: Instant,
+    abandoned_at: Instant,
     /// An owner has reviewed it.
-    is_told: bool,
+    is_reviewed: bool,
 }
 
 impl TransientState {
     const fn is_empty(&self) -> bool {
-        self.opening == 0 && self.doubt.is_none()
+        self.pending_connects == 0 && self.abandoned.is_none()
     }
 }
 
@@ -56,39 +56,39 @@ impl TransientState {
 struct Clients {
     open: HashMap<ClientId, (SessionEpoch, Arc<LastActivity>)>,
     /// Clients with transient state. There are few at any time.
-    others: HashMap<ClientId, TransientState>,
+    transient: HashMap<ClientId, TransientState>,
     /// Unrecorded disconnects. After a mass disconnect, this holds all clients.
-    ended: HashMap<ClientId, Disconnect>,
+    disconnects: HashMap<ClientId, Disconnect>,
     /// The last time at which an accepted connection left the table without a disconnect.
     drained_at: Option<Instant>,
 }
 
 impl Clients {
     fn entry(&mut self, client: &ClientId) -> &mut TransientState {
-        self.others.entry(client.clone()).or_default()
+        self.transient.entry(client.clone()).or_default()
     }
 
     /// Updates a client's transient state and removes the entry if it becomes empty.
     fn change(&mut self, client: &ClientId, change: impl FnOnce(&mut TransientState)) {
-        let Some(entry) = self.others.get_mut(client) else {
+        let Some(entry) = self.transient.get_mut(client) else {
             return;
         };
         change(entry);
         if entry.is_empty() {
-            self.others.remove(client);
-            shrink(&mut self.others);
+            self.transient.remove(client);
+            shrink(&mut self.transient);
         }
     }
 
     /// Removes the client's unrecorded disconnect, unless it is newer than `epoch`.
     fn clear_disconnect(&mut self, client: &ClientId, epoch: SessionEpoch) {
         if self
-            .ended
+            .disconnects
             .get(client)
             .is_some_and(|disconnect| disconnect.epoch <= epoch)
         {
-            self.ended.remove(client);
-            shrink(&mut self.ended);
+            self.disconnects.remove(client);
+            shrink(&mut self.disconnects);
             shrink(&mut self.open);
         }
     }
@@ -116,7 +116,7 @@ pub(crate) struct Gateway(Vec<Mutex<Clients>>);
 pub(crate) struct ShardConnections {
     pub(crate) connected: Vec<(ClientId, SessionEpoch)>,
     pub(crate) opening: Vec<ClientId>,
-    pub(crate) ended: Vec<(ClientId, Disconnect)>,
+    pub(crate) disconnects: Vec<(ClientId, Disconnect)>,
 }
 
 /// Marks a connect as pending until dropped.
@@ -147,7 +147,7 @@ impl Gateway {
         client: &'a ClientId,
     ) -> ConnectGuard<'a> {
         let clients = self.clients(shard);
-        clients.lock().entry(client).opening += 1;
+        clients.lock().entry(client).pending_connects += 1;
         ConnectGuard { clients, client }
     }
 
@@ -160,12 +160,15 @@ impl Gateway {
         disconnect: Disconnect,
     ) -> bool {
         let mut clients = self.clients(shard).lock();
-        let ended_epoch = clients.ended.get(client).map(|disconnect| disconnect.epoch);
+        let ended_epoch = clients
+            .disconnects
+            .get(client)
+            .map(|disconnect| disconnect.epoch);
         if clients.epoch(client).max(ended_epoch) > Some(disconnect.epoch) {
             return false;
         }
         clients.open.remove(client);
-        clients.ended.insert(client.clone(), disconnect);
+        clients.disconnects.insert(client.clone(), disconnect);
         true
     }
 
@@ -197,8 +200,8 @@ impl Gateway {
     /// Whether a recorded connection that this table lacks can only be an abandoned connect.
     pub(super) fn is_abandoned(&self, shard: ShardId, client: &ClientId) -> bool {
         let clients = self.clients(shard).lock();
-        let entry = clients.others.get(client);
-        entry.is_some_and(|entry| entry.doubt.is_some())
+        let entry = clients.transient.get(client);
+        entry.is_some_and(|entry| entry.abandoned.is_some())
             && clients
                 .drained_at
                 .is_none_or(|at| at.elapsed() >= DRAIN_SETTLE_TIME)
@@ -223,15 +226,15 @@ impl Gateway {
             return HoldStatus::Held;
         }
         if let Some(disconnect) = clients
-            .ended
+            .disconnects
             .get(client)
             .filter(|disconnect| disconnect.epoch == epoch)
         {
             return HoldStatus::Ended(*disconnect);
         }
 
-        if let Some(entry) = clients.others.get_mut(client)
-            && entry.opening > 0
+        if let Some(entry) = clients.transient.get_mut(client)
+            && entry.pending_connects > 0
         {
             entry.disclaimed = entry.disclaimed.max(epoch);
         }
@@ -247,12 +250,12 @@ impl Gateway {
         limit: usize,
     ) -> Vec<ClientId> {
         let clients = self.clients(shard).lock();
-        let due = clients.others.iter().filter(|(_, entry)| {
+        let due = clients.transient.iter().filter(|(_, entry)| {
             let is_due = |abandoned: &AbandonedConnect| {
-                !abandoned.is_told || abandoned.has_expired(now, abandon_expiry)
+                !abandoned.is_reviewed || abandoned.has_expired(now, abandon_expiry)
             };
             // A pending connect resolves it on success.
-            entry.opening == 0 && entry.doubt.as_ref().is_some_and(is_due)
+            entry.pending_connects == 0 && entry.abandoned.as_ref().is_some_and(is_due)
         });
         due.map(|(client, _)| client.clone()).take(limit).collect()
     }
@@ -267,13 +270,13 @@ impl Gateway {
     ) {
         self.clients(shard).lock().change(client, |entry| {
             if let Some(abandoned) = entry
-                .doubt
+                .abandoned
                 .as_mut()
-                .filter(|abandoned| abandoned.since <= requested_at)
+                .filter(|abandoned| abandoned.abandoned_at <= requested_at)
             {
-                abandoned.is_told = true;
+                abandoned.is_reviewed = true;
                 if abandoned.has_expired(requested_at, abandon_expiry) {
-                    entry.doubt = None;
+                    entry.abandoned = None;
                 }
             }
         });
@@ -283,8 +286,8 @@ impl Gateway {
     pub(crate) fn tracks_client(&self, shard: ShardId, client: &ClientId) -> bool {
         let clients = self.clients(shard).lock();
         clients.open.contains_key(client)
-            || clients.others.contains_key(client)
-            || clients.ended.contains_key(client)
+            || clients.transient.contains_key(client)
+            || clients.disconnects.contains_key(client)
     }
 
     /// Summarizes [`Self::connections`]: the digest of the open connections, and the clients that
@@ -293,9 +296,9 @@ impl Gateway {
         let clients = self.clients(shard).lock();
         let open = clients.open.iter();
         let open = open.map(|(client, (epoch, _))| Digest::for_connection(client, *epoch));
-        let ended = clients.ended.keys();
-        let ended = ended.filter(|client| !clients.others.contains_key(*client));
-        let others = clients.others.keys().chain(ended);
+        let ended = clients.disconnects.keys();
+        let ended = ended.filter(|client| !clients.transient.contains_key(*client));
+        let others = clients.transient.keys().chain(ended);
         let others = others.filter(|client| !clients.open.contains_key(*client));
         (open.sum(), others.cloned().collect())
     }
@@ -310,12 +313,12 @@ impl Gateway {
             ..ShardConnections::default()
         };
 
-        for (client, entry) in &clients.others {
-            if entry.opening > 0 {
+        for (client, entry) in &clients.transient {
+            if entry.pending_connects > 0 {
                 connections.opening.push(client.clone());
             }
         }
-        connections.ended.extend(clients.ended.clone());
+        connections.disconnects.extend(clients.disconnects.clone());
         connections
     }
 
@@ -326,14 +329,14 @@ impl Gateway {
         limit: usize,
     ) -> Vec<(ClientId, Disconnect)> {
         let clients = self.clients(shard).lock();
-        let disconnects = clients.ended.iter().take(limit);
+        let disconnects = clients.disconnects.iter().take(limit);
         disconnects
             .map(|(client, disconnect)| (client.clone(), *disconnect))
             .collect()
     }
 
     pub(crate) fn has_disconnect_backlog(&self, shard: ShardId) -> bool {
-        self.clients(shard).lock().ended.len() >= DISCONNECT_BACKLOG
+        self.clients(shard).lock().disconnects.len() >= DISCONNECT_BACKLOG
     }
 
     pub(crate) fn connection_count(&self, shard: ShardId) -> usize {
@@ -363,9 +366,9 @@ impl Gateway {
         for clients in &self.0 {
             let clients = clients.lock();
             totals.open += clients.open.len();
-            totals.ends += clients.ended.len();
-            for entry in clients.others.values() {
-                totals.doubts += usize::from(entry.doubt.is_some());
+            totals.disconnects += clients.disconnects.len();
+            for entry in clients.transient.values() {
+                totals.abandoned += usize::from(entry.abandoned.is_some());
             }
         }
         totals
@@ -375,7 +378,7 @@ impl Gateway {
 impl ConnectGuard<'_> {
     /// Returns the client's previous disconnect, which the owner may not have recorded.
     pub(crate) fn previous_disconnect(&self) -> Option<Disconnect> {
-        self.clients.lock().ended.get(self.client).copied()
+        self.clients.lock().disconnects.get(self.client).copied()
     }
 
     /// Registers the open session. It supersedes the client's previous connection and any abandoned
@@ -396,7 +399,7 @@ impl ConnectGuard<'_> {
         last_activity.touch(now);
         last_activity.take();
 
-        entry.doubt = None;
+        entry.abandoned = None;
         clients.clear_disconnect(self.client, SessionEpoch(epoch.0.saturating_sub(1)));
         if clients.epoch(self.client) < Some(epoch) {
             let connection = (epoch, Arc::clone(&last_activity));
@@ -409,18 +412,18 @@ impl ConnectGuard<'_> {
     /// too many are tracked already.
     pub(crate) fn abandon(&self, now: Instant) -> bool {
         let mut clients = self.clients.lock();
-        let has_room = clients.others.len() < ABANDONED_MAX
+        let has_room = clients.transient.len() < ABANDONED_MAX
             || clients
-                .others
+                .transient
                 .values()
-                .filter(|entry| entry.doubt.is_some())
+                .filter(|entry| entry.abandoned.is_some())
                 .count()
                 < ABANDONED_MAX;
 
         if has_room {
-            clients.entry(self.client).doubt = Some(AbandonedConnect {
-                since: now,
-                is_told: false,
+            clients.entry(self.client).abandoned = Some(AbandonedConnect {
+                abandoned_at: now,
+                is_reviewed: false,
             });
         }
         has_room
@@ -430,15 +433,15 @@ impl ConnectGuard<'_> {
 impl AbandonedConnect {
     /// Whether the connect can no longer be in flight.
     fn has_expired(&self, now: Instant, abandon_expiry: Duration) -> bool {
-        now.duration_since(self.since) >= abandon_expiry
+        now.duration_since(self.abandoned_at) >= abandon_expiry
     }
 }
 
 impl Drop for ConnectGuard<'_> {
     fn drop(&mut self) {
         self.clients.lock().change(self.client, |entry| {
-            entry.opening = entry.opening.saturating_sub(1);
-            if entry.opening == 0 {
+            entry.pending_connects = entry.pending_connects.saturating_sub(1);
+            if entry.pending_connects == 0 {
                 entry.disclaimed = SessionEpoch::default();
             }
         });

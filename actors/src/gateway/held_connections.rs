@@ -114,7 +114,7 @@ impl FleetRouter {
 
 /// Asks the owner to review connects that this node abandoned.
 pub(crate) async fn review(inner: &Inner, shard: ShardId, clients: Vec<ClientId>) {
-    let review_timing = (Instant::now(), inner.timing.sure_after);
+    let review_timing = (Instant::now(), inner.timing.abandon_expiry);
     let request = ReviewConnects { shard, clients };
     if let Ok(reviewed) = inner.call(request).await {
         for client in reviewed {

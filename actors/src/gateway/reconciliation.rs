@@ -105,7 +105,7 @@ impl GatewayTasks {
     /// timeout is dropped, and the owners recover as they do after a crash.
     pub async fn shutdown(self) {
         let drained = async {
-            while self.inner.gateway.totals().ends > 0
+            while self.inner.gateway.totals().disconnects > 0
                 || !self.inner.frames.is_empty()
                 || !self.inner.reports.is_empty()
             {
@@ -128,28 +128,28 @@ impl GatewayTasks {
 struct ReconcileTarget {
     node: NodeId,
     term: Term,
-    link: u64,
+    link_generation: u64,
 }
 
 /// Backoff state after incomplete reconciliations with one owner.
 #[derive(Clone, Copy, Debug)]
 struct RetryState {
-    with: ReconcileTarget,
-    times: u32,
+    target: ReconcileTarget,
+    failures: u32,
     not_before: Instant,
 }
 
 /// State of a peer at the last poll.
 struct PeerLinkState {
-    reach: Reachability,
+    reachability: Reachability,
     boot: Option<Boot>,
     /// Number of times the peer has connected to this node.
-    calls: u64,
+    inbound_connects: u64,
     /// When to reconcile once more: a peer that has just connected may still act on its earlier
     /// view of this node.
     settles_at: Option<Instant>,
     /// Link generation. Incremented whenever messages may have been lost.
-    number: u64,
+    generation: u64,
 }
 
 enum TaskOutcome {
@@ -167,44 +167,44 @@ enum TaskOutcome {
 /// State of the reconciliation loop.
 struct Reconciler {
     inner: Arc<Inner>,
-    errands: JoinSet<TaskOutcome>,
+    tasks: JoinSet<TaskOutcome>,
     /// Shards with a running reconciliation. `telling` and `reviewing` are the same for disconnects
     /// and reviews.
-    comparing: BTreeSet<ShardId>,
-    telling: BTreeSet<ShardId>,
+    reconciling: BTreeSet<ShardId>,
+    reporting: BTreeSet<ShardId>,
     reviewing: BTreeSet<ShardId>,
-    compared: BTreeMap<ShardId, ReconcileTarget>,
+    reconciled: BTreeMap<ShardId, ReconcileTarget>,
     /// Shards that need a full reconciliation, even if their owner is unchanged.
-    doubted: BTreeSet<ShardId>,
+    dirty: BTreeSet<ShardId>,
     /// The earliest time at which a doubt starts each shard's next reconciliation.
-    next_list: BTreeMap<ShardId, Instant>,
-    failed: BTreeMap<ShardId, RetryState>,
+    next_full_list_at: BTreeMap<ShardId, Instant>,
+    retries: BTreeMap<ShardId, RetryState>,
     links: BTreeMap<NodeId, PeerLinkState>,
-    next_tell: Instant,
+    next_report_at: Instant,
     /// The shard whose disconnects are sent first, so that no shard waits for all others.
     first_shard: usize,
-    next_any: Instant,
-    any: usize,
+    next_anti_entropy_at: Instant,
+    anti_entropy_shard: usize,
 }
 
 async fn run_reconciler(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
     let now = Instant::now();
     let mut changes = inner.nodes.changes();
-    let mut owner_changes = inner.fleet.common.moves.subscribe();
+    let mut owner_changes = inner.fleet.common.owner_changes.subscribe();
     let mut reconciler = Reconciler {
-        errands: JoinSet::new(),
-        comparing: BTreeSet::new(),
-        telling: BTreeSet::new(),
+        tasks: JoinSet::new(),
+        reconciling: BTreeSet::new(),
+        reporting: BTreeSet::new(),
         reviewing: BTreeSet::new(),
-        compared: BTreeMap::new(),
-        doubted: BTreeSet::new(),
-        next_list: BTreeMap::new(),
-        failed: BTreeMap::new(),
+        reconciled: BTreeMap::new(),
+        dirty: BTreeSet::new(),
+        next_full_list_at: BTreeMap::new(),
+        retries: BTreeMap::new(),
         links: BTreeMap::new(),
-        next_tell: now,
+        next_report_at: now,
         first_shard: 0,
-        next_any: now,
-        any: 0,
+        next_anti_entropy_at: now,
+        anti_entropy_shard: 0,
         inner: Arc::clone(&inner),
     };
 
@@ -214,8 +214,8 @@ async fn run_reconciler(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
             () = sleep_until(next_poll) => {},
             Ok(()) = changes.changed() => {},
             Ok(()) = owner_changes.changed() => {},
-            () = inner.prompt.notified() => {},
-            Some(done) = reconciler.errands.join_next() => reconciler.on_task_done(done),
+            () = inner.wakeup.notified() => {},
+            Some(done) = reconciler.tasks.join_next() => reconciler.on_task_done(done),
             told = stopped.changed() => if told.is_err() { return },
         }
     }
@@ -227,34 +227,36 @@ impl Reconciler {
         let inner = Arc::clone(&self.inner);
         self.track_links();
         let now = Instant::now();
-        self.doubted.append(&mut inner.dirty.lock());
+        self.dirty.append(&mut inner.dirty.lock());
         self.schedule_anti_entropy(now);
 
         let mut is_settled =
-            self.failed.is_empty() && self.links.values().all(|link| link.settles_at.is_none());
+            self.retries.is_empty() && self.links.values().all(|link| link.settles_at.is_none());
         for shard in inner.fleet.shards.iter() {
             if let Some(target) = self.target_for(shard) {
-                inner.orphans.mark_owned(shard.id);
+                inner.ownerless.mark_owned(shard.id);
                 self.start_reconciliation(shard.id, target, now);
             } else {
-                inner.orphans.mark_ownerless(shard.id, now);
+                inner.ownerless.mark_ownerless(shard.id, now);
                 is_settled = false;
             }
         }
 
         // A burst of disconnects is sent in consecutive chunks.
-        let has_capacity = self.errands.len() < TASKS_MAX;
-        if now >= self.next_tell || (has_capacity && inner.has_left.swap(false, Ordering::AcqRel)) {
-            self.next_tell = polling::deadline(inner.timing.retry_every);
+        let has_capacity = self.tasks.len() < TASKS_MAX;
+        if now >= self.next_report_at
+            || (has_capacity && inner.has_disconnects.swap(false, Ordering::AcqRel))
+        {
+            self.next_report_at = polling::deadline(inner.timing.retry_interval);
             self.report_disconnects();
             self.review_abandoned();
             inner.meters.set_totals(inner.gateway.totals());
         }
 
         if is_settled {
-            self.next_tell
+            self.next_report_at
         } else {
-            self.next_tell.min(polling::deadline(POLL_INTERVAL))
+            self.next_report_at.min(polling::deadline(POLL_INTERVAL))
         }
     }
 
@@ -265,32 +267,32 @@ impl Reconciler {
         for peer in self.inner.nodes.peers() {
             let inbound_connects = self.inner.nodes.inbound_connects(peer.node);
             let link = self.links.entry(peer.node).or_insert(PeerLinkState {
-                reach: peer.reach,
+                reachability: peer.reachability,
                 boot: peer.boot,
-                calls: inbound_connects,
+                inbound_connects,
                 settles_at: None,
-                number: 0,
+                generation: 0,
             });
 
-            let has_reconnected =
-                peer.reach == Reachability::Connected && link.reach != Reachability::Connected;
+            let has_reconnected = peer.reachability == Reachability::Connected
+                && link.reachability != Reachability::Connected;
             let is_settled = link.settles_at.is_some_and(|at| at <= now);
             if has_reconnected
                 || is_settled
                 || link.boot != peer.boot
-                || link.calls != inbound_connects
+                || link.inbound_connects != inbound_connects
             {
-                link.number += 1;
+                link.generation += 1;
             }
 
-            if link.calls != inbound_connects {
+            if link.inbound_connects != inbound_connects {
                 link.settles_at = Some(now + LINK_SETTLE_DELAY);
             } else if is_settled {
                 link.settles_at = None;
             }
-            link.reach = peer.reach;
+            link.reachability = peer.reachability;
             link.boot = peer.boot;
-            link.calls = inbound_connects;
+            link.inbound_connects = inbound_connects;
         }
     }
 
@@ -301,12 +303,15 @@ impl Reconciler {
                 node: self.inner.me,
                 // Wait until the shard's records are loaded.
                 term: shard.term().ok()?,
-                link: 0,
+                link_generation: 0,
             }),
             Route::Remote(owner) => Some(ReconcileTarget {
                 node: owner.node,
                 term: owner.term,
-                link: self.links.get(&owner.node).map_or(0, |link| link.number),
+                link_generation: self
+                    .links
+                    .get(&owner.node)
+                    .map_or(0, |link| link.generation),
             }),
             Route::Unavailable => None,
         }
@@ -315,34 +320,38 @@ impl Reconciler {
     /// Anti-entropy: reconciles each shard periodically, to repair unforeseen inconsistencies.
     fn schedule_anti_entropy(&mut self, now: Instant) {
         let shards = self.inner.fleet.shards.len();
-        if now < self.next_any || shards == 0 {
+        if now < self.next_anti_entropy_at || shards == 0 {
             return;
         }
-        let interval = self.inner.timing.compare_all_every;
-        self.next_any = now + interval / u32::try_from(shards).unwrap_or(u32::MAX);
-        self.any = (self.any + 1) % shards;
-        let shard = ShardId(u16::try_from(self.any).unwrap_or_default());
-        self.doubted.insert(shard);
+        let interval = self.inner.timing.reconcile_interval;
+        self.next_anti_entropy_at = now + interval / u32::try_from(shards).unwrap_or(u32::MAX);
+        self.anti_entropy_shard = (self.anti_entropy_shard + 1) % shards;
+        let shard = ShardId(u16::try_from(self.anti_entropy_shard).unwrap_or_default());
+        self.dirty.insert(shard);
     }
 
     fn start_reconciliation(&mut self, shard: ShardId, target: ReconcileTarget, now: Instant) {
-        let retry = self.failed.get(&shard);
-        let is_list_due = self.doubted.contains(&shard)
-            && (retry.is_some() || self.next_list.get(&shard).is_none_or(|at| *at <= now));
-        let is_done = self.compared.get(&shard) == Some(&target) && !is_list_due;
-        let is_early = retry.is_some_and(|retry| retry.with == target && now < retry.not_before);
-        if is_done || is_early || self.errands.len() >= TASKS_MAX {
+        let retry = self.retries.get(&shard);
+        let is_list_due = self.dirty.contains(&shard)
+            && (retry.is_some()
+                || self
+                    .next_full_list_at
+                    .get(&shard)
+                    .is_none_or(|at| *at <= now));
+        let is_done = self.reconciled.get(&shard) == Some(&target) && !is_list_due;
+        let is_early = retry.is_some_and(|retry| retry.target == target && now < retry.not_before);
+        if is_done || is_early || self.tasks.len() >= TASKS_MAX {
             return;
         }
-        if !self.comparing.insert(shard) {
+        if !self.reconciling.insert(shard) {
             return;
         }
 
         let inner = Arc::clone(&self.inner);
-        let is_full = self.doubted.remove(&shard);
+        let is_full = self.dirty.remove(&shard);
         if is_full {
             let count = u32::try_from(inner.gateway.connection_count(shard)).unwrap_or(u32::MAX);
-            self.next_list
+            self.next_full_list_at
                 .insert(shard, now + LIST_INTERVAL_PER_CONNECTION * count);
         }
 
@@ -350,7 +359,7 @@ impl Reconciler {
             node: target.node,
             term: target.term,
         };
-        self.errands.spawn(async move {
+        self.tasks.spawn(async move {
             let is_complete = resync_client::reconcile_shard(&inner, shard, owner, is_full).await;
             inner.meters.record_resync(is_complete);
             TaskOutcome::Reconciled {
@@ -364,16 +373,19 @@ impl Reconciler {
 
     fn schedule_retry(&mut self, shard: ShardId, target: ReconcileTarget, is_full: bool) {
         if is_full {
-            self.doubted.insert(shard);
+            self.dirty.insert(shard);
         }
-        let previous = self.failed.get(&shard).filter(|retry| retry.with == target);
-        let failures = previous.map_or(0, |retry| retry.times);
+        let previous = self
+            .retries
+            .get(&shard)
+            .filter(|retry| retry.target == target);
+        let failures = previous.map_or(0, |retry| retry.failures);
         let retry = RetryState {
-            with: target,
-            times: failures.saturating_add(1),
+            target,
+            failures: failures.saturating_add(1),
             not_before: Instant::now() + RECONCILE_BACKOFF.delay(failures, 0),
         };
-        self.failed.insert(shard, retry);
+        self.retries.insert(shard, retry);
     }
 
     fn report_disconnects(&mut self) {
@@ -385,16 +397,16 @@ impl Reconciler {
 
         for index in (self.first_shard..self.inner.fleet.shards.len()).chain(0..self.first_shard) {
             let shard = ShardId(u16::try_from(index).unwrap_or_default());
-            if self.errands.len() >= TASKS_MAX || self.telling.contains(&shard) {
+            if self.tasks.len() >= TASKS_MAX || self.reporting.contains(&shard) {
                 continue;
             }
 
             let disconnects = self.inner.gateway.pending_disconnects(shard, batch_size);
             if !disconnects.is_empty() {
-                self.telling.insert(shard);
+                self.reporting.insert(shard);
                 self.first_shard = index + 1;
                 let inner = Arc::clone(&self.inner);
-                self.errands.spawn(async move {
+                self.tasks.spawn(async move {
                     let is_recorded = send_disconnects(&inner, shard, disconnects).await;
                     TaskOutcome::DisconnectsSent(shard, is_recorded)
                 });
@@ -404,10 +416,10 @@ impl Reconciler {
 
     /// Asks the owners to review abandoned connects.
     fn review_abandoned(&mut self) {
-        let review_timing = (Instant::now(), self.inner.timing.sure_after);
+        let review_timing = (Instant::now(), self.inner.timing.abandon_expiry);
         for index in 0..self.inner.fleet.shards.len() {
             let shard = ShardId(u16::try_from(index).unwrap_or_default());
-            if self.errands.len() >= TASKS_MAX || self.reviewing.contains(&shard) {
+            if self.tasks.len() >= TASKS_MAX || self.reviewing.contains(&shard) {
                 continue;
             }
             let clients =
@@ -420,7 +432,7 @@ impl Reconciler {
 
             self.reviewing.insert(shard);
             let inner = Arc::clone(&self.inner);
-            self.errands.spawn(async move {
+            self.tasks.spawn(async move {
                 held_connections::review(&inner, shard, clients).await;
                 TaskOutcome::Reviewed(shard)
             });
@@ -435,18 +447,18 @@ impl Reconciler {
                 is_thorough: is_full,
                 is_complete,
             }) => {
-                self.comparing.remove(&shard);
+                self.reconciling.remove(&shard);
                 if is_complete {
-                    self.compared.insert(shard, target);
-                    self.failed.remove(&shard);
+                    self.reconciled.insert(shard, target);
+                    self.retries.remove(&shard);
                 } else {
                     self.schedule_retry(shard, target, is_full);
                 }
             },
             Ok(TaskOutcome::DisconnectsSent(shard, is_recorded)) => {
-                self.telling.remove(&shard);
+                self.reporting.remove(&shard);
                 if is_recorded {
-                    self.inner.has_left.store(true, Ordering::Release);
+                    self.inner.has_disconnects.store(true, Ordering::Release);
                 }
             },
             Ok(TaskOutcome::Reviewed(shard)) => {
@@ -455,11 +467,11 @@ impl Reconciler {
             Err(error) => {
                 // The failed task's shard is unknown, so reconcile all shards.
                 error!(error = %error, "a reconciliation task of the gateway failed");
-                self.comparing.clear();
-                self.telling.clear();
+                self.reconciling.clear();
+                self.reporting.clear();
                 self.reviewing.clear();
                 let shards = self.inner.fleet.shards.iter();
-                self.doubted.extend(shards.map(|shard| shard.id));
+                self.dirty.extend(shards.map(|shard| shard.id));
             },
         }
     }

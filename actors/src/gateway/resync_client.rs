@@ -46,7 +46,7 @@ pub(crate) async fn reconcile_shard(
         }
     }
 
-    let round = inner.numbers.fetch_add(1, Ordering::Relaxed);
+    let round = inner.next_number.fetch_add(1, Ordering::Relaxed);
     let empty_chunk = || Resync {
         shard,
         term: owner.term,
@@ -68,7 +68,7 @@ pub(crate) async fn reconcile_shard(
 
     let mut connections = inner.gateway.connections(shard);
     let mut connected = connections.connected.chunks(CHUNK_SIZE);
-    let mut ended = connections.ended.chunks(CHUNK_SIZE);
+    let mut ended = connections.disconnects.chunks(CHUNK_SIZE);
     let chunk_count = connected.len().max(ended.len()).max(1);
 
     for index in 0..chunk_count {

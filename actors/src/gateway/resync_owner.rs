@@ -39,12 +39,12 @@ pub(crate) fn digest_matches(
     let unsettled = summary.unsettled.iter();
     let unsettled: Vec<_> = unsettled.filter_map(|client| shard.find(client)).collect();
     let excluded = unsettled.iter().map(|slot| slot.client_entry());
-    let incarnation_id = shard.common.lives.intern(incarnation);
-    let is_match = shard.headcount.digest(incarnation_id, excluded) == summary.open;
+    let incarnation_id = shard.common.incarnations.intern(incarnation);
+    let is_match = shard.gateway_counts.digest(incarnation_id, excluded) == summary.open;
 
     shard.ensure_term(summary.term)?;
     if is_match {
-        shard.rolls.confirm_all(incarnation);
+        shard.sweeps.confirm_all(incarnation);
     }
     Ok(is_match)
 }
@@ -64,11 +64,11 @@ pub(super) async fn compare(
         node: from,
         boot: chunk.boot,
     };
-    let deadline = shard.common.clock.tick() + shard.common.config.resync_within;
+    let deadline = shard.common.clock.tick() + shard.common.config.resync_timeout;
     let sweep = if chunk.is_first {
-        Some(shard.rolls.begin(incarnation, chunk.round, deadline))
+        Some(shard.sweeps.begin(incarnation, chunk.round, deadline))
     } else {
-        shard.rolls.find(incarnation, chunk.round)
+        shard.sweeps.find(incarnation, chunk.round)
     };
 
     let mut response = ResyncResponse::default();
@@ -80,13 +80,13 @@ pub(super) async fn compare(
     sweep.prolong(deadline);
 
     for client in &chunk.opening {
-        shard.rolls.confirm(incarnation, client);
+        shard.sweeps.confirm(incarnation, client);
     }
     for (client, epoch) in chunk.connected {
         if fleet.shard(&client).id != shard.id {
             continue;
         }
-        shard.rolls.confirm(incarnation, &client);
+        shard.sweeps.confirm(incarnation, &client);
         match verdict(shard, &client, epoch)? {
             RecordedState::Current => {},
             RecordedState::MarkedLost => {

@@ -62,7 +62,7 @@ pub enum PublishTurn {
 
 /// The windows of one class of clients.
 pub(crate) struct ShadowLimiter {
-    shards: Vec<CongestionWindow>,
+    windows: Vec<CongestionWindow>,
     equalized_at: Mutex<Instant>,
     rejections: CongestionWindow,
     backlog: Mutex<Backlog>,
@@ -110,15 +110,15 @@ impl ShadowLimiter {
     pub(crate) fn new(shards: usize, scale: TimeoutScale) -> Arc<Self> {
         let per_shard = |total, min| permits_per_shard(total, shards, min).min(SHARD_REQUESTS_MAX);
         let limits = WindowLimits {
-            first: per_shard(REQUESTS_FIRST, 4),
+            initial: per_shard(REQUESTS_FIRST, 4),
             min: per_shard(REQUESTS_MIN, 1),
             max: per_shard(REQUESTS_MAX, 32),
-            quick: scale.apply(TARGET_LATENCY),
+            latency_threshold: scale.apply(TARGET_LATENCY),
             order: QueueOrder::Fifo,
         };
 
         Arc::new(Self {
-            shards: (0..shards).map(|_| CongestionWindow::new(limits)).collect(),
+            windows: (0..shards).map(|_| CongestionWindow::new(limits)).collect(),
             rejections: CongestionWindow::new(WindowLimits::fixed(
                 REJECTIONS_MAX,
                 QueueOrder::Fifo,
@@ -130,7 +130,7 @@ impl ShadowLimiter {
     }
 
     fn window(&self, shard: ShardId) -> &CongestionWindow {
-        let window = self.shards.get(usize::from(shard.0));
+        let window = self.windows.get(usize::from(shard.0));
         window.expect("the id is taken modulo the number of shards")
     }
 
@@ -163,7 +163,7 @@ impl ShadowLimiter {
             && last.elapsed() >= EQUALIZE_INTERVAL
         {
             *last = Instant::now();
-            CongestionWindow::equalize(&self.shards);
+            CongestionWindow::equalize(&self.windows);
         }
     }
 

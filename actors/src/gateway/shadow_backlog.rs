@@ -27,7 +27,7 @@ pub(super) struct Backlog {
 }
 
 struct Episode {
-    began: Instant,
+    started_at: Instant,
     short_since: Option<Instant>,
     is_overload: bool,
     is_draining: bool,
@@ -38,7 +38,7 @@ struct Episode {
 
 /// Clients that have entered and left the queue since `began`.
 struct Interval {
-    began: Instant,
+    started_at: Instant,
     arrivals: usize,
     turns: usize,
 }
@@ -46,7 +46,7 @@ struct Interval {
 impl Interval {
     const fn new(started_at: Instant) -> Self {
         Self {
-            began: started_at,
+            started_at,
             arrivals: 0,
             turns: 0,
         }
@@ -65,7 +65,7 @@ impl Backlog {
 
         if is_long && self.episode.is_none() {
             self.episode = Some(Episode {
-                began: now,
+                started_at: now,
                 short_since: None,
                 is_overload: false,
                 is_draining: false,
@@ -79,8 +79,8 @@ impl Backlog {
         };
 
         episode.short_since = (!is_long).then(|| episode.short_since.unwrap_or(now));
-        episode.is_overload |= is_long && now - episode.began >= BURST_MAX;
-        if now - episode.interval.began >= TREND_INTERVAL {
+        episode.is_overload |= is_long && now - episode.started_at >= BURST_MAX;
+        if now - episode.interval.started_at >= TREND_INTERVAL {
             // During overload, each client returns soon after its turn.
             episode.is_draining = episode.interval.arrivals * 2 < episode.interval.turns
                 && episode.rejected > self.waiting * DRAIN_LOSS_RATIO;

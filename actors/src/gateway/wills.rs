@@ -46,7 +46,7 @@ impl Inner {
         loop {
             let peers = self.nodes.peers();
             let peer = peers.iter().find(|peer| peer.node == node);
-            if peer.is_none_or(|peer| peer.reach == Reachability::Gone) {
+            if peer.is_none_or(|peer| peer.reachability == Reachability::Gone) {
                 return Vec::new();
             }
 

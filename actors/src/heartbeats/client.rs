@@ -113,7 +113,10 @@ impl Inner {
     ) -> Result<Option<HeartbeatAck>, Refused> {
         let started_at = Instant::now();
         let request = request.into_request();
-        let response = match self.call_peer(owner, &request, self.timing.deadline).await {
+        let response = match self
+            .call_peer(owner, &request, self.timing.request_timeout)
+            .await
+        {
             Ok(response) => response.into_reply::<RecordHeartbeat>(),
             Err(PeerError::Busy(_)) => Err(Refused::Overloaded),
             Err(PeerError::NotConnected(_) | PeerError::Refused { .. } | PeerError::Unknown(_)) => {

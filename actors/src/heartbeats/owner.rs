@@ -43,15 +43,19 @@ impl LocalFleet {
         common.meters.heartbeats.increment(1);
         let is_dropped = body.is_some_and(|body| {
             let now = common.clock.shared();
-            let previous = shard.last_words.get(&client).map(|payload| payload.said);
+            let previous = shard
+                .last_heartbeats
+                .get(&client)
+                .map(|payload| payload.said);
             let health = Health::change(previous.as_deref(), &body);
             let payload = HeartbeatPayload {
                 at: now,
                 said: body,
             };
-            let is_stored = shard
-                .last_words
-                .insert(&client, payload, &common.last_words);
+            let is_stored =
+                shard
+                    .last_heartbeats
+                    .insert(&client, payload, &common.heartbeat_permits);
 
             // Without the previous body, every heartbeat would look like a change.
             if let Some(health) = health.filter(|_| is_stored)
@@ -95,6 +99,6 @@ impl LocalFleet {
         let client = ClientId::from(device.clone());
         let shard = self.shard(&client);
         shard.term_for(&client)?;
-        Ok(shard.last_words.get(&client))
+        Ok(shard.last_heartbeats.get(&client))
     }
 }

@@ -130,7 +130,7 @@ async fn a_never_connected_device_is_not_marked_offline() {
 #[tokio::test]
 async fn the_heartbeat_payload_is_kept_until_the_device_is_deleted() {
     let mut config = fast_config();
-    config.last_words_max = 1;
+    config.last_heartbeats_max = 1;
     let world = Fixture::new(config).await;
 
     assert!(!beat(&world, Some(r#"{"cpu":1}"#)).await.is_unkept);

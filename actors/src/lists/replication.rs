@@ -25,7 +25,7 @@ use crate::{
 pub(crate) fn entries(rows: Rows<'_>, site: &str) -> Result<Vec<SyncItem>, Refused> {
     let prefix = format!("{REVISION}{site}\0");
     let mut entries = Vec::new();
-    scan_while(rows, (Table::List, &prefix), None, |key, _| {
+    scan_while(rows, Table::List, &prefix, None, |key, _| {
         let names = str::from_utf8(key)
             .ok()
             .and_then(|key| key.split_once('\0'));
@@ -108,10 +108,10 @@ impl ListContext<'_> {
             stored.replica.observe(local.as_ref(), link.end, self.now());
             let has_room = local.is_some() || count < ENTRIES_MAX;
             let constraints = MergeConstraints {
-                end: link.end,
+                side: link.end,
                 now: self.now(),
-                admits: &|_, _| has_room,
-                fits: &|fields| entry(fields).is_some(),
+                may_write: &|_, _| has_room,
+                is_valid: &|fields| entry(fields).is_some(),
             };
             let merged = reconcile(&stored.replica, &remote, &constraints);
 
@@ -124,7 +124,7 @@ impl ListContext<'_> {
 
             let must_send = merged.replica != remote;
             stored.replica = merged.replica;
-            changes.log_conflicts(&item, merged.clashes)?;
+            changes.log_conflicts(&item, merged.conflicts)?;
             changes.store(stored, must_send)?;
         }
 

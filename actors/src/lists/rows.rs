@@ -53,7 +53,7 @@ pub(super) fn writes<'a>(
         }
     }
 
-    let forgotten = edit.forgotten.iter();
+    let forgotten = edit.pruned.iter();
     writes.extend(forgotten.map(|id| Write::delete(Table::List, key(REVISION, list, id))));
     Ok(writes)
 }

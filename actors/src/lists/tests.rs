@@ -109,7 +109,6 @@ async fn a_restore_forces_a_full_sync() {
 }
 
 #[tokio::test]
-#[expect(clippy::too_many_lines, reason = "one list of cases")]
 async fn list_row_and_rpc_encodings_are_stable() {
     let world = Fixture::new(fast_config()).await;
     add(&world, "a").await;

@@ -40,10 +40,10 @@ pub(super) enum MessageSource {
 pub(super) struct Job {
     pub(super) profile: Arc<Profile>,
     pub(super) device: DeviceId,
-    pub(super) meant: Interpretation,
+    pub(super) interpretation: Interpretation,
     /// `None` if the device's presence changed without an announcement.
     pub(super) message: Option<Message>,
-    pub(super) speaker: MessageSource,
+    pub(super) source: MessageSource,
     pub(super) is_will: bool,
     /// Set for a publish over HTTP.
     pub(super) caller: Option<Author>,
@@ -77,7 +77,7 @@ impl Job {
         let own_message = self
             .message
             .as_ref()
-            .filter(|_| self.speaker == MessageSource::Device);
+            .filter(|_| self.source == MessageSource::Device);
         own_message?.publisher_epoch()
     }
 
@@ -96,7 +96,7 @@ impl Job {
             .and_then(|message| message.publisher.as_ref());
         match publisher {
             Some(client)
-                if self.speaker == MessageSource::Other
+                if self.source == MessageSource::Other
                     && client.as_str() != self.device.as_str() =>
             {
                 Author::new(AuthorKind::Bridge, client.as_str())
@@ -107,13 +107,15 @@ impl Job {
     }
 
     fn counts_as_activity(&self) -> bool {
-        self.speaker == MessageSource::Other && !self.is_will && self.meant.presence != Some(false)
+        self.source == MessageSource::Other
+            && !self.is_will
+            && self.interpretation.presence != Some(false)
     }
 
     /// Whether the message keeps a connectionless device online.
     pub(super) fn is_heartbeat(&self) -> bool {
         self.counts_as_activity()
-            && (self.profile.heartbeat.is_some() || self.meant.presence.is_some())
+            && (self.profile.heartbeat.is_some() || self.interpretation.presence.is_some())
     }
 }
 
@@ -160,7 +162,7 @@ impl FleetRouter {
     async fn attempt(&self, job: &Job) -> Result<(), JobError> {
         self.register(job).await?;
         let change = self.presence_change(job).await?;
-        let mut reported = job.meant.shadow.clone();
+        let mut reported = job.interpretation.shadow.clone();
         if let Some(change) = change {
             reported.insert(CONNECTED, Json::Bool(change.is_online));
         }
@@ -179,10 +181,10 @@ impl FleetRouter {
             Err(error) => return Err(error),
         }
 
-        if let Some(part) = &job.meant.event {
+        if let Some(part) = &job.interpretation.event {
             self.store_event(&job.device, part).await?;
         }
-        if let Some(response) = &job.meant.answer {
+        if let Some(response) = &job.interpretation.response {
             let client = job.device.clone().into();
             let response = Request::Answer(response.clone());
             drop(self.executions()?.request(&client, response).await?);
@@ -191,7 +193,7 @@ impl FleetRouter {
 
         let shadow_name =
             ShadowName::parse(REGISTRATION).expect("the constant is a valid shadow name");
-        let fields = job.meant.registration.clone();
+        let fields = job.interpretation.registration.clone();
         self.update_reported(job, ShadowKind::Named(shadow_name), fields)
             .await?;
         rejection.map_or(Ok(()), Err)

@@ -174,7 +174,7 @@ impl FleetRouter {
     /// Resends the commands stored in the desired state. Their IDs identify the connection, so this
     /// happens once per connection.
     pub(super) async fn restore(&self, job: &Job) -> Result<(), Refused> {
-        if job.meant.restore.is_empty() || job.speaker == MessageSource::SecondaryClient {
+        if job.interpretation.restore.is_empty() || job.source == MessageSource::SecondaryClient {
             return Ok(());
         }
         let Some(view) = self.device(&job.device).await? else {
@@ -190,7 +190,7 @@ impl FleetRouter {
 
         let desired = self.read_shadow_section(&job.device, "desired").await?;
         let now = self.0.fleet.common.clock.shared();
-        let commands = job.meant.restore.iter().filter_map(|name| {
+        let commands = job.interpretation.restore.iter().filter_map(|name| {
             let rule = job.profile.command(name.as_str())?;
             let is_stored = !rule.stored(&desired).is_empty();
             let parameters = rule
@@ -200,13 +200,7 @@ impl FleetRouter {
 
             let topic = job
                 .profile
-                .render(
-                    rule,
-                    (&job.device, &record.attributes),
-                    &parameters,
-                    "",
-                    now,
-                )
+                .render(rule, &job.device, &record.attributes, &parameters, "", now)
                 .ok()?
                 .topic;
             let id = Name::parse(&format!("{RESTORE_ID_PREFIX}{online_period:x}_{name}")).ok()?;
@@ -226,7 +220,7 @@ impl FleetRouter {
                 .iter()
                 .any(|topic| outbox.would_miss_topic(&subscriber, topic))
         };
-        if job.speaker != MessageSource::Device || !is_unsubscribed() {
+        if job.source != MessageSource::Device || !is_unsubscribed() {
             return send_all(&executions, &client, requests).await;
         }
 

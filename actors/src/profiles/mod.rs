@@ -53,7 +53,7 @@ pub(crate) struct Interpreter {
     /// The last relayed message that each device's owner has applied.
     relayed: RwLock<HashMap<DeviceId, (Relay, Tick)>>,
     /// Devices known to have a profile, with the connection epoch and the time of the check.
-    marked: RwLock<HashMap<DeviceId, (Option<SessionEpoch>, Tick)>>,
+    assignments: RwLock<HashMap<DeviceId, (Option<SessionEpoch>, Tick)>>,
     observer: OnceLock<Arc<dyn PresenceObserver>>,
     /// Task that watches for broken connections while any profile reports presence.
     watcher: Mutex<Option<AbortHandle>>,
@@ -142,16 +142,17 @@ impl FleetRouter {
         let job = Job {
             profile: Arc::clone(profile),
             device,
-            meant: interpretation,
+            interpretation,
             message: Some(message.clone()),
-            speaker: source,
+            source,
             caller: crate::caller::author(),
             is_will: matches!(author, Author::Unverified),
         };
 
         let affects_presence =
             job.is_heartbeat() || self.is_relayed(&job) && !self.is_relay_cached(&job);
-        if !job.meant.is_durable() && !affects_presence && self.is_assignment_cached(&job) {
+        if !job.interpretation.is_durable() && !affects_presence && self.is_assignment_cached(&job)
+        {
             return None;
         }
 
@@ -162,7 +163,7 @@ impl FleetRouter {
     }
 
     fn is_assignment_cached(&self, job: &Job) -> bool {
-        let cached = self.0.profiles.marked.read().get(&job.device).copied();
+        let cached = self.0.profiles.assignments.read().get(&job.device).copied();
         cached.is_some_and(|(epoch, checked_at)| {
             let is_fresh = || self.0.fleet.common.clock.tick() - checked_at < ASSIGNMENT_CACHE_TTL;
             epoch == job.connection_epoch() && (epoch.is_some() || is_fresh())
@@ -171,7 +172,7 @@ impl FleetRouter {
 
     fn cache_assignment(&self, job: &Job) {
         let now = self.0.fleet.common.clock.tick();
-        let mut assignments = self.0.profiles.marked.write();
+        let mut assignments = self.0.profiles.assignments.write();
         if assignments.len() >= ASSIGNMENT_CACHE_MAX {
             assignments.clear();
         }

@@ -32,7 +32,7 @@ const RELAY_CACHE_TTL: Duration = Duration::from_secs(2);
 pub(super) struct PresenceChange {
     pub(super) is_online: bool,
     /// Whether to notify the observer. `false` when a device that was never online goes offline.
-    is_news: bool,
+    should_notify: bool,
 }
 
 /// Spawns a task that synthesizes an offline announcement for this node's devices that go offline
@@ -78,7 +78,7 @@ pub(super) fn spawn_offline_watcher(router: &FleetRouter) -> AbortHandle {
 fn relayed_message(job: &Job) -> Option<RelayedMessage> {
     let message = job.message.as_ref()?;
     let clears_retained = message.retain && message.payload.is_empty();
-    let signal = match job.meant.presence {
+    let signal = match job.interpretation.presence {
         Some(false) if job.is_will => Signal::Will,
         Some(false) if clears_retained => Signal::Cleared,
         Some(false) => Signal::Offline,
@@ -119,7 +119,7 @@ fn relayed_message(job: &Job) -> Option<RelayedMessage> {
 impl FleetRouter {
     /// Until every node runs 0.4, the messages of other clients count as plain heartbeats.
     pub(super) fn is_relayed(&self, job: &Job) -> bool {
-        job.speaker == MessageSource::Other && self.0.supports::<RecordRelayed>()
+        job.source == MessageSource::Other && self.0.supports::<RecordRelayed>()
     }
 
     /// Whether the owner has just applied a message from the job's connection.
@@ -179,12 +179,12 @@ impl FleetRouter {
         (profile.announces_presence() && !view.record.is_connected()).then(|| Job {
             profile: Arc::clone(profile),
             device,
-            meant: Interpretation {
+            interpretation: Interpretation {
                 presence: Some(is_online),
                 ..Interpretation::default()
             },
             message: None,
-            speaker: MessageSource::Other,
+            source: MessageSource::Other,
             caller: None,
             is_will: true,
         })
@@ -197,9 +197,9 @@ impl FleetRouter {
         job: &Job,
     ) -> Result<Option<PresenceChange>, Refused> {
         let Some(is_online) = job
-            .meant
+            .interpretation
             .presence
-            .filter(|_| job.speaker != MessageSource::SecondaryClient)
+            .filter(|_| job.source != MessageSource::SecondaryClient)
         else {
             return Ok(None);
         };
@@ -235,13 +235,19 @@ impl FleetRouter {
         Ok(
             (before != Some(&Json::Bool(is_online))).then_some(PresenceChange {
                 is_online,
-                is_news: is_online || before.is_some(),
+                should_notify: is_online || before.is_some(),
             }),
         )
     }
 
     pub(super) fn notify_presence_observer(&self, job: &Job, change: PresenceChange) {
-        if let Some(observer) = self.0.profiles.observer.get().filter(|_| change.is_news) {
+        if let Some(observer) = self
+            .0
+            .profiles
+            .observer
+            .get()
+            .filter(|_| change.should_notify)
+        {
             let now = self.0.fleet.common.clock.shared();
             observer.presence_changed(
                 job.profile.name.as_str(),

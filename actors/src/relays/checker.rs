@@ -32,8 +32,8 @@ const PAGES_PER_INTERVAL: u32 = 10;
 pub(crate) fn spawn(router: Arc<Inner>) -> TaskHandle {
     let started = Arc::clone(&router.fleet.common.relays.started);
     let backoff = Backoff {
-        first: router.timing.retry_every,
-        max: router.timing.retry_every,
+        first: router.timing.retry_interval,
+        max: router.timing.retry_interval,
         jitter: Jitter::None,
     };
     let checker = Checker {
@@ -71,7 +71,7 @@ struct Checker {
 
 impl Checker {
     async fn run(&mut self) -> TaskResult {
-        let interval = self.router.timing.retry_every;
+        let interval = self.router.timing.retry_interval;
         // Each presence change queues a shadow update, which a full queue would drop.
         if self.router.profiles.queues.is_half_full() {
             return Ok(Next::After(interval));

@@ -41,7 +41,7 @@ impl LocalFleet {
             scanned: BTreeMap::new(),
         };
         Task::new("delta_scan")
-            .on(self.common.moves.subscribe())
+            .on(self.common.owner_changes.subscribe())
             .spawn(scan, |scan| Box::pin(scan.run()))
     }
 }

@@ -100,7 +100,7 @@ impl Executor<'_> {
     async fn run(mut self) {
         let shard = self.shard;
         let common = &self.shard.common;
-        let mut owner_changes = common.moves.subscribe();
+        let mut owner_changes = common.owner_changes.subscribe();
         let mut rollouts = common.rollouts.subscribe();
         let mut state = None;
 
@@ -120,7 +120,7 @@ impl Executor<'_> {
             yield_now().await;
             if !idle.is_zero() {
                 tokio::select! {
-                    () = shard.executions.prompt.notified() => {},
+                    () = shard.executions.wakeup.notified() => {},
                     _ = owner_changes.changed() => {},
                     _ = rollouts.changed() => {},
                     () = sleep(idle) => {},

@@ -37,7 +37,7 @@ pub(crate) struct Inbox {
     /// Lost messages: the execution ID of a command, or `None` for job notifications.
     lost: Mutex<BTreeSet<(ClientId, Option<String>)>>,
     is_watching: AtomicBool,
-    pub(super) prompt: Notify,
+    pub(super) wakeup: Notify,
     pub(super) sites: Mutex<SiteIndex>,
 }
 
@@ -54,7 +54,7 @@ impl Inbox {
         let mut activities = self.activities.lock();
         let existing = activities.entry(device.clone()).or_insert(activity);
         *existing = activity.max(*existing);
-        self.prompt.notify_one();
+        self.wakeup.notify_one();
     }
 
     pub(crate) fn record_loss(
@@ -67,7 +67,7 @@ impl Inbox {
             return Err(Refused::Overloaded);
         }
         lost.insert((device.clone(), command));
-        self.prompt.notify_one();
+        self.wakeup.notify_one();
         Ok(())
     }
 
@@ -92,7 +92,7 @@ impl Inbox {
             }
             waiting.push_back((work, responder));
         }
-        self.prompt.notify_one();
+        self.wakeup.notify_one();
         receiver.await.unwrap_or(Err(Refused::Restarting))
     }
 

@@ -181,7 +181,6 @@ fn execution_row_encoding_is_stable() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "one list of cases")]
 fn execution_rpc_encoding_is_stable() {
     let update = Update {
         namespace: None,

@@ -59,36 +59,36 @@ use crate::{
 pub struct Timing {
     /// Request timeout. The median failover takes 1.5 s, so most requests survive one. A longer
     /// timeout would block a client's in-flight window with late requests.
-    pub deadline: Duration,
+    pub request_timeout: Duration,
     /// Timeout of shadow requests from clients that cannot be told to retry and would be
     /// disconnected instead. Shorter than the retention of request IDs, so an update is applied
     /// once however late its response is.
-    pub patient_deadline: Duration,
+    pub long_timeout: Duration,
     /// Requests fail fast once a shard has had no owner for this long: twice the maximum election
     /// timeout.
-    pub nobody_within: Duration,
+    pub ownerless_timeout: Duration,
     /// Interval at which client activity is reported to owners. For display only: the gateway
     /// itself detects idle clients.
-    pub touches_every: Duration,
+    pub activity_interval: Duration,
     /// Interval of the unconditional reconciliation of all this node's connections with their
     /// owners.
-    pub compare_all_every: Duration,
+    pub reconcile_interval: Duration,
     /// Retry interval of failed notifications to owners.
-    pub retry_every: Duration,
+    pub retry_interval: Duration,
     /// Time after which an abandoned command can no longer be in flight. Three times `deadline`,
     /// because the last attempt may have waited in queues.
-    pub sure_after: Duration,
+    pub abandon_expiry: Duration,
 }
 
 impl Timing {
     /// Adapts the timeouts to the round-trip time.
     #[must_use]
     pub fn scaled(self, scale: TimeoutScale) -> Self {
-        let request_timeout = scale.apply(self.deadline);
+        let request_timeout = scale.apply(self.request_timeout);
         Self {
-            deadline: request_timeout,
-            nobody_within: scale.apply(self.nobody_within),
-            sure_after: self.sure_after.max(request_timeout * 3),
+            request_timeout,
+            ownerless_timeout: scale.apply(self.ownerless_timeout),
+            abandon_expiry: self.abandon_expiry.max(request_timeout * 3),
             ..self
         }
     }
@@ -97,13 +97,13 @@ impl Timing {
 impl Default for Timing {
     fn default() -> Self {
         Self {
-            deadline: Duration::from_secs(2),
-            patient_deadline: Duration::from_secs(8),
-            nobody_within: Duration::from_millis(1_800),
-            touches_every: Duration::from_secs(5),
-            compare_all_every: Duration::from_mins(5),
-            retry_every: Duration::from_secs(1),
-            sure_after: Duration::from_secs(6),
+            request_timeout: Duration::from_secs(2),
+            long_timeout: Duration::from_secs(8),
+            ownerless_timeout: Duration::from_millis(1_800),
+            activity_interval: Duration::from_secs(5),
+            reconcile_interval: Duration::from_mins(5),
+            retry_interval: Duration::from_secs(1),
+            abandon_expiry: Duration::from_secs(6),
         }
     }
 }
@@ -124,25 +124,25 @@ pub(crate) struct Inner {
     pub(crate) boot: u64,
     pub(crate) timing: Timing,
     pub(crate) gateway: Gateway,
-    pub(crate) orphans: OwnerlessShards,
+    pub(crate) ownerless: OwnerlessShards,
     /// Limits in-flight connects.
-    pub(crate) turns: ShardLimiter,
+    pub(crate) connect_limiter: ShardLimiter,
     pub(crate) connect_batches: Arc<ConnectBatches>,
     /// Limits disconnects that are sent individually. In a mass disconnect, the background task
     /// sends most of them in batches.
-    pub(crate) ends: ShardLimiter,
+    pub(crate) disconnect_limiter: ShardLimiter,
     /// Limits the requests of devices to their own shadows.
     pub(crate) device_shadows: Arc<ShadowLimiter>,
     /// Limits all other shadow requests over MQTT, so that a busy fleet does not crowd out apps.
     pub(crate) app_shadows: Arc<ShadowLimiter>,
     /// Whether disconnects are waiting for the background task.
-    pub(crate) has_left: AtomicBool,
+    pub(crate) has_disconnects: AtomicBool,
     /// Shards to reconcile even though their owner has not changed.
     pub(crate) dirty: Mutex<BTreeSet<ShardId>>,
-    pub(crate) prompt: Notify,
-    pub(crate) numbers: AtomicU64,
+    pub(crate) wakeup: Notify,
+    pub(crate) next_number: AtomicU64,
     /// Counts audit log writes, to pick shards round-robin.
-    pub(crate) entries: AtomicUsize,
+    pub(crate) audit_writes: AtomicUsize,
     /// Reports queued for their shard owners.
     pub(crate) reports: ReportQueues,
     /// Controller messages waiting for their metadata.
@@ -168,17 +168,17 @@ impl FleetRouter {
             peers,
             timing,
             gateway: Gateway::new(shards),
-            orphans: OwnerlessShards::new(shards),
-            turns: ShardLimiter::for_connects(shards, common.config.timeout_scale),
+            ownerless: OwnerlessShards::new(shards),
+            connect_limiter: ShardLimiter::for_connects(shards, common.config.timeout_scale),
             connect_batches: Arc::default(),
-            ends: ShardLimiter::for_disconnects(shards),
+            disconnect_limiter: ShardLimiter::for_disconnects(shards),
             device_shadows: ShadowLimiter::new(shards, common.config.timeout_scale),
             app_shadows: ShadowLimiter::new(shards, common.config.timeout_scale),
-            has_left: AtomicBool::new(false),
+            has_disconnects: AtomicBool::new(false),
             dirty: Mutex::default(),
-            prompt: Notify::new(),
-            numbers: AtomicU64::new(0),
-            entries: AtomicUsize::new(0),
+            wakeup: Notify::new(),
+            next_number: AtomicU64::new(0),
+            audit_writes: AtomicUsize::new(0),
             reports: ReportQueues::new(shards),
             frames: frames::FrameQueue::default(),
             metadata_edits: tokio::sync::Mutex::default(),
@@ -327,12 +327,12 @@ impl FleetRouter {
             return Ok(());
         }
 
-        let permit = inner.ends.try_acquire(shard.id);
+        let permit = inner.disconnect_limiter.try_acquire(shard.id);
         let Some(_permit) = permit.filter(|_| !inner.gateway.has_disconnect_backlog(shard.id))
         else {
             // Batched disconnects share log entries, and the caller does not have to wait.
-            if !inner.has_left.swap(true, Ordering::AcqRel) {
-                inner.prompt.notify_one();
+            if !inner.has_disconnects.swap(true, Ordering::AcqRel) {
+                inner.wakeup.notify_one();
             }
             return Ok(());
         };
@@ -479,7 +479,7 @@ impl Inner {
             id: RequestId {
                 gateway: self.me,
                 boot: self.boot,
-                number: self.numbers.fetch_add(1, Ordering::Relaxed),
+                number: self.next_number.fetch_add(1, Ordering::Relaxed),
             },
             again: false,
         }
@@ -488,6 +488,6 @@ impl Inner {
     /// Schedules reconciliation of a shard with its owner.
     pub(crate) fn mark_dirty(&self, shard: ShardId) {
         self.dirty.lock().insert(shard);
-        self.prompt.notify_one();
+        self.wakeup.notify_one();
     }
 }

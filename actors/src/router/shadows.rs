@@ -101,7 +101,7 @@ impl Inner {
         device: &DeviceId,
         request: Request,
     ) -> Result<shadow::Reply, Refused> {
-        let deadline = Instant::now() + self.timing.deadline;
+        let deadline = Instant::now() + self.timing.request_timeout;
         let request = ReadStaleShadow {
             device: device.clone(),
             request,
@@ -110,7 +110,7 @@ impl Inner {
         let peers = self.nodes.peers();
         for peer in peers
             .iter()
-            .filter(|peer| peer.reach == Reachability::Connected)
+            .filter(|peer| peer.reachability == Reachability::Connected)
         {
             let timeout = deadline.saturating_duration_since(Instant::now());
             if let Ok(Ok(reply)) = self.call_node(peer.node, request.clone(), timeout).await {

@@ -39,8 +39,8 @@ pub(crate) enum FailoverWait {
 impl Timing {
     const fn timeout_for(&self, failover_wait: FailoverWait) -> Duration {
         match failover_wait {
-            FailoverWait::Short => self.deadline,
-            FailoverWait::Long => self.patient_deadline,
+            FailoverWait::Short => self.request_timeout,
+            FailoverWait::Long => self.long_timeout,
         }
     }
 }
@@ -108,7 +108,7 @@ impl Inner {
         let peers = self.nodes.peers();
         let mut connected = peers
             .iter()
-            .filter(|peer| peer.reach == Reachability::Connected);
+            .filter(|peer| peer.reachability == Reachability::Connected);
         connected.any(|peer| peer.node == owner.node)
     }
 
@@ -178,7 +178,7 @@ impl Inner {
                     deadline = Instant::now() + self.timing.timeout_for(failover_wait);
                 },
                 NextStep::Return(response) => {
-                    self.orphans.mark_owned(shard.id);
+                    self.ownerless.mark_owned(shard.id);
                     break Ok(response);
                 },
                 // Only the owner knows the outcome of the earlier attempt.
@@ -189,13 +189,13 @@ impl Inner {
                 },
                 NextStep::Refuse(error) => break Err(error),
                 NextStep::Redirect(new_owner) if attempts < 2 && new_owner.is_some() => {
-                    hint = new_owner
+                    hint = new_owner;
                 },
-                NextStep::Redirect(_) => owner_watch.wait(self, (shard, route), deadline).await,
+                NextStep::Redirect(_) => owner_watch.wait(self, shard, route, deadline).await,
                 NextStep::InDoubt => {
                     is_in_doubt = true;
                     request.mark_retry();
-                    owner_watch.wait(self, (shard, route), deadline).await;
+                    owner_watch.wait(self, shard, route, deadline).await;
                 },
             }
             if Instant::now() >= deadline {
@@ -231,12 +231,12 @@ impl Inner {
             }
 
             let mut response = self.call_peer(owner.node, request, remaining);
-            if remaining <= self.timing.deadline {
+            if remaining <= self.timing.request_timeout {
                 return response.await;
             }
 
             // A slow owner still has the request, and a second copy would only add to its load.
-            let mut interval = self.timing.deadline;
+            let mut interval = self.timing.request_timeout;
             loop {
                 match timeout(interval, &mut response).await {
                     Ok(response) => return response,
@@ -262,8 +262,8 @@ impl Inner {
         &self,
         command: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
-        let command = caller::with_timeout(self.timing.patient_deadline, command);
-        match timeout(self.timing.patient_deadline, command).await {
+        let command = caller::with_timeout(self.timing.long_timeout, command);
+        match timeout(self.timing.long_timeout, command).await {
             Ok(result) => result,
             Err(_late) => {
                 self.fleet.common.meters.refused(Refused::Unknown);
@@ -294,7 +294,7 @@ impl Inner {
         &self,
         shard: ShardId,
     ) -> Result<Option<WindowPermit>, Refused> {
-        let permit = self.turns.acquire(shard).await;
+        let permit = self.connect_limiter.acquire(shard).await;
         permit.map_err(|_overloaded| self.fleet.common.reject_connect())
     }
 
@@ -317,10 +317,10 @@ impl Inner {
         failover_wait: FailoverWait,
     ) -> bool {
         let now = Instant::now();
-        let ownerless_since = self.orphans.mark_ownerless(shard, now);
+        let ownerless_since = self.ownerless.mark_ownerless(shard, now);
         self.fleet.common.is_stopping()
             || (failover_wait == FailoverWait::Short
-                && now.duration_since(ownerless_since) >= self.timing.nobody_within)
+                && now.duration_since(ownerless_since) >= self.timing.ownerless_timeout)
             || now >= deadline
     }
 }
@@ -367,12 +367,12 @@ impl OwnerWatch {
     fn new(inner: &Inner) -> Self {
         Self {
             nodes: inner.nodes.changes(),
-            shards: inner.fleet.common.moves.subscribe(),
+            shards: inner.fleet.common.owner_changes.subscribe(),
         }
     }
 
     /// Waits until the shard's route changes, or for a short delay.
-    async fn wait(mut self, inner: &Inner, (shard, route): (&Shard, Route), deadline: Instant) {
+    async fn wait(mut self, inner: &Inner, shard: &Shard, route: Route, deadline: Instant) {
         let retry_at = deadline.min(Instant::now() + RETRY_DELAY);
         loop {
             tokio::select! {

@@ -23,7 +23,7 @@ impl Inner {
         request: &'a (dyn Fn(Vec<ShardId>) -> FleetRequest + Sync),
     ) -> BoxFuture<'a, Result<Gathered, Refused>> {
         Box::pin(async move {
-            let deadline = Instant::now() + self.timing.deadline;
+            let deadline = Instant::now() + self.timing.request_timeout;
             let mut responses = Vec::new();
 
             while !remaining.is_empty() {
@@ -55,7 +55,7 @@ impl Inner {
                         Ok((shards, Ok(response))) => {
                             // Otherwise requests would fail fast during the shard's next failover.
                             for shard in shards {
-                                self.orphans.mark_owned(shard);
+                                self.ownerless.mark_owned(shard);
                             }
                             responses.push(response);
                         },
@@ -68,8 +68,8 @@ impl Inner {
 
                 let now = Instant::now();
                 let should_fail_fast = remaining.iter().any(|shard| {
-                    let ownerless_since = self.orphans.mark_ownerless(*shard, now);
-                    now.duration_since(ownerless_since) >= self.timing.nobody_within
+                    let ownerless_since = self.ownerless.mark_ownerless(*shard, now);
+                    now.duration_since(ownerless_since) >= self.timing.ownerless_timeout
                 });
                 if now >= deadline || should_fail_fast {
                     break;

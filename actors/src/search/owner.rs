@@ -31,7 +31,7 @@ impl LocalFleet {
                     by_presence.count(presence);
                 }
             }
-            counts.quarantined += shard.troubles.lock().quarantined_count();
+            counts.quarantined += shard.failures.lock().quarantined_count();
         }
         Ok(counts)
     }

@@ -222,7 +222,7 @@ pub(crate) fn weight(view: &DeviceView) -> usize {
 pub(crate) fn quarantined(shards: &[Arc<Shard>]) -> Vec<Quarantined> {
     let mut quarantined: Vec<_> = shards
         .iter()
-        .flat_map(|shard| shard.troubles.lock().quarantined().collect::<Vec<_>>())
+        .flat_map(|shard| shard.failures.lock().quarantined().collect::<Vec<_>>())
         .collect();
     quarantined.sort_by(|a, b| a.device.cmp(&b.device));
     quarantined
@@ -230,9 +230,9 @@ pub(crate) fn quarantined(shards: &[Arc<Shard>]) -> Vec<Quarantined> {
 
 /// Merges the matches of all shards in ID order, reading each index in chunks.
 struct MergeScan<'a> {
-    lanes: Vec<ShardCursor<'a>>,
+    cursors: Vec<ShardCursor<'a>>,
     filter: &'a Filter,
-    piece: usize,
+    batch_size: usize,
 }
 
 struct ShardCursor<'a> {
@@ -260,18 +260,18 @@ impl<'a> MergeScan<'a> {
             .collect();
 
         Self {
-            lanes: cursors,
+            cursors,
             filter,
-            piece: 2 * limit / shards.len().max(1) + 16,
+            batch_size: 2 * limit / shards.len().max(1) + 16,
         }
     }
 
     fn next(&mut self) -> Option<(&'a Shard, DeviceId)> {
-        for cursor in &mut self.lanes {
-            cursor.fill(self.filter, self.piece);
+        for cursor in &mut self.cursors {
+            cursor.fill(self.filter, self.batch_size);
         }
         let cursor = self
-            .lanes
+            .cursors
             .iter_mut()
             .filter(|cursor| !cursor.devices.is_empty())
             .min_by(|a, b| a.devices.front().cmp(&b.devices.front()))?;

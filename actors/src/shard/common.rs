@@ -54,16 +54,16 @@ const EVICTION_ATTEMPTS_MAX: usize = 32;
 /// Limits of an owner's concurrent connects from all gateways. Gateways do not coordinate, and a
 /// connect committed after its gateway timed out is wasted work.
 const CONNECT_LIMITS: WindowLimits = WindowLimits {
-    first: 256,
+    initial: 256,
     min: 16,
     max: 4_096,
-    quick: Duration::from_millis(500),
+    latency_threshold: Duration::from_millis(500),
     order: QueueOrder::AdaptiveLifo,
 };
 
 /// An idle actor with cached state.
 pub(crate) struct IdleActor {
-    pub(crate) due: Tick,
+    pub(crate) due_at: Tick,
     pub(crate) actor: ActorId,
     pub(crate) slot: Arc<Slot>,
     pub(crate) shard: Arc<Shard>,
@@ -75,22 +75,22 @@ pub(crate) struct Common {
     pub(crate) nodes: Arc<dyn Nodes>,
     pub(crate) outbox: Arc<dyn Outbox>,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) lives: Incarnations,
+    pub(crate) incarnations: Incarnations,
     pub(crate) departures: Departures,
-    pub(crate) take_overs: TakeoverLimiter,
+    pub(crate) takeover_limiter: TakeoverLimiter,
     pub(crate) wills: Wills,
     pub(crate) configurations: Configurations,
     /// `None` until the catalog is loaded.
     pub(crate) rollouts: watch::Sender<Option<Arc<Rollouts>>>,
     /// Changes whenever this node starts or stops serving a shard.
-    pub(crate) moves: watch::Sender<u64>,
+    pub(crate) owner_changes: watch::Sender<u64>,
     pub(crate) feed: Arc<Feed>,
     pub(crate) change_consumers: OnceLock<Arc<dyn Consumers>>,
     pub(crate) expects_change_consumers: AtomicBool,
     /// Signaled when the change log may have exceeded its size.
     pub(crate) change_log_full: Notify,
     pub(crate) meters: Meters,
-    pub(crate) census: PresenceTotals,
+    pub(crate) presence_totals: PresenceTotals,
     pub(crate) in_flight: Arc<PermitPool>,
     /// Number of request IDs that all shards remember for deduplication.
     pub(crate) request_ids: Arc<AtomicUsize>,
@@ -98,7 +98,7 @@ pub(crate) struct Common {
     pub(crate) connects: CongestionWindow,
     pub(crate) awake: Arc<PermitPool>,
     /// Limits the number of devices with a retained heartbeat payload.
-    pub(crate) last_words: Arc<PermitPool>,
+    pub(crate) heartbeat_permits: Arc<PermitPool>,
     pub(crate) streams: Streams,
     pub(crate) contracts: ArcSwap<Contracts>,
     pub(crate) profiles: ArcSwap<Profiles>,
@@ -118,7 +118,8 @@ pub(crate) struct Common {
 impl Common {
     pub(crate) fn new(
         config: Config,
-        (ledger, nodes): (Arc<dyn Ledger>, Arc<dyn Nodes>),
+        ledger: Arc<dyn Ledger>,
+        nodes: Arc<dyn Nodes>,
         outbox: Arc<dyn Outbox>,
         clock: Arc<dyn Clock>,
     ) -> Arc<Self> {
@@ -128,15 +129,15 @@ impl Common {
             expects_change_consumers: AtomicBool::new(false),
             change_log_full: Notify::new(),
             meters: Meters::new(),
-            census: PresenceTotals::default(),
+            presence_totals: PresenceTotals::default(),
             in_flight: PermitPool::new(config.node_in_flight_max),
             request_ids: Arc::default(),
             connects: CongestionWindow::new(WindowLimits {
-                quick: config.timeout_scale.apply(CONNECT_LIMITS.quick),
+                latency_threshold: config.timeout_scale.apply(CONNECT_LIMITS.latency_threshold),
                 ..CONNECT_LIMITS
             }),
             awake: PermitPool::new(config.awake_max),
-            last_words: PermitPool::new(config.last_words_max),
+            heartbeat_permits: PermitPool::new(config.last_heartbeats_max),
             streams: Streams::new(),
             contracts: ArcSwap::default(),
             profiles: ArcSwap::default(),
@@ -148,13 +149,13 @@ impl Common {
             idle: Mutex::default(),
             serving: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
-            lives: Incarnations::default(),
+            incarnations: Incarnations::default(),
             departures: Departures::default(),
-            take_overs: TakeoverLimiter::default(),
+            takeover_limiter: TakeoverLimiter::default(),
             wills: Wills::default(),
             configurations: Configurations::new(&config.rules.configuration),
             rollouts: watch::Sender::new(None),
-            moves: watch::Sender::new(0),
+            owner_changes: watch::Sender::new(0),
             config,
             ledger,
             nodes,
@@ -194,7 +195,7 @@ impl Common {
                 | Input::Shadow { .. }
                 | Input::ExpireShadow { .. }
         ) {
-            rules.groups &= self.oldest_release() >= Release::V0_2;
+            rules.allows_hidden_tags &= self.oldest_release() >= Release::V0_2;
         }
         rules
     }
@@ -247,7 +248,7 @@ impl Common {
             let idle = {
                 let mut queue = self.idle.lock();
                 match queue.front() {
-                    Some(first) if first.due <= now => queue.pop_front(),
+                    Some(first) if first.due_at <= now => queue.pop_front(),
                     Some(_) | None => None,
                 }
             };

@@ -74,7 +74,7 @@ impl Shard {
         // rejected.
         let is_awaited = !matches!(kind, CommandKind::Disconnect | CommandKind::Timer);
         let admission = if is_awaited {
-            self.unsettled.admit(id)
+            self.in_doubt.admit(id)
         } else {
             Ok(())
         };
@@ -112,7 +112,7 @@ impl Shard {
         };
         let lacks_ids = common.request_ids.load(Ordering::Relaxed) >= common.config.request_ids_max;
         // Rejecting the retry of an applied command would leave its outcome unknown.
-        (lacks_permits || lacks_ids) && !self.applied.contains(&call.id)
+        (lacks_permits || lacks_ids) && !self.dedup.contains(&call.id)
     }
 
     fn count_timer(&self, kind: CommandKind) -> Option<PoolPermit> {
@@ -182,7 +182,7 @@ impl Shard {
                 call,
                 permit,
                 reply,
-                asked: Instant::now(),
+                requested_at: Instant::now(),
                 start_deadline: caller::start_deadline().filter(|_| is_request),
                 context: caller::RequestContext::current(),
                 span: debug_span!(target: caller::LOG_TARGET, "command", device = %id, ?kind),
@@ -233,7 +233,7 @@ impl Shard {
             worker,
             last_used: self.common.clock.tick(),
             is_queued: false,
-            place: permit,
+            permit,
         }));
         Ok(())
     }
@@ -310,7 +310,7 @@ impl Shard {
         let slot = Arc::clone(slot);
         let shard = Arc::clone(self);
         self.common.queue_idle(IdleActor {
-            due: due_at,
+            due_at,
             actor,
             slot,
             shard,
@@ -342,7 +342,7 @@ impl Shard {
             let slot = Arc::clone(slot);
             let shard = Arc::clone(self);
             self.common.queue_idle(IdleActor {
-                due: due_at,
+                due_at,
                 actor,
                 slot,
                 shard,
@@ -361,7 +361,7 @@ impl Shard {
                 actor.stop(None);
                 self.common.meters.sleeps.increment(1);
             }
-            drop(awake.place);
+            drop(awake.permit);
         }
         self.remove_if_unused(slot);
     }

@@ -26,10 +26,10 @@ struct State {
     is_running: bool,
     /// The last client that the scan has loaded.
     cursor: Option<ClientId>,
-    wanted: BTreeSet<ClientId>,
-    ahead: BTreeSet<ClientId>,
+    requested: BTreeSet<ClientId>,
+    loaded_ahead: BTreeSet<ClientId>,
     /// Clients whose will is published at the end of the recovery. They must not reconnect earlier.
-    held: BTreeSet<ClientId>,
+    awaiting_will: BTreeSet<ClientId>,
 }
 
 impl State {
@@ -37,7 +37,7 @@ impl State {
         self.cursor
             .as_ref()
             .is_some_and(|cursor| client.as_str() <= cursor.as_str())
-            || self.ahead.contains(client)
+            || self.loaded_ahead.contains(client)
     }
 }
 
@@ -64,9 +64,9 @@ impl Loading {
         let mut state = self.state.lock();
         if state.is_running
             && !state.is_loaded(client)
-            && state.wanted.len() + state.ahead.len() < AHEAD_MAX
+            && state.requested.len() + state.loaded_ahead.len() < AHEAD_MAX
         {
-            state.wanted.insert(client.clone());
+            state.requested.insert(client.clone());
         }
     }
 }
@@ -77,18 +77,18 @@ impl Loader<'_> {
     }
 
     pub(crate) fn take_wanted(&self) -> BTreeSet<ClientId> {
-        std::mem::take(&mut self.0.state.lock().wanted)
+        std::mem::take(&mut self.0.state.lock().requested)
     }
 
     pub(crate) fn hold(&self, client: &ClientId) {
-        self.0.state.lock().held.insert(client.clone());
+        self.0.state.lock().awaiting_will.insert(client.clone());
     }
 
     /// Starts to serve the clients up to `cursor`, and those in `ahead`.
     pub(crate) fn advance(&self, cursor: Option<ClientId>, loaded_ahead: BTreeSet<ClientId>) {
         let mut state = self.0.state.lock();
         state.cursor = cursor;
-        state.ahead.extend(loaded_ahead);
+        state.loaded_ahead.extend(loaded_ahead);
         drop(state);
         self.0.progress.notify_waiters();
     }
@@ -113,7 +113,9 @@ impl Shard {
         let is_loaded = || {
             let state = self.loading.state.lock();
             // The recovery may have ended since the first check.
-            state.term == Some(term) && state.is_loaded(client) && !state.held.contains(client)
+            state.term == Some(term)
+                && state.is_loaded(client)
+                && !state.awaiting_will.contains(client)
                 || self.is_recovered(term)
         };
         (self.is_recovered(term) || is_loaded())

@@ -68,7 +68,7 @@ pub(crate) struct Shard {
     pub(crate) table: RwLock<SlotTable>,
     /// Maps each awake actor to its device's slot.
     pub(crate) registry: Mutex<HashMap<ActorId, Arc<Slot>>>,
-    pub(crate) troubles: Mutex<FailureTable>,
+    pub(crate) failures: Mutex<FailureTable>,
     alarms: Mutex<Alarms>,
     /// Records with a change that the state machine does not persist (a stale session), one per
     /// such session. Recovery derives the change again after a crash, but it must survive the
@@ -78,23 +78,23 @@ pub(crate) struct Shard {
     /// Counts the timer commands among `in_flight`. The timer task applies the limit.
     pub(crate) timers_in_flight: Arc<PermitPool>,
     /// Recently applied commands from other nodes, for deduplication.
-    pub(crate) applied: Arc<DedupIndex>,
+    pub(crate) dedup: Arc<DedupIndex>,
     /// Requests queued for the shard's execution writer.
     pub(crate) executions: Inbox,
     /// Gateway sweeps in progress.
-    pub(crate) rolls: GatewaySweeps,
+    pub(crate) sweeps: GatewaySweeps,
     /// Number of clients per gateway.
-    pub(crate) headcount: GatewayCounts,
+    pub(crate) gateway_counts: GatewayCounts,
     /// Devices with a write whose outcome is unknown.
-    pub(crate) unsettled: InDoubtDevices,
+    pub(crate) in_doubt: InDoubtDevices,
     /// Search index of the shard's devices.
     pub(crate) index: RwLock<Index>,
     /// The wall time of tick zero in milliseconds, for lists that are sorted by `last_seen`.
     pub(crate) tick_origin: AtomicU64,
     /// Configuration progress of the shard's devices.
-    pub(crate) configured: Tally,
+    pub(crate) config_tally: Tally,
     /// Last heartbeat payload of each device.
-    pub(crate) last_words: HeartbeatPayloads,
+    pub(crate) last_heartbeats: HeartbeatPayloads,
     /// Latest metric values of each device.
     pub(crate) latest: RwLock<LatestTable>,
     pub(crate) checkpoints: Checkpoints,
@@ -118,9 +118,9 @@ pub(crate) struct Shard {
     has_served: AtomicBool,
     /// When this node took the shard over, in milliseconds. It has published every change recorded
     /// since.
-    taken_up: AtomicU64,
+    owned_since: AtomicU64,
     /// Tracks how long the shard has been served by any node.
-    pub(crate) served: ShardUptime,
+    pub(crate) uptime: ShardUptime,
     /// Tracks when this node's lease had lapsed.
     pub(crate) lapse: LeaseLapse,
 }
@@ -132,20 +132,20 @@ impl Shard {
             common: Arc::clone(common),
             table: RwLock::default(),
             registry: Mutex::default(),
-            troubles: Mutex::default(),
+            failures: Mutex::default(),
             alarms: Mutex::new(Alarms::new(common.clock.tick())),
             volatile: Mutex::default(),
             in_flight: PermitPool::new(common.config.shard_in_flight_max),
             timers_in_flight: PermitPool::new(usize::MAX),
-            applied: Arc::new(DedupIndex::new(Arc::clone(&common.request_ids))),
+            dedup: Arc::new(DedupIndex::new(Arc::clone(&common.request_ids))),
             executions: Inbox::default(),
-            rolls: GatewaySweeps::default(),
-            headcount: GatewayCounts::default(),
-            unsettled: InDoubtDevices::default(),
+            sweeps: GatewaySweeps::default(),
+            gateway_counts: GatewayCounts::default(),
+            in_doubt: InDoubtDevices::default(),
             index: RwLock::default(),
             tick_origin: AtomicU64::new(0),
-            configured: Tally::default(),
-            last_words: HeartbeatPayloads::default(),
+            config_tally: Tally::default(),
+            last_heartbeats: HeartbeatPayloads::default(),
             latest: RwLock::default(),
             checkpoints: Checkpoints::default(),
             changes: ShardLog::default(),
@@ -162,8 +162,8 @@ impl Shard {
             loading: Loading::default(),
             retry_at: AtomicU64::new(0),
             has_served: AtomicBool::new(false),
-            taken_up: AtomicU64::new(0),
-            served: ShardUptime::default(),
+            owned_since: AtomicU64::new(0),
+            uptime: ShardUptime::default(),
             lapse: LeaseLapse::default(),
         })
     }
@@ -313,12 +313,12 @@ impl Shard {
     /// Removes a client from the counters and the index after its record is deleted or unloaded.
     pub(crate) fn untrack(&self, slot: &Slot) {
         let before = self
-            .headcount
+            .gateway_counts
             .update(|| slot.client_entry(), || slot.clear());
-        self.common.census.moved(before, None);
+        self.common.presence_totals.moved(before, None);
         self.common.relays.set(slot.id(), None);
         self.index.write().remove(slot.id().as_str());
-        self.configured
+        self.config_tally
             .set_state(slot.configuration_state(), SyncState::None);
     }
 
@@ -341,20 +341,20 @@ impl Shard {
     /// which another node may have changed.
     pub(crate) fn begin_recovery(&self, term: Term) -> Vec<Arc<Slot>> {
         let successor_term = self.recovered.swap(0, Ordering::AcqRel);
-        self.taken_up
+        self.owned_since
             .store(self.common.clock.shared().millis(), Ordering::Release);
 
         // Keep in-memory state only for the directly following term. Otherwise another owner may
         // have had newer state.
         if successor_term != term.0 {
             self.volatile.lock().clear();
-            self.last_words.clear();
+            self.last_heartbeats.clear();
             self.reset_latest_values();
         }
 
-        self.rolls.clear();
+        self.sweeps.clear();
         *self.index.write() = Index::default();
-        self.configured.forget();
+        self.config_tally.forget();
         *self.alarms.lock() = Alarms::new(self.common.clock.tick());
 
         let slots = self.slots_after(None, usize::MAX);
@@ -370,26 +370,26 @@ impl Shard {
             self.remove_if_unused(&slot);
         }
         // Gateways could not respond during recovery, which takes seconds for a large shard.
-        self.rolls
-            .prolong_all(self.common.clock.tick() + self.common.config.resync_within);
+        self.sweeps
+            .prolong_all(self.common.clock.tick() + self.common.config.resync_timeout);
 
         let now = self.common.clock.shared().millis();
-        self.taken_up.store(now, Ordering::Release);
+        self.owned_since.store(now, Ordering::Release);
         self.has_served.store(true, Ordering::Release);
         self.recovered
             .store(term.0.saturating_add(1), Ordering::Release);
-        self.common.moves.send_modify(|count| *count += 1);
+        self.common.owner_changes.send_modify(|count| *count += 1);
     }
 
     /// When this node took the shard over.
     pub(crate) fn owned_since(&self) -> Timestamp {
-        Timestamp::from_millis(self.taken_up.load(Ordering::Acquire))
+        Timestamp::from_millis(self.owned_since.load(Ordering::Acquire))
     }
 
     /// Whether a change recorded at this time is known to be published. A previous owner may have
     /// crashed between commit and publish.
     pub(crate) fn has_published(&self, recorded_at: Timestamp) -> bool {
-        recorded_at.millis() > self.taken_up.load(Ordering::Acquire)
+        recorded_at.millis() > self.owned_since.load(Ordering::Acquire)
     }
 
     /// Drops the in-memory state after another node takes the shard over. Busy actors finish and
@@ -399,14 +399,14 @@ impl Shard {
         self.has_served.store(false, Ordering::Release);
 
         self.volatile.lock().clear();
-        self.last_words.clear();
+        self.last_heartbeats.clear();
         self.reset_latest_values();
-        self.rolls.clear();
-        self.applied.clear();
+        self.sweeps.clear();
+        self.dedup.clear();
         self.lists.clear_cache();
         *self.index.write() = Index::default();
         *self.alarms.lock() = Alarms::new(self.common.clock.tick());
-        *self.troubles.lock() = FailureTable::default();
+        *self.failures.lock() = FailureTable::default();
 
         for slot in self.slots_after(None, usize::MAX) {
             self.untrack(&slot);
@@ -425,7 +425,7 @@ impl Shard {
             }
         }
 
-        self.common.moves.send_modify(|count| *count += 1);
+        self.common.owner_changes.send_modify(|count| *count += 1);
     }
 
     /// Whether this node has no owner state for the shard.

@@ -62,7 +62,7 @@ pub(crate) struct Awake {
     /// Whether the actor is in the idle queue.
     pub(crate) is_queued: bool,
     /// Permit from the limit on awake actors.
-    pub(crate) place: PoolPermit,
+    pub(crate) permit: PoolPermit,
 }
 
 impl Awake {
@@ -128,13 +128,13 @@ pub(crate) struct Slot {
     /// Epoch of the connection on which the client is online, or 0.
     online_epoch: AtomicU64,
     /// Interned ID of the gateway incarnation that holds the connection.
-    life: AtomicU32,
+    incarnation_id: AtomicU32,
     /// Heartbeat timeout in seconds. 0 unless the device's presence depends only on heartbeats.
-    silence_max: AtomicU32,
+    heartbeat_timeout: AtomicU32,
     presence: AtomicU8,
     flags: AtomicU8,
     /// Sync state of the device's configuration.
-    configured: state::AtomicSyncState,
+    configuration_state: state::AtomicSyncState,
 }
 
 /// There is a stored record of this client.
@@ -158,11 +158,11 @@ impl Slot {
             gate: Mutex::new(gate),
             last_seen: AtomicU64::new(0),
             online_epoch: AtomicU64::new(0),
-            life: AtomicU32::new(NO_INCARNATION),
-            silence_max: AtomicU32::new(0),
+            incarnation_id: AtomicU32::new(NO_INCARNATION),
+            heartbeat_timeout: AtomicU32::new(0),
             presence: AtomicU8::new(0),
             flags: AtomicU8::new(0),
-            configured: state::AtomicSyncState::default(),
+            configuration_state: state::AtomicSyncState::default(),
         })
     }
 
@@ -191,12 +191,12 @@ impl Slot {
     pub(crate) fn set_heartbeat_timeout(&self, timeout: Option<Duration>) -> bool {
         let seconds = timeout.map_or(0, |timeout| timeout.as_millis().div_ceil(1000));
         let seconds = u32::try_from(seconds).unwrap_or(u32::MAX);
-        let before = self.silence_max.swap(seconds, Ordering::AcqRel);
+        let before = self.heartbeat_timeout.swap(seconds, Ordering::AcqRel);
         seconds > 0 && seconds != before
     }
 
     pub(crate) fn heartbeat_timeout(&self) -> Option<Duration> {
-        let seconds = self.silence_max.load(Ordering::Acquire);
+        let seconds = self.heartbeat_timeout.load(Ordering::Acquire);
         (seconds > 0).then(|| Duration::from_secs(seconds.into()))
     }
 
@@ -226,7 +226,7 @@ impl Slot {
 
     /// Returns the interned ID of the gateway incarnation that holds, or may hold, the connection.
     pub(crate) fn incarnation_id(&self) -> u32 {
-        self.life.load(Ordering::Acquire)
+        self.incarnation_id.load(Ordering::Acquire)
     }
 
     /// Returns the client's entry in its gateway's count. The digest of a client that is not online
@@ -265,7 +265,7 @@ impl Slot {
     }
 
     pub(crate) fn configuration_state(&self) -> &state::AtomicSyncState {
-        &self.configured
+        &self.configuration_state
     }
 
     /// Updates the slot from a committed record. Returns the client's previous census bucket.
@@ -275,7 +275,7 @@ impl Slot {
         incarnation_id: u32,
     ) -> Option<CensusBucket> {
         let before = self.census_bucket();
-        self.life.store(incarnation_id, Ordering::Release);
+        self.incarnation_id.store(incarnation_id, Ordering::Release);
 
         let session = record.session.as_ref();
         let online = session
@@ -296,9 +296,9 @@ impl Slot {
     /// Resets the slot after its record is removed. Returns the client's previous census bucket.
     pub(crate) fn clear(&self) -> Option<CensusBucket> {
         let before = self.census_bucket();
-        self.life.store(NO_INCARNATION, Ordering::Release);
+        self.incarnation_id.store(NO_INCARNATION, Ordering::Release);
         self.online_epoch.store(0, Ordering::Release);
-        self.silence_max.store(0, Ordering::Release);
+        self.heartbeat_timeout.store(0, Ordering::Release);
         self.presence.store(0, Ordering::Release);
         self.flags.store(0, Ordering::Release);
         before

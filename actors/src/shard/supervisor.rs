@@ -64,7 +64,7 @@ pub(crate) fn restart_or_quarantine(shard: &Arc<Shard>, slot: &Arc<Slot>, messag
     let times = (common.clock.tick(), common.clock.wall());
     let policy = &common.config.restart;
     let directive = shard
-        .troubles
+        .failures
         .lock()
         .record_failure(slot.id(), message, policy, times);
 

@@ -33,17 +33,13 @@ pub(crate) async fn run_site_task(
     task: Task,
 ) -> Result<bool, Refused> {
     let term = shard.term()?;
-    let Ok(guard) = Arc::clone(&shard.sites.walk).try_lock_owned() else {
+    let Ok(guard) = Arc::clone(&shard.sites.task_lock).try_lock_owned() else {
         return Ok(false);
     };
 
     let handle = tokio::spawn(async move {
         let _guard = guard;
-        let runner = SiteTaskRunner {
-            shard,
-            party: link,
-            term,
-        };
+        let runner = SiteTaskRunner { shard, link, term };
         match task {
             Task::Fill(generation) => runner.queue_full_sync(generation).await,
             Task::Show(is_silent) => runner.set_silent(is_silent).await,
@@ -61,14 +57,14 @@ pub(crate) async fn run_site_task(
 /// last.
 struct SiteTaskRunner {
     shard: Arc<Shard>,
-    party: LinkedSite,
+    link: LinkedSite,
     term: Term,
 }
 
 impl SiteTaskRunner {
     async fn queue_full_sync(&self, generation: u64) -> Result<(), Refused> {
         let mark = self.mark().unwrap_or(SiteMark {
-            end: self.party.end,
+            end: self.link.end,
             filled: 0,
             is_silent: false,
             is_shown: true,
@@ -82,7 +78,7 @@ impl SiteTaskRunner {
         self.store(mark).await?;
 
         let shard = Arc::clone(&self.shard);
-        let link = self.party.clone();
+        let link = self.link.clone();
         let devices = self.devices();
         let writes =
             umbel_storage::spawn_blocking(move || build_full_sync(&shard, &link, devices)).await;
@@ -116,7 +112,7 @@ impl SiteTaskRunner {
     }
 
     async fn remove_site(&self) -> Result<(), Refused> {
-        let site = &self.party.site;
+        let site = &self.link.site;
         let key = format!("{MARK}{site}");
         if self
             .shard
@@ -143,7 +139,7 @@ impl SiteTaskRunner {
     async fn refresh_devices(&self) -> Result<(), Refused> {
         for batch in Vec::from_iter(self.devices()).chunks(DEVICE_CONCURRENCY) {
             let jobs = batch.iter().map(|device| async move {
-                match sync::run_sync_job(&self.shard, device, Job::Show(self.party.clone())).await {
+                match sync::run_sync_job(&self.shard, device, Job::Show(self.link.clone())).await {
                     // A quarantined device does not block the others.
                     Ok(_) | Err(Refused::Quarantined) => Ok(()),
                     Err(error) => Err(error),
@@ -161,8 +157,8 @@ impl SiteTaskRunner {
         let busy = slots.iter().filter(|slot| slot.gate.lock().in_flight > 0);
         let mut devices: BTreeSet<_> = busy.filter_map(|slot| slot.id().as_device()).collect();
         let index = self.shard.index.read();
-        let is_site = |value: Value<'_>| value == Value::Text(&self.party.site);
-        let matching = match self.party.end {
+        let is_site = |value: Value<'_>| value == Value::Text(&self.link.site);
+        let matching = match self.link.end {
             SyncSide::Site => index.all(),
             SyncSide::Cloud => index.all().filter_field(&Field::Site, &is_site),
         };
@@ -171,11 +167,11 @@ impl SiteTaskRunner {
     }
 
     fn mark(&self) -> Option<SiteMark> {
-        self.shard.sites.get(&self.party.site)
+        self.shard.sites.get(&self.link.site)
     }
 
     fn cache_mark(&self, mark: Option<SiteMark>) {
-        let site = self.party.site.clone();
+        let site = self.link.site.clone();
         self.shard.sites.change(|marks| {
             match mark {
                 Some(mark) => marks.insert(site, mark),
@@ -185,7 +181,7 @@ impl SiteTaskRunner {
     }
 
     async fn store(&self, mark: SiteMark) -> Result<(), Refused> {
-        let row = rows::put(Table::Replica, format!("{MARK}{}", self.party.site), &mark)?;
+        let row = rows::put(Table::Replica, format!("{MARK}{}", self.link.site), &mark)?;
         commit(&self.shard, self.term, vec![row]).await?;
         self.cache_mark(Some(mark));
         Ok(())
@@ -210,7 +206,8 @@ fn build_full_sync(
     let conflict_prefix = rows::site_prefix(&link.site);
     rows::scan_while(
         shard_rows,
-        (Table::Conflict, &conflict_prefix),
+        Table::Conflict,
+        &conflict_prefix,
         None,
         |position, _| {
             let entry = OutboxEntry::Conflict(String::from_utf8_lossy(position).into_owned());

@@ -90,7 +90,7 @@ pub(crate) fn writes(
         if from != to || (link.end == SyncSide::Cloud && is_local(before) && !is_local(after)) {
             changes.review(SyncItem::Device(device.clone()))?;
         }
-        observe(&mut changes, change, (&device, link.end), (before, after))?;
+        observe(&mut changes, change, &device, link.end, before, after)?;
         writes.append(&mut changes.writes);
     }
     Ok(writes)
@@ -99,8 +99,10 @@ pub(crate) fn writes(
 fn observe(
     changes: &mut SiteWrites<'_>,
     change: &PendingChange<'_>,
-    (device, side): (&DeviceId, SyncSide),
-    (before, after): (Option<&DeviceRecord>, Option<&DeviceRecord>),
+    device: &DeviceId,
+    side: SyncSide,
+    before: Option<&DeviceRecord>,
+    after: Option<&DeviceRecord>,
 ) -> Result<(), Refused> {
     let mut items = Vec::new();
     if before.map(|record| record.revision) != after.map(|record| record.revision) {

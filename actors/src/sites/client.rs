@@ -214,11 +214,17 @@ impl SiteStore {
     ) -> Result<ConflictPage, Refused> {
         // Reading the log is the same on both sides, even after the link is removed.
         let site = site.to_owned();
-        let side = SyncSide::Cloud;
+        let sync_side = SyncSide::Cloud;
         let task = Task::Conflicts(after, device, u32::try_from(limit).unwrap_or(u32::MAX));
         let mut page = ConflictPage::default();
         for part in self
-            .call_all(&LinkedSite { site, end: side }, &task)
+            .call_all(
+                &LinkedSite {
+                    site,
+                    end: sync_side,
+                },
+                &task,
+            )
             .await?
         {
             page.add(part, limit);

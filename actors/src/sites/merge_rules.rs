@@ -13,7 +13,8 @@ use super::rpc::Incoming;
 pub(crate) fn reconcile_incoming(
     local: &Replica,
     incoming: &Incoming,
-    (side, now): (SyncSide, Timestamp),
+    side: SyncSide,
+    now: Timestamp,
     shadow_bytes_max: usize,
 ) -> ReconcileResult {
     let item = &incoming.item;
@@ -50,10 +51,10 @@ pub(crate) fn reconcile_incoming(
     };
 
     let constraints = MergeConstraints {
-        end: side,
+        side,
         now,
-        admits: &admits,
-        fits: &fits,
+        may_write: &admits,
+        is_valid: &fits,
     };
     reconcile(local, remote, &constraints)
 }

@@ -120,7 +120,7 @@ pub(super) async fn run_unassigned_job(
             let mut changes = SiteWrites::new(shard.rows(), &link, now);
             let mut stored = changes.load(&incoming.item)?;
             stored.replica =
-                merge_rules::reconcile_incoming(&stored.replica, &incoming, (link.end, now), 0)
+                merge_rules::reconcile_incoming(&stored.replica, &incoming, link.end, now, 0)
                     .replica;
             let content = stored.replica.content();
             changes.store(stored, false)?;

@@ -56,48 +56,43 @@ pub(crate) fn collect(
     for shard in shards {
         let mut deletions = delete_expired_conflicts(shard, &prefix)?;
         let mut has_reviews = false;
-        rows::scan_while(
-            shard.rows(),
-            (Table::Outbox, &prefix),
-            None,
-            |key, value| {
-                let ticket = Ticket {
-                    shard: shard.id,
-                    key: key.to_vec(),
-                };
-                let is_full = bytes >= bytes_max || batch.changes.len() >= CHANGES_MAX;
-                match rows::decode(shard.rows(), value)? {
-                    OutboxEntry::Review(item) if batch.reviews.len() < REVIEWS_MAX => {
-                        has_reviews = true;
-                        batch.reviews.push((ticket, item));
-                    },
-                    entry @ (OutboxEntry::Item(_)
-                    | OutboxEntry::Conflict(_)
-                    | OutboxEntry::Moved(_))
-                        if !has_reviews && !is_full =>
-                    {
-                        match load_change(shard, link, entry)? {
-                            Some(change) => {
-                                bytes += change.weight();
-                                batch.changes.push((ticket, change));
-                            },
-                            None => deletions.push(Write::delete(
-                                Table::Outbox,
-                                [prefix.as_bytes(), key].concat(),
-                            )),
-                        }
-                    },
-                    OutboxEntry::Review(_)
-                    | OutboxEntry::Item(_)
-                    | OutboxEntry::Conflict(_)
-                    | OutboxEntry::Moved(_) => {
-                        batch.has_more = true;
-                        return Ok(false);
-                    },
-                }
-                Ok(deletions.len() < 2 * PAGE)
-            },
-        )?;
+        rows::scan_while(shard.rows(), Table::Outbox, &prefix, None, |key, value| {
+            let ticket = Ticket {
+                shard: shard.id,
+                key: key.to_vec(),
+            };
+            let is_full = bytes >= bytes_max || batch.changes.len() >= CHANGES_MAX;
+            match rows::decode(shard.rows(), value)? {
+                OutboxEntry::Review(item) if batch.reviews.len() < REVIEWS_MAX => {
+                    has_reviews = true;
+                    batch.reviews.push((ticket, item));
+                },
+                entry @ (OutboxEntry::Item(_)
+                | OutboxEntry::Conflict(_)
+                | OutboxEntry::Moved(_))
+                    if !has_reviews && !is_full =>
+                {
+                    match load_change(shard, link, entry)? {
+                        Some(change) => {
+                            bytes += change.weight();
+                            batch.changes.push((ticket, change));
+                        },
+                        None => deletions.push(Write::delete(
+                            Table::Outbox,
+                            [prefix.as_bytes(), key].concat(),
+                        )),
+                    }
+                },
+                OutboxEntry::Review(_)
+                | OutboxEntry::Item(_)
+                | OutboxEntry::Conflict(_)
+                | OutboxEntry::Moved(_) => {
+                    batch.has_more = true;
+                    return Ok(false);
+                },
+            }
+            Ok(deletions.len() < 2 * PAGE)
+        })?;
 
         if !deletions.is_empty() {
             // Not awaited: if the proposal fails, the next scan finds the rows again.
@@ -154,7 +149,7 @@ fn load_change(
 /// Returns deletes for one page of conflicts that are older than the audit log retention.
 fn delete_expired_conflicts(shard: &Shard, prefix: &str) -> Result<Vec<Write>, Refused> {
     let retention_millis =
-        u64::try_from(shard.common.config.audit_kept.as_millis()).unwrap_or(u64::MAX);
+        u64::try_from(shard.common.config.audit_retention.as_millis()).unwrap_or(u64::MAX);
     if retention_millis == 0 {
         return Ok(Vec::new());
     }
@@ -189,7 +184,7 @@ pub(crate) fn backlog(
         for site in site.map_or_else(|| shard.sites.sites(), |site| vec![site.to_owned()]) {
             let prefix = rows::site_prefix(&site);
             let mut backlog = Backlog::default();
-            rows::scan_while(shard.rows(), (Table::Outbox, &prefix), None, |key, _| {
+            rows::scan_while(shard.rows(), Table::Outbox, &prefix, None, |key, _| {
                 let oldest = OutboxEntry::queued_at(key);
                 backlog += Backlog { count: 1, oldest };
                 Ok(backlog.count < limit)
@@ -242,7 +237,8 @@ pub(crate) fn conflicts(
         let mut page = ConflictPage::default();
         rows::scan_while(
             shard.rows(),
-            (Table::Conflict, &prefix),
+            Table::Conflict,
+            &prefix,
             after,
             |position, value| {
                 let conflict: Conflict = rows::decode(shard.rows(), value)?;

@@ -79,7 +79,8 @@ pub(crate) fn get<T: DeserializeOwned>(
 /// the prefix from the keys.
 pub(crate) fn scan_while(
     rows: Rows<'_>,
-    (table, prefix): (Table, &str),
+    table: Table,
+    prefix: &str,
     after: Option<&str>,
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, Refused>,
 ) -> Result<(), Refused> {
@@ -108,7 +109,7 @@ pub(crate) fn by_site<T: DeserializeOwned>(
     kind: &str,
 ) -> Result<BTreeMap<String, T>, Refused> {
     let mut by_site = BTreeMap::new();
-    scan_while(rows, (Table::Replica, kind), None, |site, value| {
+    scan_while(rows, Table::Replica, kind, None, |site, value| {
         by_site.insert(
             String::from_utf8_lossy(site).into_owned(),
             decode(rows, value)?,
@@ -189,7 +190,7 @@ impl OutboxEntry {
 /// The writes of one commit for one site.
 pub(crate) struct SiteWrites<'a> {
     rows: Rows<'a>,
-    party: &'a LinkedSite,
+    link: &'a LinkedSite,
     now: Timestamp,
     pub(crate) writes: Vec<Write>,
 }
@@ -198,7 +199,7 @@ impl<'a> SiteWrites<'a> {
     pub(crate) const fn new(rows: Rows<'a>, link: &'a LinkedSite, now: Timestamp) -> Self {
         Self {
             rows,
-            party: link,
+            link,
             now,
             writes: Vec::new(),
         }
@@ -215,11 +216,11 @@ impl<'a> SiteWrites<'a> {
     }
 
     fn key(&self, item: &SyncItem) -> String {
-        replica_prefix(&self.party.site, None) + &item_key(item)
+        replica_prefix(&self.link.site, None) + &item_key(item)
     }
 
     fn entry_key(&self, stored: &StoredReplica) -> Vec<u8> {
-        OutboxEntry::Item(stored.item.clone()).key(&self.party.site, stored.queued)
+        OutboxEntry::Item(stored.item.clone()).key(&self.link.site, stored.queued)
     }
 
     /// Returns whether the item awaits acknowledgment.
@@ -244,7 +245,7 @@ impl<'a> SiteWrites<'a> {
     /// Removes the device from the site, if it belonged to it.
     pub(crate) fn move_out(&mut self, record: &SyncItem) -> Result<(), Refused> {
         let mut stored = self.load(record)?;
-        if stored.replica.observe(None, self.party.end, self.now) {
+        if stored.replica.observe(None, self.link.end, self.now) {
             self.store_moved(stored)?;
         }
         Ok(())
@@ -274,7 +275,7 @@ impl<'a> SiteWrites<'a> {
         stored.queued = self.now.millis().max(stored.queued + 1);
         if let Some(entry) = entry {
             self.writes
-                .push(entry.queue(&self.party.site, stored.queued)?);
+                .push(entry.queue(&self.link.site, stored.queued)?);
         }
 
         let row = put(Table::Replica, self.key(&stored.item), &stored)?;
@@ -289,7 +290,7 @@ impl<'a> SiteWrites<'a> {
         content: Option<&Content>,
     ) -> Result<(), Refused> {
         let mut stored = self.load(item)?;
-        if stored.replica.observe(content, self.party.end, self.now) {
+        if stored.replica.observe(content, self.link.end, self.now) {
             self.store(stored, true)?;
         }
         Ok(())
@@ -302,7 +303,7 @@ impl<'a> SiteWrites<'a> {
     }
 
     pub(crate) fn review(&mut self, item: SyncItem) -> Result<(), Refused> {
-        let entry = OutboxEntry::Review(item).queue(&self.party.site, self.now.millis())?;
+        let entry = OutboxEntry::Review(item).queue(&self.link.site, self.now.millis())?;
         self.writes.push(entry);
         Ok(())
     }
@@ -311,9 +312,9 @@ impl<'a> SiteWrites<'a> {
     /// concurrently is sent twice.
     pub(crate) fn resend(&mut self, device: Option<&DeviceId>) -> Result<(), Refused> {
         let rows = self.rows;
-        let link = self.party;
+        let link = self.link;
         let prefix = replica_prefix(&link.site, device);
-        scan_while(rows, (Table::Replica, &prefix), None, |_, value| {
+        scan_while(rows, Table::Replica, &prefix, None, |_, value| {
             let StoredReplica { item, queued, .. } = decode(rows, value)?;
             // The cloud echoes presence, so that a restored site can correct what it no longer knows.
             if item.is_writable_by(link.end) || matches!(item, SyncItem::Presence(_)) {
@@ -338,7 +339,7 @@ impl<'a> SiteWrites<'a> {
     }
 
     pub(crate) fn log(&mut self, conflict: &Conflict, was_found_here: bool) -> Result<(), Refused> {
-        let site = &self.party.site;
+        let site = &self.link.site;
         let position = conflict.position();
         metrics::counter!(SITE_CONFLICTS).increment(1);
         let row = put(Table::Conflict, site_prefix(site) + &position, conflict)?;

@@ -30,11 +30,11 @@ pub(crate) struct SiteMark {
 /// The sync state of all sites that a shard tracks.
 #[derive(Default)]
 pub(crate) struct SiteMarks {
-    all: RwLock<BTreeMap<String, SiteMark>>,
+    marks: RwLock<BTreeMap<String, SiteMark>>,
     /// Fast path: a cluster without site links only reads this flag.
     has_any: AtomicBool,
     /// Serializes tasks that visit all devices of a site.
-    pub(crate) walk: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) task_lock: Arc<tokio::sync::Mutex<()>>,
     /// Serializes changes to links and to items without an actor.
     pub(crate) writer: ShardWriter,
 }
@@ -45,11 +45,11 @@ impl SiteMarks {
     }
 
     pub(crate) fn get(&self, site: &str) -> Option<SiteMark> {
-        self.all.read().get(site).copied()
+        self.marks.read().get(site).copied()
     }
 
     pub(crate) fn sites(&self) -> Vec<String> {
-        self.all.read().keys().cloned().collect()
+        self.marks.read().keys().cloned().collect()
     }
 
     /// Returns this cluster's site name if it is an edge site. An edge site tracks no other site.
@@ -57,7 +57,7 @@ impl SiteMarks {
         if self.is_empty() {
             return None;
         }
-        let marks = self.all.read();
+        let marks = self.marks.read();
         let local = marks
             .first_key_value()
             .filter(|(_, mark)| mark.end == SyncSide::Site);
@@ -71,16 +71,22 @@ impl SiteMarks {
             return None;
         }
         let Some(site) = site else {
-            let side = SyncSide::Site;
-            return self.local_site().map(|site| LinkedSite { site, end: side });
+            let sync_side = SyncSide::Site;
+            return self.local_site().map(|site| LinkedSite {
+                site,
+                end: sync_side,
+            });
         };
-        let side = self.get(site)?.end;
+        let sync_side = self.get(site)?.end;
         let site = site.to_owned();
-        Some(LinkedSite { site, end: side })
+        Some(LinkedSite {
+            site,
+            end: sync_side,
+        })
     }
 
     pub(crate) fn change(&self, change: impl FnOnce(&mut BTreeMap<String, SiteMark>)) {
-        let mut marks = self.all.write();
+        let mut marks = self.marks.write();
         change(&mut marks);
         self.has_any.store(!marks.is_empty(), Ordering::SeqCst);
     }

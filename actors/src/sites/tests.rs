@@ -122,7 +122,6 @@ fn site_row_encoding_is_stable() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "one list of cases")]
 fn site_rpc_encoding_is_stable() {
     let (site, shards) = ("s".to_owned(), vec![ShardId(4)]);
     let party = LinkedSite {

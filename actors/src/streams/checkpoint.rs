@@ -50,7 +50,7 @@ pub(crate) struct Checkpoints {
 }
 
 pub(crate) fn spawn(inner: Arc<Inner>) -> TaskHandle {
-    let owner_changes = inner.fleet.common.moves.subscribe();
+    let owner_changes = inner.fleet.common.owner_changes.subscribe();
     let task = Task::new("latest_values").every(INTERVAL).on(owner_changes);
     task.spawn(inner, |inner| {
         Box::pin(async move {

@@ -228,7 +228,7 @@ impl Inner {
     }
 
     async fn fetch_statuses(&self, node: NodeId) -> Option<BTreeMap<String, Status>> {
-        let reply = self.call_node(node, GetStreamStatuses, self.timing.deadline);
+        let reply = self.call_node(node, GetStreamStatuses, self.timing.request_timeout);
         reply.await.ok()?.ok()
     }
 }

@@ -64,7 +64,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A gateway's report queues, one per shard.
 pub(crate) struct ReportQueues {
-    lanes: Box<[Mutex<ShardQueue>]>,
+    shards: Box<[Mutex<ShardQueue>]>,
     /// Size of all reports that no owner has accepted yet.
     bytes: AtomicUsize,
     has_work: Notify,
@@ -77,12 +77,12 @@ pub(crate) struct ReportQueues {
 struct ShardQueue {
     waiting: VecDeque<Forwarded>,
     /// The batch to retry: it was rejected or its outcome is unknown.
-    again: Option<Batch>,
+    retry: Option<Batch>,
     /// Size of the batch that is in flight or awaits a retry.
     batch_bytes: usize,
     /// Size of that batch plus the queued reports.
     bytes: usize,
-    is_under_way: bool,
+    is_in_flight: bool,
     /// Number of reports that have left `waiting`.
     dequeued: usize,
     /// Oldest first.
@@ -132,14 +132,14 @@ impl ShardQueue {
     }
 
     fn has_work(&self) -> bool {
-        !self.is_under_way && self.bytes > 0
+        !self.is_in_flight && self.bytes > 0
     }
 }
 
 impl ReportQueues {
     pub(crate) fn new(shards: usize) -> Self {
         Self {
-            lanes: (0..shards).map(|_| Mutex::default()).collect(),
+            shards: (0..shards).map(|_| Mutex::default()).collect(),
             bytes: AtomicUsize::new(0),
             has_work: Notify::new(),
             awaited: AtomicUsize::new(0),
@@ -152,7 +152,7 @@ impl ReportQueues {
     }
 
     fn shard_queue(&self, shard: ShardId) -> &Mutex<ShardQueue> {
-        let queue = self.lanes.get(usize::from(shard.0));
+        let queue = self.shards.get(usize::from(shard.0));
         queue.expect("each shard has a queue")
     }
 
@@ -162,7 +162,7 @@ impl ReportQueues {
         let freed_bytes = std::mem::take(&mut queue.batch_bytes);
         queue.bytes -= freed_bytes;
         self.bytes.fetch_sub(freed_bytes, Relaxed);
-        queue.is_under_way = false;
+        queue.is_in_flight = false;
 
         let end = queue.dequeued;
         while let Some(waiter) = queue.waiters.pop_front_if(|waiter| waiter.position < end) {
@@ -183,8 +183,8 @@ impl ReportQueues {
     /// Returns an in-flight batch to its queue.
     fn retry_batch(&self, batch: Batch) {
         let mut queue = self.shard_queue(batch.shard).lock();
-        queue.again = Some(batch);
-        queue.is_under_way = false;
+        queue.retry = Some(batch);
+        queue.is_in_flight = false;
         self.has_work.notify_one();
     }
 
@@ -221,9 +221,9 @@ impl ReportQueues {
         let count = |queue: &Mutex<ShardQueue>| {
             let mut queue = queue.lock();
             queue.waiters.clear();
-            queue.waiting.len() + queue.again.as_ref().map_or(0, |batch| batch.reports.len())
+            queue.waiting.len() + queue.retry.as_ref().map_or(0, |batch| batch.reports.len())
         };
-        self.lanes.iter().map(count).sum()
+        self.shards.iter().map(count).sum()
     }
 }
 
@@ -290,7 +290,7 @@ impl Inner {
             .lock();
 
         let has_room = queues.bytes.load(Relaxed) < BYTES_MAX / 2
-            || queue.bytes < BYTES_MAX / 2 / queues.lanes.len();
+            || queue.bytes < BYTES_MAX / 2 / queues.shards.len();
         if !has_room {
             drop(queue);
             self.fleet
@@ -376,8 +376,8 @@ impl Inner {
         }
 
         queue.expire_waiters(now);
-        queue.is_under_way = true;
-        if let Some(retry) = queue.again.take() {
+        queue.is_in_flight = true;
+        if let Some(retry) = queue.retry.take() {
             return Some((retry, queue.batch_bytes, queue.is_batch_awaited()));
         }
 
@@ -425,7 +425,10 @@ impl Inner {
                 ForwardReports { batches }.into_request()
             };
 
-        let response = self.peers.call(owner, &request, self.timing.deadline).await;
+        let response = self
+            .peers
+            .call(owner, &request, self.timing.request_timeout)
+            .await;
         let outcome = response.ok().and_then(|response| {
             if is_awaited {
                 return response.into_reply::<StoreReports>().ok();

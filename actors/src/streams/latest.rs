@@ -69,20 +69,21 @@ pub(crate) struct LatestTable {
     swept_at: Timestamp,
     layouts: Layouts,
     /// The last batch of each gateway, and its history write.
-    taken: BTreeMap<NodeId, (RequestId, Receipt)>,
+    last_batches: BTreeMap<NodeId, (RequestId, Receipt)>,
 }
 
 impl LatestTable {
     /// Deduplicates batches. Each gateway has only one batch in flight. For a retry, returns the
     /// receipt of the first attempt, whose write may be pending or may have failed.
     pub(crate) fn deduplicate(&mut self, batch: RequestId, receipt: &Receipt) -> Option<Receipt> {
-        if let Some((last_batch, first_receipt)) = self.taken.get(&batch.gateway)
+        if let Some((last_batch, first_receipt)) = self.last_batches.get(&batch.gateway)
             && last_batch.boot == batch.boot
             && last_batch.number >= batch.number
         {
             return Some(first_receipt.clone());
         }
-        self.taken.insert(batch.gateway, (batch, receipt.clone()));
+        self.last_batches
+            .insert(batch.gateway, (batch, receipt.clone()));
         None
     }
 

@@ -199,7 +199,7 @@ async fn crashes_under_load_leak_no_permit_and_repeat_no_version() {
         );
     };
     let restart = RestartPolicy {
-        strikes_max: usize::MAX,
+        failures_max: usize::MAX,
         ..RestartPolicy::default()
     };
     let config = Config {

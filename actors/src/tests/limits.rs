@@ -201,7 +201,7 @@ async fn shutdown_rejects_new_requests_and_finishes_in_flight_ones() {
 #[tokio::test]
 async fn a_timed_out_connect_is_not_processed() {
     let world = Fixture::new(Config {
-        connect_within: Duration::from_millis(50),
+        connect_timeout: Duration::from_millis(50),
         ..fast_config()
     })
     .await;
@@ -233,7 +233,7 @@ async fn a_timed_out_connect_is_not_processed() {
 async fn a_reconnect_storm_is_queued_and_rejected_connects_are_not_recorded() {
     let connect_within = Duration::from_millis(150);
     let world = Fixture::new(Config {
-        connect_within,
+        connect_timeout: connect_within,
         ..fast_config()
     })
     .await;

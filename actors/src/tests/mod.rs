@@ -124,13 +124,13 @@ impl Outbox for RecordingOutbox {
 
 /// Timeouts and intervals, shortened where tests wait for them.
 pub(crate) const TIMING: Timing = Timing {
-    deadline: Duration::from_secs(2),
-    patient_deadline: Duration::from_secs(8),
-    nobody_within: Duration::from_millis(300),
-    touches_every: Duration::from_millis(20),
-    compare_all_every: Duration::from_secs(1),
-    retry_every: Duration::from_millis(20),
-    sure_after: Duration::from_millis(200),
+    request_timeout: Duration::from_secs(2),
+    long_timeout: Duration::from_secs(8),
+    ownerless_timeout: Duration::from_millis(300),
+    activity_interval: Duration::from_millis(20),
+    reconcile_interval: Duration::from_secs(1),
+    retry_interval: Duration::from_millis(20),
+    abandon_expiry: Duration::from_millis(200),
 };
 
 /// A single node with its test doubles.
@@ -260,7 +260,7 @@ impl Fixture {
 
 /// Counts this node's devices with the given presence, as its metrics report them.
 pub(crate) fn count(router: &FleetRouter, presence: Presence) -> usize {
-    router.local().common.census.devices(presence)
+    router.local().common.presence_totals.devices(presence)
 }
 
 /// Counts this node's active actors.

@@ -36,7 +36,7 @@ async fn a_heartbeat_updates_last_seen_without_an_actor() {
     world.clock.advance(Duration::from_secs(50));
     let seen = crate::ports::Clock::wall(world.clock.as_ref());
     let now = crate::ports::Clock::tick(world.clock.as_ref());
-    opened.pulse.touch(now);
+    opened.activity.touch(now);
     world.clock.advance(Duration::from_secs(5));
     let view = world.view("d");
     assert_eq!((view.last_seen, world.awake()), (Some(seen), 0));

@@ -133,7 +133,7 @@ async fn a_storm_of_missed_evictions_causes_few_full_reconciliations() {
     for number in 0..500 {
         world.connect(&format!("d{number}"), None).await;
     }
-    let rounds = || world.router.0.numbers.load(Ordering::Relaxed);
+    let rounds = || world.router.0.next_number.load(Ordering::Relaxed);
     let before = rounds();
 
     for _ in 0..300 {

@@ -318,7 +318,7 @@ async fn a_session_that_stayed_connected_through_a_change_of_term_stays_online()
     .await;
     let shards = &world.router.local().shards;
     eventually("the connection was found at this node", || {
-        shards.iter().all(|shard| !shard.rolls.is_any_open())
+        shards.iter().all(|shard| !shard.sweeps.is_any_open())
     })
     .await;
     world.clock.advance(Duration::from_mins(2));

@@ -100,7 +100,7 @@ async fn f12_an_in_doubt_device_serves_reads_and_rejects_writes_with_storage_ful
     let router = world.router.clone();
     let shard = router.local().shard(&client("d"));
     eventually("the blocking error is recorded", || {
-        shard.unsettled.admit(&client("d")).is_err()
+        shard.in_doubt.admit(&client("d")).is_err()
     })
     .await;
     assert_eq!(world.update("d", DESIRED).await, Err(Refused::StorageFull));
@@ -109,7 +109,7 @@ async fn f12_an_in_doubt_device_serves_reads_and_rejects_writes_with_storage_ful
     world.ledger.drop_responses(false);
     world.ledger.refuse(None);
     eventually("the in-doubt write is resolved", || {
-        !shard.unsettled.has(&client("d"))
+        !shard.in_doubt.has(&client("d"))
     })
     .await;
     let update = world.update("d", DESIRED).await;

@@ -42,7 +42,7 @@ const TABLES: [Table; 3] = [Table::Shadow, Table::Device, Table::Audit];
 pub(crate) struct Sweeper {
     waiting: VecDeque<(ClientId, Expired)>,
     /// Scan cursor: shard, table index and last key.
-    place: Option<(ShardId, usize, Option<Vec<u8>>)>,
+    cursor: Option<(ShardId, usize, Option<Vec<u8>>)>,
     next_round: Tick,
 }
 
@@ -51,14 +51,14 @@ impl Sweeper {
     pub(super) fn spawn(common: Arc<Common>, shards: Arc<[Arc<Shard>]>) -> TaskHandle {
         let mut sweeper = Self {
             waiting: VecDeque::new(),
-            place: None,
+            cursor: None,
             next_round: common.clock.tick() + SWEEP_INTERVAL,
         };
 
         let task = Task::new("garbage_collection").every(common.config.tick);
         task.spawn_fn(move || {
             sweeper.tick(&common, &shards);
-            if sweeper.place.is_none() && sweeper.waiting.is_empty() {
+            if sweeper.cursor.is_none() && sweeper.waiting.is_empty() {
                 Next::After(common.config.tick * IDLE_TICKS)
             } else {
                 Next::Scheduled
@@ -69,9 +69,9 @@ impl Sweeper {
     /// Runs one tick within the budget.
     fn tick(&mut self, common: &Common, shards: &[Arc<Shard>]) {
         let now = common.clock.tick();
-        if self.place.is_none() && now >= self.next_round {
+        if self.cursor.is_none() && now >= self.next_round {
             self.next_round = now + SWEEP_INTERVAL;
-            self.place = Some((ShardId(0), 0, None));
+            self.cursor = Some((ShardId(0), 0, None));
         }
         self.remove(shards);
         if self.waiting.len() < WAITING_MAX {
@@ -104,7 +104,7 @@ impl Sweeper {
 
     fn read(&mut self, common: &Common, shards: &[Arc<Shard>]) {
         let mut budget = ROWS_PER_TICK;
-        while let Some((id, table, after)) = self.place.take() {
+        while let Some((id, table, after)) = self.cursor.take() {
             let Some(shard) = shards.get(usize::from(id.0)) else {
                 return;
             };
@@ -116,23 +116,23 @@ impl Sweeper {
                     self.page(common, shard, *table, after.as_deref(), budget)
                 },
                 Some(_) | None => {
-                    self.place = Some((ShardId(id.0 + 1), 0, None));
+                    self.cursor = Some((ShardId(id.0 + 1), 0, None));
                     continue;
                 },
             };
 
             match result {
                 Ok((scanned, Some(last))) if scanned >= budget => {
-                    self.place = Some((id, table, Some(last)));
+                    self.cursor = Some((id, table, Some(last)));
                     return;
                 },
                 Ok((scanned, _)) => {
                     budget -= scanned;
-                    self.place = Some((id, table + 1, None));
+                    self.cursor = Some((id, table + 1, None));
                 },
                 Err(error) => {
                     debug!(shard = %id, error = %error, "shard scan failed; will retry");
-                    self.place = Some((ShardId(id.0 + 1), 0, None));
+                    self.cursor = Some((ShardId(id.0 + 1), 0, None));
                 },
             }
         }
@@ -172,7 +172,7 @@ fn prune_audit_log(
     after: Option<Vec<u8>>,
     limit: usize,
 ) -> Result<(usize, Option<Vec<u8>>), Refused> {
-    let retention = common.config.audit_kept;
+    let retention = common.config.audit_retention;
     if retention.is_zero() {
         return Ok((0, None));
     }

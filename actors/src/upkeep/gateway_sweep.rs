@@ -18,17 +18,17 @@ const SLOTS_PER_TICK_MAX: usize = 20_000;
 /// of actors that all shards together may still message in this tick.
 pub(crate) fn run_tick(shard: &Arc<Shard>, now: Tick, budget: &mut usize) {
     let nodes = shard.common.nodes.as_ref();
-    let deadline = now + shard.common.config.resync_within;
-    shard.rolls.prolong_linked(nodes, deadline);
-    for incarnation in shard.rolls.newly_gone(nodes) {
+    let deadline = now + shard.common.config.resync_timeout;
+    shard.sweeps.prolong_linked(nodes, deadline);
+    for incarnation in shard.sweeps.newly_gone(nodes) {
         debug!(shard = %shard.id, gateway = %incarnation, "a gateway is down; checking its clients");
-        shard.rolls.sweep_gone(incarnation);
+        shard.sweeps.sweep_gone(incarnation);
     }
 
-    for sweep in shard.rolls.due(now) {
+    for sweep in shard.sweeps.due(now) {
         advance_sweep(shard, &sweep, budget);
         if sweep.is_scanned() {
-            shard.rolls.end(&sweep);
+            shard.sweeps.end(&sweep);
         }
     }
 }
@@ -47,7 +47,7 @@ fn advance_sweep(shard: &Arc<Shard>, sweep: &Arc<GatewaySweep>, budget: &mut usi
     if sweep.is_scanned() {
         return;
     }
-    let incarnation_id = shard.common.lives.intern(sweep.life);
+    let incarnation_id = shard.common.incarnations.intern(sweep.incarnation);
     let mut cursor = sweep.cursor();
     if cursor.is_none() && are_all_confirmed(shard, sweep, incarnation_id) {
         return sweep.set_cursor(None, true);
@@ -71,7 +71,7 @@ fn advance_sweep(shard: &Arc<Shard>, sweep: &Arc<GatewaySweep>, budget: &mut usi
 
 /// Returns true if the counts alone show that all clients are confirmed.
 pub(crate) fn are_all_confirmed(shard: &Shard, sweep: &GatewaySweep, incarnation_id: u32) -> bool {
-    let counts = shard.headcount.get(incarnation_id);
+    let counts = shard.gateway_counts.get(incarnation_id);
     let Some(confirmed) = sweep.confirmed_clients(counts.present..=SLOTS_PER_TICK_MAX) else {
         return false;
     };
@@ -81,7 +81,7 @@ pub(crate) fn are_all_confirmed(shard: &Shard, sweep: &GatewaySweep, incarnation
             .is_some_and(|slot| slot.incarnation_id() == incarnation_id)
     };
     confirmed.iter().filter(is_on_gateway).count() == counts.present
-        && shard.headcount.get(incarnation_id) == counts
+        && shard.gateway_counts.get(incarnation_id) == counts
 }
 
 /// Asks a client's actor to check its connection. Returns false if the caller must retry later.

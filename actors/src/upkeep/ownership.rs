@@ -28,19 +28,19 @@ const SCANS_MAX: usize = 4;
 /// shards nor their timers.
 pub(crate) struct Recoveries {
     tasks: JoinSet<RecoveryStats>,
-    scans: Arc<Semaphore>,
-    under_way: BTreeMap<task::Id, Arc<Shard>>,
+    scan_permits: Arc<Semaphore>,
+    running: BTreeMap<task::Id, Arc<Shard>>,
     /// Number and totals of the recoveries that finished since the last log line.
-    ended: (usize, RecoveryStats),
+    finished: (usize, RecoveryStats),
 }
 
 impl Recoveries {
     pub(crate) fn new() -> Self {
         Self {
             tasks: JoinSet::new(),
-            scans: Arc::new(Semaphore::new(SCANS_MAX)),
-            under_way: BTreeMap::new(),
-            ended: Default::default(),
+            scan_permits: Arc::new(Semaphore::new(SCANS_MAX)),
+            running: BTreeMap::new(),
+            finished: Default::default(),
         }
     }
 
@@ -75,30 +75,30 @@ impl Recoveries {
     }
 
     fn is_running(&self, shard: &Arc<Shard>) -> bool {
-        let mut running = self.under_way.values();
+        let mut running = self.running.values();
         running.any(|other| Arc::ptr_eq(other, shard))
     }
 
     fn begin(&mut self, shard: &Arc<Shard>) {
         let task_shard = Arc::clone(shard);
-        let scan_permits = Arc::clone(&self.scans);
+        let scan_permits = Arc::clone(&self.scan_permits);
         let task = self
             .tasks
             .spawn(async move { recovery::shard(&task_shard, &scan_permits).await });
-        self.under_way.insert(task.id(), Arc::clone(shard));
+        self.running.insert(task.id(), Arc::clone(shard));
     }
 
     /// Waits for a recovery to finish. Returns `None` if none is running.
     pub(crate) async fn next(&mut self) -> Option<()> {
         match self.tasks.join_next_with_id().await? {
             Ok((task, stats)) => {
-                self.under_way.remove(&task);
-                self.ended.0 += 1;
-                self.ended.1 += stats;
+                self.running.remove(&task);
+                self.finished.0 += 1;
+                self.finished.1 += stats;
             },
             Err(error) => {
                 error!(error = %error, "shard recovery failed");
-                if let Some(shard) = self.under_way.remove(&error.id()) {
+                if let Some(shard) = self.running.remove(&error.id()) {
                     shard.retry_recovery_at(shard.common.clock.tick() + recovery::RETRY_DELAY);
                 }
             },
@@ -108,7 +108,7 @@ impl Recoveries {
 
     /// Logs the recoveries since the last call, so that a failover produces one line.
     pub(crate) fn log_finished(&mut self) {
-        let (shards, stats) = std::mem::take(&mut self.ended);
+        let (shards, stats) = std::mem::take(&mut self.finished);
         if shards > 0 {
             let RecoveryStats {
                 clients,
@@ -144,13 +144,13 @@ pub(super) fn record_served(common: &Common, shards: &[Arc<Shard>], now: Tick) {
     let is_connected = |owner: Owner| {
         let mut connected = peers
             .iter()
-            .filter(|peer| peer.reach == Reachability::Connected);
+            .filter(|peer| peer.reachability == Reachability::Connected);
         connected.any(|peer| peer.node == owner.node)
     };
 
     for shard in shards {
         if shard.term().is_ok() || common.nodes.owner(shard.id).is_some_and(is_connected) {
-            shard.served.mark_served(now);
+            shard.uptime.mark_served(now);
         }
     }
 }
@@ -164,6 +164,6 @@ pub(super) fn maintain_shards(shards: &[Arc<Shard>], now: Tick, checks_max: usiz
         let Ok(term) = shard.term() else { continue };
         gateway_sweep::run_tick(shard, now, &mut budget);
         let ledger = shard.common.ledger.as_ref();
-        deduplication::prune(ledger, (shard.id, term), &shard.applied, now);
+        deduplication::prune(ledger, shard.id, term, &shard.dedup, now);
     }
 }

@@ -118,7 +118,7 @@ async fn try_recover(
     let old_slots = shard.begin_recovery(term);
     let marks = sites::rows::marks(shard.rows())?;
     shard.sites.change(|cached| *cached = marks);
-    deduplication::recover(shard.rows(), &shard.applied, shard.common.clock.tick()).await?;
+    deduplication::recover(shard.rows(), &shard.dedup, shard.common.clock.tick()).await?;
 
     let mut stats = RecoveryStats::default();
     let mut wills = Wills::new();
@@ -140,7 +140,7 @@ async fn try_recover(
                     .map(|value| (key.to_vec(), value)),
             );
         }
-        stats.changed += recover_page(shard, (term, &loader), pairs, &mut wills).await?;
+        stats.changed += recover_page(shard, term, &loader, pairs, &mut wills).await?;
         loader.advance(cursor.clone(), requested);
 
         let after = cursor.as_ref().map(|client| client.as_str().as_bytes());
@@ -148,7 +148,7 @@ async fn try_recover(
         let Some((last, _)) = pairs.last() else { break };
         cursor = records::parse_client_key(last);
         stats.clients += pairs.len();
-        stats.changed += recover_page(shard, (term, &loader), pairs, &mut wills).await?;
+        stats.changed += recover_page(shard, term, &loader, pairs, &mut wills).await?;
         loader.advance(cursor.clone(), BTreeSet::new());
         crash::point("recovery.page");
 
@@ -187,7 +187,8 @@ async fn settle_earlier_attempt(shard: &Shard, term: Term) -> Result<(), Refused
 
 async fn recover_page(
     shard: &Arc<Shard>,
-    (term, loader): (Term, &Loader<'_>),
+    term: Term,
+    loader: &Loader<'_>,
     pairs: Pairs,
     wills: &mut Wills,
 ) -> Result<usize, Refused> {
@@ -296,15 +297,15 @@ fn gateway_of(shard: &Shard, record: &DeviceRecord, now: Timestamp) -> GatewaySt
     };
 
     if incarnations::check_liveness(incarnation, shard.common.nodes.as_ref()) == Liveness::Gone {
-        shard.rolls.track_gone(incarnation);
+        shard.sweeps.track_gone(incarnation);
         let since = gone_since(shard, incarnation, now);
         return GatewayStatus::Gone { since };
     }
 
-    shard.rolls.track(incarnation);
+    shard.sweeps.track(incarnation);
     // An unknown gateway may be a node that this node has not discovered yet.
-    let deadline = shard.common.clock.tick() + shard.common.config.resync_within;
-    shard.rolls.open(incarnation, deadline);
+    let deadline = shard.common.clock.tick() + shard.common.config.resync_timeout;
+    shard.sweeps.open(incarnation, deadline);
     GatewayStatus::Unconfirmed
 }
 
@@ -315,7 +316,7 @@ fn gone_since(shard: &Shard, incarnation: Incarnation, now: Timestamp) -> Timest
     let gone_at = common
         .departures
         .since(incarnation, common.nodes.as_ref(), tick);
-    let elapsed = tick - gone_at.max(shard.served.since(tick));
+    let elapsed = tick - gone_at.max(shard.uptime.since(tick));
     let elapsed_millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
     Timestamp::from_millis(now.millis().saturating_sub(elapsed_millis))
 }
@@ -353,7 +354,7 @@ async fn commit(
             is_stored,
             effects,
         } = decision;
-        let events = adopt::record(shard, &slot, Some(&before), (&change, is_stored), now);
+        let events = adopt::record(shard, &slot, Some(&before), &change, is_stored, now);
         shard.common.feed.publish_all(now, slot.id(), events, None);
 
         for effect in effects {

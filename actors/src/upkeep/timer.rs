@@ -106,7 +106,7 @@ fn needs_maintenance(common: &Common, shards: &[Arc<Shard>]) -> bool {
     let has_peers = !common.nodes.peers().is_empty();
     shards
         .iter()
-        .any(|shard| shard.rolls.is_any_open() || (has_peers && common.ledger.hosts(shard.id)))
+        .any(|shard| shard.sweeps.is_any_open() || (has_peers && common.ledger.hosts(shard.id)))
 }
 
 async fn maintain(
@@ -134,7 +134,7 @@ async fn fire_alarms(common: &Common, shards: &[Arc<Shard>], limits: Limits) -> 
         // Alarms wait during recovery, when actors would reject them. After a long lease lapse they
         // also wait for the gateways, which could not report their connections.
         if shard.recovered_term().is_none()
-            || shard.lapse.is_recent(now, common.config.resync_within)
+            || shard.lapse.is_recent(now, common.config.resync_timeout)
         {
             continue;
         }
@@ -178,7 +178,7 @@ fn fire_alarm(shard: &Arc<Shard>, device: &ClientId, alarm: Alarm) -> bool {
         if let Some(slot) = shard.find(device) {
             slot.end_backoff();
         }
-        let message = shard.troubles.lock().message(device).map(str::to_owned);
+        let message = shard.failures.lock().message(device).map(str::to_owned);
         if let Some(message) = message {
             // Best effort: the failure is also in the log and in the quarantine list.
             let work = Work::Input(Box::new(Input::Failed { message }));
@@ -191,7 +191,7 @@ fn fire_alarm(shard: &Arc<Shard>, device: &ClientId, alarm: Alarm) -> bool {
 }
 
 fn update_gauges(common: &Common, shards: &[Arc<Shard>]) {
-    common.census.publish();
+    common.presence_totals.publish();
     common
         .meters
         .awake
@@ -203,7 +203,7 @@ fn update_gauges(common: &Common, shards: &[Arc<Shard>]) {
 
     let quarantined: usize = shards
         .iter()
-        .map(|shard| shard.troubles.lock().quarantined_count())
+        .map(|shard| shard.failures.lock().quarantined_count())
         .sum();
     common.meters.quarantined.set(to_gauge_value(quarantined));
     let index_bytes = shards.iter().map(|shard| shard.index.read().bytes()).sum();
@@ -214,8 +214,8 @@ fn update_gauges(common: &Common, shards: &[Arc<Shard>]) {
         .meters
         .shards_served
         .set(to_gauge_value(served.count()));
-    let request_ids = shards.iter().map(|shard| shard.applied.len()).sum();
-    common.meters.remembered.set(to_gauge_value(request_ids));
+    let request_ids = shards.iter().map(|shard| shard.dedup.len()).sum();
+    common.meters.request_ids.set(to_gauge_value(request_ids));
 }
 
 fn to_gauge_value(number: usize) -> f64 {

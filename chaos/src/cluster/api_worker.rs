@@ -40,7 +40,7 @@ pub(super) struct HttpWorker {
     device: String,
     history: Arc<History>,
     rng: StdRng,
-    lane: u64,
+    marker_base: u64,
     count: u64,
     last_version: u64,
     pause: Duration,
@@ -54,7 +54,7 @@ impl HttpWorker {
             history,
             rng: seeded_rng(seed, RngPurpose::Caller(n)),
             // Disjoint from the markers of MQTT workers.
-            lane: 1 << 60 | u64::from(n) << 32,
+            marker_base: 1 << 60 | u64::from(n) << 32,
             count: 0,
             last_version: 0,
             pause: REQUEST_INTERVAL,
@@ -81,7 +81,7 @@ impl HttpWorker {
                     self.count += 1;
                     let expected = (draw < 4 && self.last_version > 0).then_some(self.last_version);
                     Action::Update {
-                        marker: self.lane | self.count,
+                        marker: self.marker_base | self.count,
                         expected,
                     }
                 },
@@ -125,7 +125,7 @@ pub(super) async fn until_served(
 /// Updates that must get a response, even if it is a rejection.
 pub(super) struct ResponseProbe {
     devices: u16,
-    within: Duration,
+    timeout: Duration,
     count: u64,
 }
 
@@ -133,7 +133,7 @@ impl ResponseProbe {
     pub(super) const fn new(devices: u16, timeout: Duration) -> Self {
         Self {
             devices,
-            within: timeout,
+            timeout,
             count: 0,
         }
     }
@@ -156,7 +156,7 @@ impl ResponseProbe {
                         history,
                         device(n, self.devices),
                         node.clone(),
-                        self.within,
+                        self.timeout,
                         marker,
                     ));
                 }

@@ -37,7 +37,7 @@ const PREFIX: &str = "steady-";
 #[derive(Clone, Debug)]
 struct Disruption {
     at: Duration,
-    what: String,
+    description: String,
 }
 
 #[derive(Debug, Default)]
@@ -45,12 +45,12 @@ struct Observations {
     /// Presence events that all watchers received.
     events: usize,
     /// Disconnects and offline events.
-    gone: Vec<Disruption>,
+    disruptions: Vec<Disruption>,
 }
 
 /// The watchers and devices. They run until this is dropped.
 pub(super) struct SteadyDevices {
-    seen: Arc<Mutex<Observations>>,
+    observations: Arc<Mutex<Observations>>,
     history: Arc<History>,
     tasks: JoinSet<()>,
 }
@@ -60,7 +60,7 @@ impl SteadyDevices {
     /// connected.
     pub(super) async fn start(nodes: &NodeHandles, history: &Arc<History>) -> Result<Self> {
         let mut this = Self {
-            seen: Arc::default(),
+            observations: Arc::default(),
             history: Arc::clone(history),
             tasks: JoinSet::new(),
         };
@@ -97,7 +97,7 @@ impl SteadyDevices {
     {
         let recorder = Recorder {
             id,
-            seen: Arc::clone(&self.seen),
+            observations: Arc::clone(&self.observations),
             history: Arc::clone(&self.history),
         };
 
@@ -121,7 +121,7 @@ impl SteadyDevices {
     /// Returns the violations during faults that must not affect devices. Fails if the watchers
     /// received no events.
     pub(super) fn violations(&self, faults: &[FaultRecord]) -> Result<Vec<String>> {
-        let observed = self.seen.lock().expect("the lock is not poisoned");
+        let observed = self.observations.lock().expect("the lock is not poisoned");
         ensure!(observed.events > 0, "the watchers of devices saw nothing");
 
         let mut violations = Vec::new();
@@ -132,10 +132,8 @@ impl SteadyDevices {
             let is_during_fault = |observed: &&Disruption| {
                 observed.at >= fault.at && observed.at <= fault.until + fault.healed
             };
-            for Disruption {
-                what: description,
-                at,
-            } in observed.gone.iter().filter(is_during_fault)
+            for Disruption { description, at } in
+                observed.disruptions.iter().filter(is_during_fault)
             {
                 let offset = at.saturating_sub(fault.at);
                 violations.push(format!(
@@ -152,7 +150,7 @@ impl SteadyDevices {
 #[derive(Clone)]
 struct Recorder {
     id: String,
-    seen: Arc<Mutex<Observations>>,
+    observations: Arc<Mutex<Observations>>,
     history: Arc<History>,
 }
 
@@ -160,15 +158,14 @@ impl Recorder {
     fn record_disruption(&self, description: String) {
         let at = self.history.now();
         self.edit(|observations| {
-            observations.gone.push(Disruption {
-                at,
-                what: description,
-            })
+            observations
+                .disruptions
+                .push(Disruption { at, description });
         });
     }
 
     fn edit(&self, change: impl FnOnce(&mut Observations)) {
-        change(&mut self.seen.lock().expect("the lock is not poisoned"));
+        change(&mut self.observations.lock().expect("the lock is not poisoned"));
     }
 }
 

@@ -12,7 +12,7 @@ const ROOT: &str = "/sys/fs/cgroup/cpu";
 /// A cgroup with a CPU quota. Dropping it releases the process and removes the group.
 pub(super) struct CpuLimit {
     folder: PathBuf,
-    id: u32,
+    pid: u32,
 }
 
 impl CpuLimit {
@@ -21,7 +21,7 @@ impl CpuLimit {
         let folder = Path::new(ROOT).join(format!("umbel-chaos-{}-{pid}", std::process::id()));
         fs::create_dir(&folder)
             .context("a processor is taken away in control groups; `--faults` chooses others")?;
-        let this = Self { folder, id: pid };
+        let this = Self { folder, pid };
         // The quota is in microseconds per 100 ms period.
         let quota = (permille * 100).to_string();
         fs::write(this.folder.join("cpu.cfs_quota_us"), quota).context("quota")?;
@@ -33,7 +33,7 @@ impl CpuLimit {
 impl Drop for CpuLimit {
     fn drop(&mut self) {
         // Fails if the process has exited.
-        let result = fs::write(Path::new(ROOT).join("cgroup.procs"), self.id.to_string());
+        let result = fs::write(Path::new(ROOT).join("cgroup.procs"), self.pid.to_string());
         drop(result);
         if let Err(error) = fs::remove_dir(&self.folder) {
             eprintln!("{}: {error}", self.folder.display());

@@ -68,7 +68,7 @@ impl Nodes {
     /// Requests `drain` or `undrain` of a node through any reachable node.
     pub(super) async fn request_node_action(&self, n: usize, action: &str) {
         let id = self.ids.get(n).copied().unwrap_or_default();
-        for node in self.sites.iter().filter_map(NodeHandle::live) {
+        for node in self.handles.iter().filter_map(NodeHandle::live) {
             let server = node.endpoints.http;
             let path = format!("/api/v1/cluster/nodes/{id}/{action}");
             let request =

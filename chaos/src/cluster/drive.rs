@@ -39,15 +39,15 @@ const SLOW_DISK_DETECTION_TIME: Duration = Duration::from_secs(5);
 pub(super) struct FaultInjector {
     pub(super) nodes: Nodes,
     history: Arc<History>,
-    heals_within: Duration,
+    heal_timeout: Duration,
     operations_between: usize,
-    due: ResponseProbe,
+    probe: ResponseProbe,
     /// The faults injected so far.
-    pub(super) happened: Vec<FaultRecord>,
+    pub(super) faults: Vec<FaultRecord>,
     /// Crash points to use in rotation.
-    wanted: Vec<&'static str>,
+    crash_points: Vec<&'static str>,
     /// Attempts and actual crashes per point.
-    pub(super) points: BTreeMap<&'static str, (u32, u32)>,
+    pub(super) crash_counts: BTreeMap<&'static str, (u32, u32)>,
 }
 
 impl FaultInjector {
@@ -55,28 +55,28 @@ impl FaultInjector {
         Self {
             nodes,
             history,
-            heals_within: Duration::from_secs(options.heals_within),
+            heal_timeout: Duration::from_secs(options.heals_within),
             operations_between: match options.pause_ms {
                 0 => OPERATIONS_BETWEEN_FAULTS,
                 _ => PACED_OPERATIONS_BETWEEN_FAULTS,
             },
-            due: ResponseProbe::new(options.devices, PROBE_TIMEOUT),
-            happened: Vec::new(),
-            wanted: if options.points.is_empty() {
+            probe: ResponseProbe::new(options.devices, PROBE_TIMEOUT),
+            faults: Vec::new(),
+            crash_points: if options.points.is_empty() {
                 POINTS.to_vec()
             } else {
                 options.points.clone()
             },
-            points: BTreeMap::new(),
+            crash_counts: BTreeMap::new(),
         }
     }
 
     /// Injects one fault, removes it, and waits until the cluster is healthy.
     pub(super) async fn step(&mut self, step: &Step) -> Result<()> {
-        sleep(step.after).await;
+        sleep(step.delay).await;
         self.nodes.check()?;
         // A busy machine causes occasional elections.
-        self.nodes.wait_healthy(self.heals_within).await?;
+        self.nodes.wait_healthy(self.heal_timeout).await?;
         self.wait_for_load().await;
 
         let before = self.wait_for_owners(step.kind.must_keep_owners()).await?;
@@ -95,7 +95,7 @@ impl FaultInjector {
         let victims = self.victims(step, owner, other);
         self.inject(step, owner, other, &victims).await?;
         let ended_at = self.history.now();
-        let heal_time = self.nodes.wait_healthy(self.heals_within).await?;
+        let heal_time = self.nodes.wait_healthy(self.heal_timeout).await?;
 
         let affected: Vec<&Shard> = before
             .iter()
@@ -105,7 +105,7 @@ impl FaultInjector {
         let is_unchanged = |shard: &&&Shard| after.iter().any(|current| current.is_owned_as(shard));
         let changed = affected.len() - affected.iter().filter(is_unchanged).count();
 
-        self.happened.push(FaultRecord {
+        self.faults.push(FaultRecord {
             what: format!("{step}: owner {owner}, victims {victims:?}"),
             kind: step.kind,
             victims,
@@ -120,10 +120,10 @@ impl FaultInjector {
 
     /// Prints the crash counts. Returns whether any crash point fired.
     pub(super) fn report_crash_points(&self) -> bool {
-        for (point, (attempts, crashes)) in &self.points {
+        for (point, (attempts, crashes)) in &self.crash_counts {
             println!("{point}: died there {crashes} times of {attempts}");
         }
-        self.points.values().any(|(_, crashes)| *crashes > 0)
+        self.crash_counts.values().any(|(_, crashes)| *crashes > 0)
     }
 
     /// Waits for load, because a fault on an idle cluster proves nothing and a busy machine is
@@ -150,7 +150,7 @@ impl FaultInjector {
                 return Ok(shards);
             }
 
-            if started_at.elapsed() > self.heals_within {
+            if started_at.elapsed() > self.heal_timeout {
                 bail!("a shard has no owner");
             }
             sleep(POLL_INTERVAL).await;
@@ -197,7 +197,7 @@ impl FaultInjector {
                 for victim in victims {
                     self.nodes.take(*victim)?.kill()?;
                 }
-                sleep(step.lasts).await;
+                sleep(step.duration).await;
                 for victim in victims {
                     self.nodes.start_node(*victim)?;
                 }
@@ -205,28 +205,28 @@ impl FaultInjector {
             Kind::Restart => {
                 self.nodes.restart(other)?;
             },
-            Kind::RollingRestart => self.nodes.restart_all(self.heals_within).await?,
-            Kind::ReplaceVolumes => self.nodes.replace_volumes(self.heals_within).await?,
+            Kind::RollingRestart => self.nodes.restart_all(self.heal_timeout).await?,
+            Kind::ReplaceVolumes => self.nodes.replace_volumes(self.heal_timeout).await?,
             Kind::Upgrade => self.nodes.upgrade(step.draw)?,
-            Kind::ReplaceNode => self.nodes.replace(owner, self.heals_within).await?,
-            Kind::LoseNode => self.nodes.lose(owner, self.heals_within).await?,
+            Kind::ReplaceNode => self.nodes.replace(owner, self.heal_timeout).await?,
+            Kind::LoseNode => self.nodes.lose(owner, self.heal_timeout).await?,
             Kind::PauseOwner => {
                 self.nodes.node(owner)?.pause()?;
-                sleep(step.lasts).await;
+                sleep(step.duration).await;
                 self.nodes.node(owner)?.resume()?;
             },
             Kind::SlowDisk => {
                 // Favor short delays.
                 let delay = SYNC_MIN.saturating_mul(1 << (step.draw % 6));
                 let _slow = SlowDisk::attach(self.nodes.node(owner)?.id(), delay)?;
-                sleep(SLOW_DISK_DETECTION_TIME + step.lasts).await;
+                sleep(SLOW_DISK_DETECTION_TIME + step.duration).await;
             },
             Kind::Isolate => {
                 for n in self.nodes.indices().filter(|n| *n != owner) {
                     self.block_one_way(owner, n)?;
                     self.block_one_way(n, owner)?;
                 }
-                self.cut_for(step.lasts).await?;
+                self.cut_for(step.duration).await?;
             },
             Kind::OneWay => {
                 let (receiver, sender) = if step.draw.is_multiple_of(2) {
@@ -235,7 +235,7 @@ impl FaultInjector {
                     (other, owner)
                 };
                 self.block_one_way(receiver, sender)?;
-                self.cut_for(step.lasts).await?;
+                self.cut_for(step.duration).await?;
             },
             _ => {
                 self.inject_resource_fault(step, owner, other, victims)
@@ -254,13 +254,15 @@ impl FaultInjector {
         victims: &[usize],
     ) -> Result<()> {
         match step.kind {
-            Kind::PowerCut => resource_faults::cut_power(&mut self.nodes, step.lasts).await?,
+            Kind::PowerCut => resource_faults::cut_power(&mut self.nodes, step.duration).await?,
             Kind::FullDisk | Kind::FullDisks => {
-                let wait = sleep(step.lasts).map(Ok);
+                let wait = sleep(step.duration).map(Ok);
                 resource_faults::fill_disks(&self.nodes, victims, wait).await?;
             },
             Kind::FullFollowers => {
-                let probe = self.due.run(&self.nodes.sites, &self.history, step.lasts);
+                let probe = self
+                    .probe
+                    .run(&self.nodes.handles, &self.history, step.duration);
                 resource_faults::fill_disks(&self.nodes, victims, probe).await?;
             },
             Kind::MildNetwork => {
@@ -271,22 +273,22 @@ impl FaultInjector {
                 resource_faults::impair_network(&self.nodes, Impairment::bad(step.draw), step)
                     .await?;
             },
-            Kind::Starve => resource_faults::starve(&self.nodes, owner, step.lasts).await?,
+            Kind::Starve => resource_faults::starve(&self.nodes, owner, step.duration).await?,
             Kind::Clock => resource_faults::move_clocks(&self.nodes, victims, step).await?,
             Kind::CrashPoint => {
                 let attempts = self
-                    .points
+                    .crash_counts
                     .values()
                     .map(|(attempts, _)| *attempts as usize)
                     .sum::<usize>();
                 let point = *self
-                    .wanted
-                    .get(attempts % self.wanted.len())
+                    .crash_points
+                    .get(attempts % self.crash_points.len())
                     .context("no points")?;
                 let was_reached =
-                    resource_faults::crash_at(&mut self.nodes, point, (owner, other), step).await?;
+                    resource_faults::crash_at(&mut self.nodes, point, owner, other, step).await?;
 
-                let counts = self.points.entry(point).or_default();
+                let counts = self.crash_counts.entry(point).or_default();
                 counts.0 += 1;
                 counts.1 += u32::from(was_reached);
             },

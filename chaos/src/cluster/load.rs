@@ -36,20 +36,24 @@ impl Load {
 
         for n in 0..options.queues {
             let queue = Queue::new(n, seed, Arc::clone(history)).paced(pause);
-            queue.prepare(&nodes.sites).await?;
-            clients.spawn(queue.clone().publish(nodes.sites.clone(), stopped.clone()));
-            readers.spawn(queue, nodes.sites.clone());
+            queue.prepare(&nodes.handles).await?;
+            clients.spawn(
+                queue
+                    .clone()
+                    .publish(nodes.handles.clone(), stopped.clone()),
+            );
+            readers.spawn(queue, nodes.handles.clone());
         }
 
         for n in 0..options.workers {
             let worker = Worker::new(n, options.devices, seed, Arc::clone(history)).paced(pause);
-            clients.spawn(worker.work(nodes.sites.clone(), stopped.clone()));
+            clients.spawn(worker.work(nodes.handles.clone(), stopped.clone()));
             let http_worker =
                 HttpWorker::new(n, options.devices, seed, Arc::clone(history)).paced(pause);
-            clients.spawn(http_worker.work(nodes.sites.clone(), stopped.clone()));
+            clients.spawn(http_worker.work(nodes.handles.clone(), stopped.clone()));
         }
         if let Some(devices) = options.rollouts {
-            clients.spawn(rollouts::run(devices, seed, nodes.sites.clone(), stopped));
+            clients.spawn(rollouts::run(devices, seed, nodes.handles.clone(), stopped));
         }
 
         Ok(Self {

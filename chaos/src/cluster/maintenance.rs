@@ -84,7 +84,7 @@ impl Nodes {
     }
 
     async fn ensure_all_ready(&self) -> Result<()> {
-        for node in self.sites.iter().filter_map(NodeHandle::live) {
+        for node in self.handles.iter().filter_map(NodeHandle::live) {
             let server = node.endpoints.http;
             let response = node
                 .run(async move { http::get(server, "/readyz?verbose").await })

@@ -129,7 +129,7 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     let history = Arc::new(History::new());
     let needs_steady = |kind: &Kind| kind.must_keep_devices_online();
     let steady = if options.faults.iter().any(needs_steady) {
-        Some(SteadyDevices::start(&nodes.sites, &history).await?)
+        Some(SteadyDevices::start(&nodes.handles, &history).await?)
     } else {
         None
     };
@@ -139,7 +139,7 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     } else {
         None
     };
-    let follower = FollowerTask::start(nodes.sites.clone());
+    let follower = FollowerTask::start(nodes.handles.clone());
 
     let mut injector = FaultInjector::new(nodes, Arc::clone(&history), &options);
     let injected = Box::pin(inject_all(&mut injector, &steps, data.as_ref())).await;
@@ -158,7 +158,7 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     }
 
     let findings = match &data {
-        Some(data) => data.verify(&injector.nodes, &injector.happened).await,
+        Some(data) => data.verify(&injector.nodes, &injector.faults).await,
         None => Vec::new(),
     };
     let mut violations = follower
@@ -170,16 +170,16 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     let is_void = !has_crashed && options.faults.contains(&Kind::CrashPoint);
     let void_reason =
         is_void.then(|| "no node died at a point: does the program have them?".to_owned());
-    violations.extend(downtime::moved(&injector.happened));
+    violations.extend(downtime::moved(&injector.faults));
     if let Some(steady) = &steady {
-        violations.extend(steady.violations(&injector.happened)?);
+        violations.extend(steady.violations(&injector.faults)?);
     }
     violations.extend(failure);
 
     let mut result = CampaignResult {
-        happened: injector.happened,
-        void: void_reason,
-        breaches: violations,
+        faults: injector.faults,
+        void_reason,
+        violations,
     };
     result.add(findings);
     conclude(&options, seed, result, &history.events(), &folder)
@@ -305,7 +305,7 @@ async fn verify_all_devices(
 
     for n in 0..options.devices {
         let device = device(n, options.devices);
-        for node in nodes.sites.iter().filter_map(NodeHandle::live) {
+        for node in nodes.handles.iter().filter_map(NodeHandle::live) {
             api_worker::until_served(history, &device, &node, timeout, || Action::Read).await?;
             api_worker::until_served(history, &device, &node, timeout, &mut update).await?;
             api_worker::until_served(history, &device, &node, timeout, || Action::Read).await?;
@@ -316,9 +316,9 @@ async fn verify_all_devices(
 
 /// Results other than the oracle's.
 struct CampaignResult {
-    happened: Vec<FaultRecord>,
-    void: Option<String>,
-    breaches: Vec<String>,
+    faults: Vec<FaultRecord>,
+    void_reason: Option<String>,
+    violations: Vec<String>,
 }
 
 impl CampaignResult {
@@ -328,10 +328,10 @@ impl CampaignResult {
             match finding {
                 Ok(finding) => {
                     println!("{finding}");
-                    self.void = self.void.take().or_else(|| finding.void());
-                    self.breaches.extend(finding.lost);
+                    self.void_reason = self.void_reason.take().or_else(|| finding.void());
+                    self.violations.extend(finding.lost);
                 },
-                Err(error) => self.breaches.push(format!("{error:#}")),
+                Err(error) => self.violations.push(format!("{error:#}")),
             }
         }
     }
@@ -353,7 +353,7 @@ fn conclude(
     let loaded: Vec<String> = (0..options.workers)
         .map(|n| device(n, options.devices))
         .collect();
-    let figures = downtime::recovery_times(events, &result.happened, &loaded, options.shards);
+    let figures = downtime::recovery_times(events, &result.faults, &loaded, options.shards);
     for (kind, figures) in &figures {
         println!(
             "{kind}: {} shards served again after p50 {} ms, p99 {} ms, max {} ms",
@@ -361,9 +361,9 @@ fn conclude(
         );
     }
 
-    let updates_in_faults = downtime::count_updates_during_faults(events, &result.happened);
-    let changed: usize = result.happened.iter().map(|fault| fault.changed).sum();
-    let heal_time = result.happened.iter().map(|fault| fault.healed).max();
+    let updates_in_faults = downtime::count_updates_during_faults(events, &result.faults);
+    let changed: usize = result.faults.iter().map(|fault| fault.changed).sum();
+    let heal_time = result.faults.iter().map(|fault| fault.healed).max();
     println!(
         "{updates_in_faults} updates succeeded during faults, {changed} shards changed owner or term, whole again within {} ms",
         heal_time.unwrap_or_default().as_millis()
@@ -372,14 +372,14 @@ fn conclude(
     let moves_owner =
         |kind: &Kind| matches!(kind, Kind::KillOwner | Kind::Isolate | Kind::KillMajority);
     if options.faults.iter().any(moves_owner) && changed == 0 {
-        result.void = Some("no shard ever changed its owner".to_owned());
+        result.void_reason = Some("no shard ever changed its owner".to_owned());
     } else if updates_in_faults == 0 && !options.faults.iter().all(|kind| kind.blocks_all_writes())
     {
-        result.void = Some("nothing was acknowledged during a fault".to_owned());
+        result.void_reason = Some("nothing was acknowledged during a fault".to_owned());
     }
 
     let report = FaultReport {
-        faults: &result.happened,
+        faults: &result.faults,
         figures,
     };
     fs::write(
@@ -388,12 +388,12 @@ fn conclude(
     )?;
 
     let mut verdict = oracle::check_history(events);
-    verdict.violations.extend(result.breaches);
+    verdict.violations.extend(result.violations);
     Report {
         fault: "cluster",
         seed,
         cycles: options.cycles,
-        void: result.void,
+        void: result.void_reason,
         verdict,
     }
     .conclude(events, folder)

@@ -9,7 +9,7 @@ use umbel_testbed::Namespace;
 /// A runtime whose sockets are in a namespace; ends when dropped.
 pub(super) struct NamespaceRuntime {
     pub(super) runtime: Handle,
-    _end: oneshot::Sender<()>,
+    _shutdown: oneshot::Sender<()>,
 }
 
 impl NamespaceRuntime {
@@ -37,7 +37,7 @@ impl NamespaceRuntime {
         let runtime = handle_receiver.recv()?.map_err(anyhow::Error::msg)?;
         Ok(Self {
             runtime,
-            _end: shutdown,
+            _shutdown: shutdown,
         })
     }
 }

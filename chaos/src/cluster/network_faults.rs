@@ -35,11 +35,11 @@ const BUFFERED_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Impairment {
     /// Loss probability.
-    pub(super) lost: f64,
+    pub(super) loss: f64,
     /// Duplication probability.
-    pub(super) twice: f64,
+    pub(super) duplication: f64,
     /// Fixed delay.
-    pub(super) late: Duration,
+    pub(super) delay: Duration,
     /// Maximum random extra delay per packet, which also reorders packets.
     pub(super) jitter: Duration,
     /// Bandwidth limit in bytes per second.
@@ -50,9 +50,9 @@ impl Impairment {
     /// Selects up to 5% loss and 100 ms delay by the random number `draw`.
     pub(super) fn mild(draw: usize) -> Self {
         Self {
-            lost: part(1 + draw % 5),
-            twice: 0.01,
-            late: millis(20 + draw / 5 % 5 * 15),
+            loss: part(1 + draw % 5),
+            duplication: 0.01,
+            delay: millis(20 + draw / 5 % 5 * 15),
             jitter: millis(20),
             rate: None,
         }
@@ -68,9 +68,9 @@ impl Impairment {
         };
 
         Self {
-            lost: part(loss),
-            twice: 0.05,
-            late: millis(delay),
+            loss: part(loss),
+            duplication: 0.05,
+            delay: millis(delay),
             jitter: millis(jitter),
             rate,
         }
@@ -88,9 +88,9 @@ fn millis(ms: usize) -> Duration {
 impl fmt::Display for Impairment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
-            lost: loss,
-            twice: duplication,
-            late: delay,
+            loss,
+            duplication,
+            delay,
             jitter,
             rate,
         } = self;
@@ -123,7 +123,7 @@ pub(super) fn apply_impairment(
 
         let others = network.nodes().iter().map(|other| other.address.as_str());
         let queue = QUEUE.to_string();
-        let duplication = impairment.twice.to_string();
+        let duplication = impairment.duplication.to_string();
         for other in others.filter(|other| *other != node.address) {
             let rule = ["iptables", "-w", "-A", "OUTPUT", "-d", other];
             let to_queue = ["-j", "NFQUEUE", "--queue-num", &queue];
@@ -211,18 +211,18 @@ impl Drop for Relay {
 }
 
 struct Held {
-    due: Instant,
+    due_at: Instant,
     message: Message,
 }
 
 /// A node's emulated outgoing link.
 struct EmulatedLink {
     queue: Queue,
-    weather: Impairment,
+    impairment: Impairment,
     rng: StdRng,
-    held: VecDeque<Held>,
+    delayed: VecDeque<Held>,
     /// Time at which a rate-limited link has sent its backlog.
-    free: Instant,
+    free_at: Instant,
     counts: PacketCounts,
 }
 
@@ -230,10 +230,10 @@ impl EmulatedLink {
     fn new(queue: Queue, impairment: Impairment, seed: u64) -> Self {
         Self {
             queue,
-            weather: impairment,
+            impairment,
             rng: StdRng::seed_from_u64(seed),
-            held: VecDeque::new(),
-            free: Instant::now(),
+            delayed: VecDeque::new(),
+            free_at: Instant::now(),
             counts: PacketCounts::default(),
         }
     }
@@ -244,7 +244,7 @@ impl EmulatedLink {
             self.release(Instant::now())?;
             thread::park_timeout(GRAIN);
         }
-        while let Some(packet) = self.held.pop_front() {
+        while let Some(packet) = self.delayed.pop_front() {
             self.set_verdict(packet.message, Verdict::Accept)?;
         }
         Ok(self.counts)
@@ -262,14 +262,10 @@ impl EmulatedLink {
             let now = Instant::now();
             match self.due(now, message.get_payload().len()) {
                 Some(due_at) => {
-                    let index = self.held.partition_point(|packet| packet.due <= due_at);
-                    self.held.insert(
-                        index,
-                        Held {
-                            due: due_at,
-                            message,
-                        },
-                    );
+                    let index = self
+                        .delayed
+                        .partition_point(|packet| packet.due_at <= due_at);
+                    self.delayed.insert(index, Held { due_at, message });
                 },
                 None => self.set_verdict(message, Verdict::Drop)?,
             }
@@ -278,28 +274,34 @@ impl EmulatedLink {
 
     /// Returns a packet's release time, or `None` to drop it.
     fn due(&mut self, now: Instant, length: usize) -> Option<Instant> {
-        if self.rng.random_bool(self.weather.lost) || self.held.len() >= WAITING_MAX {
+        if self.rng.random_bool(self.impairment.loss) || self.delayed.len() >= WAITING_MAX {
             return None;
         }
 
         let mut sent_at = now;
-        if let Some(rate) = self.weather.rate {
-            let starts_at = self.free.max(now);
+        if let Some(rate) = self.impairment.rate {
+            let starts_at = self.free_at.max(now);
             if starts_at.duration_since(now) > BUFFERED_MAX {
                 return None;
             }
             let length = u32::try_from(length).ok()?;
-            self.free = starts_at + Duration::from_secs(1) * length / rate;
-            sent_at = self.free;
+            self.free_at = starts_at + Duration::from_secs(1) * length / rate;
+            sent_at = self.free_at;
         }
 
-        let jitter = self.rng.random_range(Duration::ZERO..=self.weather.jitter);
-        Some(sent_at + self.weather.late + jitter)
+        let jitter = self
+            .rng
+            .random_range(Duration::ZERO..=self.impairment.jitter);
+        Some(sent_at + self.impairment.delay + jitter)
     }
 
     fn release(&mut self, now: Instant) -> Result<()> {
-        while self.held.front().is_some_and(|packet| packet.due <= now) {
-            if let Some(packet) = self.held.pop_front() {
+        while self
+            .delayed
+            .front()
+            .is_some_and(|packet| packet.due_at <= now)
+        {
+            if let Some(packet) = self.delayed.pop_front() {
                 self.set_verdict(packet.message, Verdict::Accept)?;
             }
         }
@@ -325,14 +327,14 @@ mod tests {
     fn mild_impairment_is_at_most_5_percent_loss_and_100_ms_delay() {
         for draw in 0..1000 {
             let mild = Impairment::mild(draw);
-            assert!(mild.lost <= 0.05, "{mild}");
+            assert!(mild.loss <= 0.05, "{mild}");
             assert!(
-                mild.late + mild.jitter <= Duration::from_millis(100),
+                mild.delay + mild.jitter <= Duration::from_millis(100),
                 "{mild}"
             );
             let bad = Impairment::bad(draw);
-            assert!(bad.lost <= 0.3, "{bad}");
-            assert!(bad.late <= Duration::from_millis(500), "{bad}");
+            assert!(bad.loss <= 0.3, "{bad}");
+            assert!(bad.delay <= Duration::from_millis(500), "{bad}");
         }
     }
 }

@@ -23,21 +23,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct Nodes {
     pub(super) launchers: Vec<Launcher>,
     pub(super) running: Vec<Option<Process>>,
-    places: Vec<watch::Sender<Option<Endpoints>>>,
+    endpoints: Vec<watch::Sender<Option<Endpoints>>>,
     /// Node IDs by index.
     pub(super) ids: Vec<u64>,
     /// Cluster addresses by index.
-    links: Vec<String>,
+    addresses: Vec<String>,
     /// The index without a member, which the next replacement node takes.
     pub(super) spare: Option<usize>,
     /// The binary under test.
     pub(super) umbel: PathBuf,
-    inside: Vec<NamespaceRuntime>,
+    runtimes: Vec<NamespaceRuntime>,
     pub(super) folder: PathBuf,
     clocks: Vec<Clock>,
     pub(super) network: Option<Network>,
     pub(super) disks: Vec<Disk>,
-    pub(super) sites: NodeHandles,
+    pub(super) handles: NodeHandles,
 }
 
 /// A shard as the cluster shows it.
@@ -110,17 +110,17 @@ impl Nodes {
         let mut this = Self {
             running: launchers.iter().map(|_| None).collect(),
             launchers,
-            places: endpoints,
+            endpoints,
             ids: vec![0; slots],
-            links: addresses,
+            addresses,
             spare,
             umbel: plan.umbel.to_owned(),
-            inside: runtimes,
+            runtimes,
             folder: plan.folder.to_owned(),
             clocks,
             network,
             disks,
-            sites: NodeHandles::new(handles),
+            handles: NodeHandles::new(handles),
         };
 
         this.launcher(0)?.init()?;
@@ -136,7 +136,7 @@ impl Nodes {
     pub(super) async fn join(&mut self, n: usize) -> Result<()> {
         let seed = self.witness()?;
         let token = self.launcher(seed.node)?.token(seed.endpoints.http)?;
-        let address = self.links.get(seed.node).context("no such node")?;
+        let address = self.addresses.get(seed.node).context("no such node")?;
         self.launcher(n)?.join(address, &token)?;
         self.start_new_node(n).await
     }
@@ -155,7 +155,7 @@ impl Nodes {
 
     /// Returns the first running member.
     pub(super) fn witness(&self) -> Result<LiveNode> {
-        let mut live = self.sites.iter().filter_map(NodeHandle::live);
+        let mut live = self.handles.iter().filter_map(NodeHandle::live);
         live.find(|live_node| Some(live_node.node) != self.spare)
             .context("no node is running")
     }
@@ -168,7 +168,7 @@ impl Nodes {
     /// Starts a node that does not run.
     pub(super) fn start_node(&mut self, n: usize) -> Result<()> {
         let node = self.launcher(n)?.start()?;
-        if let Some(endpoints) = self.places.get(n) {
+        if let Some(endpoints) = self.endpoints.get(n) {
             endpoints.send_replace(Some(node.ports()?));
         }
         if let Some(running) = self.running.get_mut(n) {
@@ -189,7 +189,7 @@ impl Nodes {
 
     /// Takes a running node's process and hides the node from clients.
     pub(super) fn take(&mut self, n: usize) -> Result<Process> {
-        if let Some(endpoints) = self.places.get(n) {
+        if let Some(endpoints) = self.endpoints.get(n) {
             endpoints.send_replace(None);
         }
         let node = self.running.get_mut(n).and_then(Option::take);
@@ -227,7 +227,7 @@ impl Nodes {
 
     /// The JSON of a GET to one node.
     pub(super) async fn get_json(&self, n: usize, path: &'static str) -> Result<Value> {
-        let handle = self.sites.iter().nth(n).context("no such node")?;
+        let handle = self.handles.iter().nth(n).context("no such node")?;
         let node = handle.live().context("the node is down")?;
         let server = node.endpoints.http;
         let response = node.run(async move { http::get(server, path).await });
@@ -282,7 +282,7 @@ impl Nodes {
         for node in self.running.iter_mut().filter_map(Option::as_mut) {
             node.kill()?;
         }
-        self.inside.clear();
+        self.runtimes.clear();
         Ok(())
     }
 }

@@ -91,7 +91,7 @@ pub(super) async fn impair_network(
     let network = nodes.network.as_ref().context("there are no wires")?;
     println!("   {impairment}");
     let relays = network_faults::apply_impairment(network, impairment, step.draw as u64)?;
-    sleep(step.lasts).await;
+    sleep(step.duration).await;
 
     // Stop queuing new packets before releasing the delayed ones.
     clear_impairment(network)?;
@@ -124,7 +124,7 @@ pub(super) async fn move_clocks(nodes: &Nodes, victims: &[usize], step: &Step) -
     };
     println!("   clocks of {victims:?} jump by {jumps:?} s");
 
-    let deadline = Instant::now() + step.lasts;
+    let deadline = Instant::now() + step.duration;
     let mut cycle = jumps.iter().cycle();
     while Instant::now() < deadline {
         let jump = cycle.next().copied().unwrap_or_default();
@@ -146,7 +146,8 @@ pub(super) async fn move_clocks(nodes: &Nodes, victims: &[usize], step: &Step) -
 pub(super) async fn crash_at(
     nodes: &mut Nodes,
     point: &str,
-    (owner, other): (usize, usize),
+    owner: usize,
+    other: usize,
     step: &Step,
 ) -> Result<bool> {
     // Vary which hit of the point crashes the node.
@@ -154,7 +155,7 @@ pub(super) async fn crash_at(
     nodes.arm(point, pass)?;
 
     let needs_wipe = REBUILDING.iter().any(|prefix| point.starts_with(prefix));
-    if !needs_wipe && !wait_for_crash(nodes, step.lasts).await {
+    if !needs_wipe && !wait_for_crash(nodes, step.duration).await {
         nodes.request_node_action(owner, "drain").await;
         wait_for_crash(nodes, TRIGGER_TIMEOUT).await;
         nodes.request_node_action(owner, "undrain").await;
@@ -165,7 +166,7 @@ pub(super) async fn crash_at(
         if needs_wipe {
             nodes.wipe(other)?;
         }
-        wait_for_crash(nodes, step.lasts).await;
+        wait_for_crash(nodes, step.duration).await;
         // The restarted node may crash before it reports its ports.
         let started = nodes.start_node(other);
         if started.is_err() && !nodes.is_disarmed() {

@@ -33,7 +33,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(8);
 #[derive(Default)]
 struct Observations {
     /// The devices that received each rollout.
-    heard: BTreeMap<String, BTreeSet<String>>,
+    recipients: BTreeMap<String, BTreeSet<String>>,
     /// Number of accepted success reports, by response topic.
     accepted: BTreeMap<String, u32>,
 }
@@ -52,7 +52,8 @@ impl Observations {
     fn check(
         &self,
         name: &str,
-        (released, total): (usize, usize),
+        released: usize,
+        total: usize,
         status: &Value,
         listed: &BTreeSet<String>,
     ) -> Result<()> {
@@ -62,7 +63,7 @@ impl Observations {
             "what a device had confirmed was open again: {duplicate:?}"
         );
 
-        let recipients = self.heard.get(name).cloned().unwrap_or_default();
+        let recipients = self.recipients.get(name).cloned().unwrap_or_default();
         ensure!(
             recipients.len() == released,
             "{name} is for {released} devices so far, and these heard of it: {recipients:?}"
@@ -101,7 +102,7 @@ pub(super) async fn run(
     let observations = Shared::default();
     let total = usize::from(devices);
     let mut operator = Operator {
-        sites: nodes.clone(),
+        nodes: nodes.clone(),
         rng: seeded_rng(seed, RngPurpose::Rollouts(0)),
     };
 
@@ -151,7 +152,7 @@ pub(super) async fn run(
             let listed = operator.succeeded(&path).await?;
             observations
                 .lock()
-                .check(&name, (released, total), &status, &listed)?;
+                .check(&name, released, total, &status, &listed)?;
             operator
                 .request("POST", &format!("{path}/advance"), &json!({}))
                 .await?;
@@ -163,7 +164,7 @@ pub(super) async fn run(
 }
 
 struct Operator {
-    sites: NodeHandles,
+    nodes: NodeHandles,
     rng: StdRng,
 }
 
@@ -172,7 +173,7 @@ impl Operator {
     /// and 404 that the node is lagging.
     async fn request(&mut self, method: &'static str, path: &str, body: &Value) -> Result<Value> {
         loop {
-            let node = self.sites.any(&mut self.rng).await?;
+            let node = self.nodes.any(&mut self.rng).await?;
             let body = if body.is_null() {
                 String::new()
             } else {
@@ -300,7 +301,7 @@ async fn connection(id: String, endpoints: Endpoints, observations: Shared) -> R
         };
         observations
             .lock()
-            .heard
+            .recipients
             .entry(name.to_owned())
             .or_default()
             .insert(id.clone());
@@ -328,12 +329,11 @@ mod tests {
         let judged = |heard: &[&str], accepted, succeeded: u32| {
             let heard = heard.iter().map(|id| (*id).to_owned()).collect();
             let seen = Observations {
-                heard: [("r".into(), heard)].into(),
+                recipients: [("r".into(), heard)].into(),
                 accepted: [("t".into(), accepted)].into(),
             };
             let status = json!({ "counts": { "succeeded": succeeded, "waiting": 1 } });
-            seen.check("r", (1, 2), &status, &["a".into()].into())
-                .is_ok()
+            seen.check("r", 1, 2, &status, &["a".into()].into()).is_ok()
         };
         assert!(judged(&["a"], 1, 1));
         assert!(!judged(&["a", "b"], 1, 1), "before its stage");

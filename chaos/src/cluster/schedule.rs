@@ -96,23 +96,23 @@ impl Kind {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Step {
     /// Fault-free load before this fault.
-    pub(super) after: Duration,
+    pub(super) delay: Duration,
     pub(super) kind: Kind,
     /// The shard whose owner is targeted.
     pub(super) shard: u16,
     /// Random number that selects a follower, a direction, or the node to restart or spare.
     pub(super) draw: usize,
-    pub(super) lasts: Duration,
+    pub(super) duration: Duration,
 }
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
-            after: delay,
+            delay,
             kind,
             shard,
             draw,
-            lasts: duration,
+            duration,
         } = self;
 
         write!(
@@ -141,11 +141,11 @@ pub(super) fn draw(
 /// Returns the steps of a rolling upgrade. Each mix of releases runs for `interval`.
 pub(super) fn upgrade(nodes: usize, interval: Duration) -> impl Iterator<Item = Step> {
     (0..nodes).map(move |draw| Step {
-        after: interval,
+        delay: interval,
         kind: Kind::Upgrade,
         shard: 0,
         draw,
-        lasts: Duration::ZERO,
+        duration: Duration::ZERO,
     })
 }
 
@@ -155,11 +155,11 @@ fn step(rng: &mut StdRng, kinds: &[Kind], shards: u16, duration_max: Duration) -
     let duration_max = u64::try_from(duration_max.as_millis()).unwrap_or(u64::MAX);
     let duration_millis = rng.random_range(300..duration_max.max(301));
     Step {
-        after: Duration::from_millis(rng.random_range(200..1200)),
+        delay: Duration::from_millis(rng.random_range(200..1200)),
         kind,
         shard: rng.random_range(0..shards),
         draw: rng.random_range(0..1000),
-        lasts: Duration::from_millis(duration_millis),
+        duration: Duration::from_millis(duration_millis),
     }
 }
 

@@ -74,7 +74,7 @@ struct Producer {
 struct Verdict {
     lost: u64,
     reordered: usize,
-    doubled: usize,
+    duplicated: usize,
     foreign: usize,
 }
 
@@ -112,7 +112,7 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     let mut with_backlog = 0;
     for (cycles_left, disk_to_cut) in (2..=faults.len() as u64 + 1).rev().zip(faults) {
         let share = (events - acknowledged) / cycles_left;
-        acknowledged = run_cycle(&fixture, (acknowledged, share), disk_to_cut, &mut rng).await?;
+        acknowledged = run_cycle(&fixture, acknowledged, share, disk_to_cut, &mut rng).await?;
         with_backlog += usize::from(stored(&fixture)? < acknowledged);
     }
     finish(&fixture, acknowledged, events)?;
@@ -123,7 +123,7 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     let Verdict {
         lost,
         reordered,
-        doubled: duplicated,
+        duplicated,
         foreign,
     } = verdict;
     println!(
@@ -151,7 +151,8 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
 /// events.
 async fn run_cycle(
     fixture: &EdgeFixture,
-    (from, share): (u64, u64),
+    from: u64,
+    share: u64,
     disk_to_cut: Option<&Disk>,
     rng: &mut impl Rng,
 ) -> Result<u64> {
@@ -290,7 +291,7 @@ fn check_arrivals(arrivals: &[u64], events: u64) -> Verdict {
     Verdict {
         lost: events - distinct.len() as u64,
         reordered: expected.windows(2).filter(|pair| !pair.is_sorted()).count(),
-        doubled: expected.len() - distinct.len(),
+        duplicated: expected.len() - distinct.len(),
         foreign: arrivals.len() - expected.len(),
     }
 }
@@ -305,7 +306,7 @@ mod tests {
         let verdict = Verdict {
             lost: 2,
             reordered: 1,
-            doubled: 1,
+            duplicated: 1,
             foreign: 1,
         };
         assert_eq!(check_arrivals(&[0, 3, 2, 2, 9], 5), verdict);

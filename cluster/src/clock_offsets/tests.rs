@@ -34,7 +34,7 @@ fn node(net: &MemoryNet, me: NodeId, other: NodeId) -> Node {
     let shared = Arc::<SharedTime>::default();
     Node {
         clock,
-        offsets: ClockOffsets::start(transport, known, &control, (wall, Arc::clone(&shared))),
+        offsets: ClockOffsets::start(transport, known, &control, wall, Arc::clone(&shared)),
         shared,
         nodes,
         _control: control,
@@ -43,7 +43,11 @@ fn node(net: &MemoryNet, me: NodeId, other: NodeId) -> Node {
 
 fn peer(node: NodeId, reach: Reachability) -> Peer {
     let boot = Some(Boot(1));
-    Peer { node, boot, reach }
+    Peer {
+        node,
+        boot,
+        reachability: reach,
+    }
 }
 
 async fn until(what: &str, holds: impl Fn() -> bool) {
@@ -93,7 +97,7 @@ async fn clocks_are_not_sampled_until_all_nodes_support_it() {
     let (one, _two) = (node(&net, ME, OTHER), node(&net, OTHER, ME));
     until("it has answered", || !one.offsets.all().is_empty()).await;
     one.nodes.set_oldest_release(Release::FIRST);
-    one.offsets.known.lock().clear();
+    one.offsets.samples.lock().clear();
     sleep(SAMPLE_INTERVAL * 3).await;
     assert!(one.offsets.all().is_empty());
 }
@@ -127,8 +131,8 @@ fn outliers_and_slow_samples_do_not_indicate_skew() {
     // Old samples are evicted.
     let mut many = heard(&[(60_000, 2); 9]);
     for _ in 0..SAMPLES_MAX {
-        assert_eq!(many.last.len(), SAMPLES_MAX);
-        many.add(heard(&[(10, 2)]).last[0]);
+        assert_eq!(many.recent.len(), SAMPLES_MAX);
+        many.add(heard(&[(10, 2)]).recent[0]);
     }
     many.update_skew(ME, OTHER);
     assert!(!many.differs);

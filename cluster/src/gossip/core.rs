@@ -38,9 +38,9 @@ const FAN_OUT: usize = 3;
 #[derive(Debug, Default)]
 pub(super) struct Effects {
     /// Packets to send.
-    pub(super) send: Vec<(SocketAddr, Vec<u8>)>,
+    pub(super) packets: Vec<(SocketAddr, Vec<u8>)>,
     /// Membership events and the nodes they concern.
-    pub(super) noticed: Vec<(MembershipEvent, NodeId)>,
+    pub(super) events: Vec<(MembershipEvent, NodeId)>,
 }
 
 type Timers = BTreeMap<(Duration, u64), Timer<Identity>>;
@@ -49,8 +49,8 @@ type Timers = BTreeMap<(Duration, u64), Timer<Identity>>;
 pub(super) struct Core {
     foca: Foca<Identity, Wire, SplitMix64, NoCustomBroadcast>,
     foca_out: AccumulatingRuntime<Identity>,
-    seal: PacketCipher,
-    screen: UpdateFilter,
+    cipher: PacketCipher,
+    filter: UpdateFilter,
     timers: Timers,
     timer_count: u64,
     /// Stretches the timers that are set from now on.
@@ -58,12 +58,12 @@ pub(super) struct Core {
     now: Duration,
     greet_at: Duration,
     /// Round-robin cursor over the addresses to greet.
-    greeted: usize,
+    greet_cursor: usize,
     /// Contact addresses: the seeds and those in the cluster map.
-    places: BTreeSet<SocketAddr>,
+    contacts: BTreeSet<SocketAddr>,
     /// The node that responded at each contact address, which can differ from its advertised
     /// address.
-    known_at: BTreeMap<SocketAddr, NodeId>,
+    contact_nodes: BTreeMap<SocketAddr, NodeId>,
     effects: Effects,
     /// The peers to which this node has no link.
     unreachable: BTreeSet<NodeId>,
@@ -81,8 +81,8 @@ impl Core {
         seed: u64,
     ) -> Result<Self, RngError> {
         Ok(Self {
-            seal: PacketCipher::new(cluster, me.node, me.boot, keys)?,
-            screen: UpdateFilter::new(settings.settle),
+            cipher: PacketCipher::new(cluster, me.node, me.boot, keys)?,
+            filter: UpdateFilter::new(settings.settle_time),
             foca: Foca::new(
                 me,
                 settings.to_foca_config(),
@@ -95,9 +95,9 @@ impl Core {
             multiplier: 1,
             now: Duration::ZERO,
             greet_at: Duration::ZERO,
-            greeted: 0,
-            places: BTreeSet::new(),
-            known_at: BTreeMap::new(),
+            greet_cursor: 0,
+            contacts: BTreeSet::new(),
+            contact_nodes: BTreeMap::new(),
             effects: Effects::default(),
             unreachable: BTreeSet::new(),
             suspects: SuspectLinks::default(),
@@ -106,9 +106,9 @@ impl Core {
     }
 
     pub(super) fn set_contacts(&mut self, contacts: BTreeSet<SocketAddr>) {
-        self.known_at
+        self.contact_nodes
             .retain(|address, _| contacts.contains(address));
-        self.places = contacts;
+        self.contacts = contacts;
         self.greet_at = self.now;
     }
 
@@ -152,7 +152,7 @@ impl Core {
     }
 
     pub(super) fn set_keys(&mut self, keys: Keys) {
-        self.seal.set_keys(keys);
+        self.cipher.set_keys(keys);
     }
 
     /// Handles an incoming packet.
@@ -162,7 +162,7 @@ impl Core {
         packet: &mut [u8],
         now: Duration,
     ) -> Result<(), PacketError> {
-        let (sender, boot, content) = match self.seal.decrypt(packet, now) {
+        let (sender, boot, content) = match self.cipher.decrypt(packet, now) {
             Ok(decrypted) => decrypted,
             Err(error) => {
                 if error == PacketError::Mirrored {
@@ -198,11 +198,9 @@ impl Core {
             },
             Content::Member { message, .. } => {
                 let view = self.foca.iter_membership_state();
-                let filtered = self.screen.filter(&message, (sender, boot), view, now)?;
-                if filtered.doubted {
-                    self.effects
-                        .noticed
-                        .push((MembershipEvent::Doubted, sender));
+                let filtered = self.filter.filter(&message, (sender, boot), view, now)?;
+                if filtered.has_dropped_reports {
+                    self.effects.events.push((MembershipEvent::Doubted, sender));
                 }
 
                 let result = self.foca.handle_data(&filtered.message, &mut self.foca_out);
@@ -294,7 +292,7 @@ impl Core {
     fn greet(&mut self) {
         let mut live_nodes = BTreeSet::from([self.foca.identity().node]);
         let mut live_addresses = BTreeSet::from([self.foca.identity().gossip]);
-        let mut missing = self.places.clone();
+        let mut missing = self.contacts.clone();
         for member in self.foca.iter_membership_state() {
             if member.state() == foca::State::Down {
                 missing.insert(member.id().gossip);
@@ -304,7 +302,7 @@ impl Core {
             }
         }
 
-        let contact_nodes = &self.known_at;
+        let contact_nodes = &self.contact_nodes;
         let is_live = |address: &SocketAddr| {
             contact_nodes
                 .get(address)
@@ -313,10 +311,10 @@ impl Core {
         missing.retain(|address| !live_addresses.contains(address) && !is_live(address));
 
         let mut missing: Vec<SocketAddr> = missing.into_iter().collect();
-        let first = self.greeted % missing.len().max(1);
+        let first = self.greet_cursor % missing.len().max(1);
         missing.rotate_left(first);
         for address in missing.into_iter().take(GREETED_MAX) {
-            self.greeted = self.greeted.wrapping_add(1);
+            self.greet_cursor = self.greet_cursor.wrapping_add(1);
             self.send_hello(address, true);
         }
     }
@@ -348,8 +346,8 @@ impl Core {
     }
 
     fn remember_contact(&mut self, address: SocketAddr, node: NodeId) {
-        if self.places.contains(&address) {
-            self.known_at.insert(address, node);
+        if self.contacts.contains(&address) {
+            self.contact_nodes.insert(address, node);
         }
     }
 
@@ -357,8 +355,8 @@ impl Core {
         let Ok(bytes) = wire::encode(content) else {
             return;
         };
-        if let Some(packet) = self.seal.encrypt(&bytes) {
-            self.effects.send.push((to, packet));
+        if let Some(packet) = self.cipher.encrypt(&bytes) {
+            self.effects.packets.push((to, packet));
         }
     }
 
@@ -386,7 +384,7 @@ impl Core {
     fn handle_notification(&mut self, notification: &OwnedNotification<Identity>) {
         let event = match notification {
             OwnedNotification::MemberUp(id) => {
-                self.screen.appeared(id.node, self.now);
+                self.filter.appeared(id.node, self.now);
                 (MembershipEvent::Up, id.node)
             },
             OwnedNotification::MemberDown(id) => (MembershipEvent::Down, id.node),
@@ -400,6 +398,6 @@ impl Core {
                 return;
             },
         };
-        self.effects.noticed.push(event);
+        self.effects.events.push(event);
     }
 }

@@ -19,30 +19,30 @@ pub(super) const MEMBERS_MAX: usize = 1024;
 
 /// Tracks when each node appeared, to filter its down reports.
 pub(super) struct UpdateFilter {
-    settle: Duration,
-    appeared: BTreeMap<NodeId, Duration>,
+    settle_time: Duration,
+    appeared_at: BTreeMap<NodeId, Duration>,
 }
 
 /// A filtered message.
 pub(super) struct FilteredMessage {
     pub(super) message: Vec<u8>,
     /// Down reports were removed.
-    pub(super) doubted: bool,
+    pub(super) has_dropped_reports: bool,
 }
 
 impl UpdateFilter {
     pub(super) fn new(settle_time: Duration) -> Self {
         Self {
-            settle: settle_time,
-            appeared: BTreeMap::new(),
+            settle_time,
+            appeared_at: BTreeMap::new(),
         }
     }
 
     /// Records that a member came up.
     pub(super) fn appeared(&mut self, node: NodeId, now: Duration) {
-        let settle_time = self.settle;
-        self.appeared.retain(|_, at| now < *at + settle_time);
-        self.appeared.insert(node, now);
+        let settle_time = self.settle_time;
+        self.appeared_at.retain(|_, at| now < *at + settle_time);
+        self.appeared_at.insert(node, now);
     }
 
     /// Removes untrusted updates from a message.
@@ -66,16 +66,16 @@ impl UpdateFilter {
         if rest.is_empty() {
             return Ok(FilteredMessage {
                 message: header_bytes.to_vec(),
-                doubted: false,
+                has_dropped_reports: false,
             });
         }
 
         let liveness: BTreeMap<NodeId, bool> = view
             .map(|member| (member.id().node, member.state() != State::Down))
             .collect();
-        let appeared_at = self.appeared.get(&sender.0);
+        let appeared_at = self.appeared_at.get(&sender.0);
         let is_settled = liveness.get(&sender.0).is_some_and(|alive| *alive)
-            && appeared_at.is_none_or(|at| now >= *at + self.settle);
+            && appeared_at.is_none_or(|at| now >= *at + self.settle_time);
 
         let mut updates = Vec::new();
         let mut has_dropped_reports = false;
@@ -103,7 +103,7 @@ impl UpdateFilter {
         message.append(&mut updates);
         Ok(FilteredMessage {
             message,
-            doubted: has_dropped_reports,
+            has_dropped_reports,
         })
     }
 }

@@ -27,17 +27,14 @@ impl fmt::Debug for Key {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keys {
     current: Key,
-    also: Vec<Key>,
+    others: Vec<Key>,
 }
 
 impl Keys {
     /// Encrypts with `current`. Decrypts with `current` and the first three of `also`.
     pub fn new(current: Key, mut others: Vec<Key>) -> Self {
         others.truncate(KEYS_MAX - 1);
-        Self {
-            current,
-            also: others,
-        }
+        Self { current, others }
     }
 
     pub(super) fn current(&self) -> (u32, &[u8]) {
@@ -45,7 +42,7 @@ impl Keys {
     }
 
     pub(super) fn accepts(&self, id: u32) -> Option<&[u8]> {
-        let mut keys = std::iter::once(&self.current).chain(&self.also);
+        let mut keys = std::iter::once(&self.current).chain(&self.others);
         keys.find(|key| key.id == id).map(|key| &key.secret[..])
     }
 }

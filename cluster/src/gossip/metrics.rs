@@ -27,7 +27,7 @@ pub(super) struct Meters {
     packets_in: Counter,
     packets_out: Counter,
     refused: [(PacketError, Counter); PacketError::ALL.len()],
-    notices: [(MembershipEvent, Counter); MembershipEvent::ALL.len()],
+    events: [(MembershipEvent, Counter); MembershipEvent::ALL.len()],
     alive: Gauge,
     down: Gauge,
 }
@@ -39,7 +39,7 @@ impl Meters {
             packets_out: counter!(PACKETS, "direction" => "out"),
             refused: PacketError::ALL
                 .map(|error| (error, counter!(REFUSED, "reason" => error.name()))),
-            notices: MembershipEvent::ALL
+            events: MembershipEvent::ALL
                 .map(|event| (event, counter!(NOTICES, "kind" => event.name()))),
             alive: gauge!(MEMBERS, "state" => "alive"),
             down: gauge!(MEMBERS, "state" => "down"),
@@ -62,7 +62,7 @@ impl Meters {
     }
 
     pub(super) fn noticed(&self, event: MembershipEvent) {
-        for (_, counter) in self.notices.iter().filter(|(kind, _)| *kind == event) {
+        for (_, counter) in self.events.iter().filter(|(kind, _)| *kind == event) {
             counter.increment(1);
         }
     }

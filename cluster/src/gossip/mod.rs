@@ -121,10 +121,10 @@ enum GossipCommand {
 
 /// Handle to the gossip task. Dropping it stops the task without a leave announcement.
 pub struct Gossip {
-    orders: mpsc::Sender<GossipCommand>,
+    commands: mpsc::Sender<GossipCommand>,
     members: watch::Receiver<Vec<Member>>,
     suspects: watch::Receiver<BTreeSet<Link>>,
-    local: SocketAddr,
+    local_addr: SocketAddr,
     task: JoinHandle<()>,
 }
 
@@ -168,16 +168,16 @@ impl Gossip {
         ));
 
         Ok(Self {
-            orders: commands,
+            commands,
             members,
             suspects,
-            local: local_addr,
+            local_addr,
             task,
         })
     }
 
     pub fn local_addr(&self) -> SocketAddr {
-        self.local
+        self.local_addr
     }
 
     /// Watches all known peers, ordered by ID. Updates when one joins, leaves or changes address.
@@ -222,7 +222,7 @@ impl Gossip {
 
     async fn send_command(&self, command: GossipCommand) {
         // The task stops only with this handle, so a send error can be ignored.
-        drop(self.orders.send(command).await);
+        drop(self.commands.send(command).await);
     }
 }
 

@@ -13,26 +13,26 @@ use super::wire::MESSAGE_BYTES_MAX;
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// Interval between probes.
-    pub probe: Duration,
+    pub probe_interval: Duration,
     /// Timeout of a direct probe, after which indirect probes are sent.
-    pub probe_answer: Duration,
+    pub probe_timeout: Duration,
     /// Time until a suspected member is declared down.
-    pub suspicion: Duration,
+    pub suspicion_timeout: Duration,
     /// Interval of announcements to down members.
     pub announce_to_down: Duration,
     /// Time after a node appears during which its down reports are ignored, because it was probably
     /// the isolated one.
-    pub settle: Duration,
+    pub settle_time: Duration,
 }
 
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            probe: Duration::from_millis(500),
-            probe_answer: Duration::from_millis(200),
-            suspicion: Duration::from_secs(2),
+            probe_interval: Duration::from_millis(500),
+            probe_timeout: Duration::from_millis(200),
+            suspicion_timeout: Duration::from_secs(2),
             announce_to_down: Duration::from_secs(2),
-            settle: Duration::from_secs(5),
+            settle_time: Duration::from_secs(5),
         }
     }
 }
@@ -42,9 +42,9 @@ impl Settings {
     #[must_use]
     pub fn scaled(self, scale: TimeoutScale) -> Self {
         Self {
-            probe: scale.apply(self.probe),
-            probe_answer: scale.apply(self.probe_answer),
-            suspicion: scale.apply(self.suspicion),
+            probe_interval: scale.apply(self.probe_interval),
+            probe_timeout: scale.apply(self.probe_timeout),
+            suspicion_timeout: scale.apply(self.suspicion_timeout),
             ..self
         }
     }
@@ -59,11 +59,11 @@ impl Settings {
         };
 
         foca::Config {
-            probe_period: self.probe,
-            probe_rtt: self.probe_answer,
+            probe_period: self.probe_interval,
+            probe_rtt: self.probe_timeout,
             num_indirect_probes: count(3),
             max_transmissions: NonZeroU8::new(10).unwrap_or(NonZeroU8::MIN),
-            suspect_to_down_after: self.suspicion,
+            suspect_to_down_after: self.suspicion_timeout,
             // Members are keyed by ID, so the list is bounded by the number of nodes that ever
             // existed. Down members are removed after a day.
             remove_down_after: Some(Duration::from_hours(24)),

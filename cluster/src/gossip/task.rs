@@ -29,13 +29,13 @@ pub(super) struct GossipDriver {
     socket: UdpSocket,
     core: Core,
     seeds: Vec<String>,
-    orders: mpsc::Receiver<GossipCommand>,
-    shown: watch::Sender<Vec<Member>>,
+    commands: mpsc::Receiver<GossipCommand>,
+    members: watch::Sender<Vec<Member>>,
     suspects: watch::Sender<BTreeSet<Link>>,
     meters: Meters,
-    began: Instant,
+    started_at: Instant,
     /// Addresses of the map.
-    places: BTreeSet<SocketAddr>,
+    contacts: BTreeSet<SocketAddr>,
 }
 
 impl GossipDriver {
@@ -51,23 +51,23 @@ impl GossipDriver {
             socket,
             core,
             seeds,
-            orders: commands,
-            shown: members,
+            commands,
+            members,
             suspects,
             meters: Meters::new(),
-            began: Instant::now(),
-            places: BTreeSet::new(),
+            started_at: Instant::now(),
+            contacts: BTreeSet::new(),
         }
     }
 
     fn now(&self) -> Duration {
-        self.began.elapsed()
+        self.started_at.elapsed()
     }
 
     /// Executes the core's pending effects.
     async fn apply_effects(&mut self) {
         let effects = self.core.effects();
-        for (to, packet) in effects.send {
+        for (to, packet) in effects.packets {
             match self.socket.send_to(&packet, to).await {
                 Ok(_) => self.meters.sent(),
                 // The network may be gone for a moment; the protocol is made for lost packets.
@@ -80,10 +80,10 @@ impl GossipDriver {
             self.suspects.send_replace(suspects);
         }
 
-        if effects.noticed.is_empty() {
+        if effects.events.is_empty() {
             return;
         }
-        for (event, node) in effects.noticed {
+        for (event, node) in effects.events {
             self.meters.noticed(event);
             match event {
                 MembershipEvent::Up => info!(node = node.0, "gossip: node is up"),
@@ -100,7 +100,7 @@ impl GossipDriver {
         let members = self.core.members();
         let alive = members.iter().filter(|member| member.alive).count();
         self.meters.members(alive, members.len() - alive);
-        self.shown.send_if_modified(|current| {
+        self.members.send_if_modified(|current| {
             let changed = *current != members;
             *current = members;
             changed
@@ -131,7 +131,7 @@ impl GossipDriver {
     fn resolved(&mut self, seeds: &BTreeSet<SocketAddr>) {
         let port = self.core.gossip_port();
         let on_gossip_port = seeds.iter().map(|seed| SocketAddr::new(seed.ip(), port));
-        let mut contacts: BTreeSet<SocketAddr> = seeds.union(&self.places).copied().collect();
+        let mut contacts: BTreeSet<SocketAddr> = seeds.union(&self.contacts).copied().collect();
         contacts.extend(on_gossip_port);
         self.core.set_contacts(contacts);
     }
@@ -162,7 +162,7 @@ pub(super) async fn run(mut driver: GossipDriver) {
         driver.apply_effects().await;
 
         due = driver.core.due().min(now + TICK_INTERVAL);
-        let wake_at = driver.began + due;
+        let wake_at = driver.started_at + due;
         tokio::select! {
             packet = driver.socket.recv_from(&mut buffer) => driver.received(packet, &mut buffer).await,
             () = sleep_until(wake_at) => {},
@@ -170,10 +170,10 @@ pub(super) async fn run(mut driver: GossipDriver) {
                 let seeds = seeds.borrow_and_update().clone();
                 driver.resolved(&seeds);
             },
-            order = driver.orders.recv() => match order {
+            order = driver.commands.recv() => match order {
                 Some(GossipCommand::Keys(keys)) => driver.core.set_keys(keys),
                 Some(GossipCommand::Contacts(places)) => {
-                    driver.places = places;
+                    driver.contacts = places;
                     let seeds = seeds.borrow().clone();
                     driver.resolved(&seeds);
                 },

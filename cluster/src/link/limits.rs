@@ -22,7 +22,7 @@ pub struct Limits {
     pub body_bytes_max: usize,
     /// Time that a handler may run after its caller timed out. The future is then dropped, so that
     /// a stuck handler releases its slot.
-    pub overtime: Duration,
+    pub grace_period: Duration,
 }
 
 impl Default for Limits {
@@ -33,7 +33,7 @@ impl Default for Limits {
             requests_max: 1024,
             request_bytes_max: 32 << 20,
             body_bytes_max: crate::wire::MESSAGE_BYTES_MAX + (64 << 10),
-            overtime: Duration::from_secs(30),
+            grace_period: Duration::from_secs(30),
         }
     }
 }
@@ -42,7 +42,7 @@ impl Default for Limits {
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// Silence after which a peer is unreachable.
-    pub silence: Duration,
+    pub silence_timeout: Duration,
     /// Link downtime after which a peer is gone.
     pub gone_after: Duration,
     /// Shorter `gone_after` for when the link was reset and new connections are refused.
@@ -52,7 +52,7 @@ pub struct Timing {
 impl Timing {
     pub(super) fn scaled(self, scale: TimeoutScale) -> Self {
         Self {
-            silence: scale.apply(self.silence),
+            silence_timeout: scale.apply(self.silence_timeout),
             gone_after: scale.apply(self.gone_after),
             ..self
         }
@@ -62,7 +62,7 @@ impl Timing {
 impl Default for Timing {
     fn default() -> Self {
         Self {
-            silence: Duration::from_millis(1200),
+            silence_timeout: Duration::from_millis(1200),
             gone_after: Duration::from_secs(3),
             gone_after_refused: Duration::from_millis(500),
         }

@@ -77,7 +77,7 @@ pub(super) struct Recorder {
     /// Requests block while this is `false`.
     open: watch::Sender<bool>,
     running: AtomicUsize,
-    most: AtomicUsize,
+    running_max: AtomicUsize,
 }
 
 impl Recorder {
@@ -87,7 +87,7 @@ impl Recorder {
             written: Notify::new(),
             open: watch::Sender::new(open),
             running: AtomicUsize::new(0),
-            most: AtomicUsize::new(0),
+            running_max: AtomicUsize::new(0),
         })
     }
 
@@ -132,7 +132,7 @@ impl Handler for RecordingHandler {
             assert!(&body[..] != b"panic", "deliberate panic");
 
             let running = recorder.running.fetch_add(1, Ordering::SeqCst) + 1;
-            recorder.most.fetch_max(running, Ordering::SeqCst);
+            recorder.running_max.fetch_max(running, Ordering::SeqCst);
             drop(recorder.open.subscribe().wait_for(|open| *open).await);
             recorder.running.fetch_sub(1, Ordering::SeqCst);
             Ok(body)
@@ -146,7 +146,7 @@ impl Handler for RecordingHandler {
 
 pub(super) fn quick() -> Timing {
     Timing {
-        silence: Duration::from_millis(400),
+        silence_timeout: Duration::from_millis(400),
         gone_after: Duration::from_millis(1200),
         gone_after_refused: Duration::from_millis(300),
     }
@@ -177,7 +177,7 @@ pub(super) async fn wait_for_reach(
     peer: NodeId,
     reach: Reachability,
 ) -> Peer {
-    wait_for_peer(node, peer, |p| p.reach == reach).await
+    wait_for_peer(node, peer, |p| p.reachability == reach).await
 }
 
 fn text(content: &str) -> Bytes {
@@ -326,7 +326,10 @@ async fn a_full_queue_is_busy_at_once_and_other_services_are_not<W: TestNetwork>
     for response in waiting {
         response.await.unwrap();
     }
-    assert!(recorder.most.load(Ordering::SeqCst) <= 2, "two at a time");
+    assert!(
+        recorder.running_max.load(Ordering::SeqCst) <= 2,
+        "two at a time"
+    );
 }
 
 async fn waiting_bytes_are_bounded<W: TestNetwork>() {
@@ -389,7 +392,7 @@ async fn a_crash_leaves_what_is_under_way_unknown_and_ends_in_gone<W: TestNetwor
 async fn a_restarted_peer_is_seen_with_its_new_boot<W: TestNetwork>() {
     let (mut network, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
     network.stop(B).await;
-    wait_for_peer(&*a, B, |peer| peer.reach != Reachability::Connected).await;
+    wait_for_peer(&*a, B, |peer| peer.reachability != Reachability::Connected).await;
 
     let b = network.node(B, Boot(2)).await;
     let recorder = Recorder::new(true);
@@ -417,7 +420,10 @@ async fn a_one_way_cut_takes_both_directions_down_and_heals<W: TestNetwork>() {
     network.cut(A, B);
     let lost = a.request(B, Service::Fleet, text("lost"), TEST_TIMEOUT);
     for (node, peer) in [(&a, B), (&b, A)] {
-        wait_for_peer(&**node, peer, |peer| peer.reach != Reachability::Connected).await;
+        wait_for_peer(&**node, peer, |peer| {
+            peer.reachability != Reachability::Connected
+        })
+        .await;
         wait_for_reach(&**node, peer, Reachability::Gone).await;
     }
     assert_eq!(lost.await, Err(PeerError::Unknown(B)));
@@ -466,7 +472,7 @@ async fn a_partition_between_two_leaves_the_third_alone<W: TestNetwork>() {
         .peers()
         .borrow()
         .iter()
-        .map(|peer| (peer.node, peer.reach))
+        .map(|peer| (peer.node, peer.reachability))
         .collect();
     let expected = [(A, Reachability::Connected), (B, Reachability::Connected)];
     assert_eq!(actual, expected.into_iter().collect());

@@ -105,7 +105,7 @@ pub enum NodeCertificateError {
 pub(super) struct TlsConfigs {
     pub(super) client: Arc<ClientConfig>,
     /// For identifying the node at an address. Presents no certificate and sends no data.
-    pub(super) seek: Arc<ClientConfig>,
+    pub(super) discovery: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
     /// For joining nodes, which are unauthenticated and untrusted.
     pub(super) join: Arc<ServerConfig>,
@@ -159,7 +159,7 @@ impl TlsConfigs {
 
         Ok(Self {
             client: Arc::new(client),
-            seek: Arc::new(discovery),
+            discovery: Arc::new(discovery),
             server: Arc::new(no_tickets(server, ALPN_LINK)),
             join: Arc::new(join_server_config(provider, credentials)?),
         })

@@ -118,7 +118,7 @@ impl Inner {
         let peers = self.transport.peers().borrow().clone();
         let connected: Vec<NodeId> = peers
             .iter()
-            .filter(|peer| peer.reach == Reachability::Connected)
+            .filter(|peer| peer.reachability == Reachability::Connected)
             .map(|peer| peer.node)
             .collect();
         hint.or(known_leader)
@@ -179,7 +179,7 @@ impl Inner {
         self: &Arc<Self>,
         request: &Request,
     ) -> Result<MetaResponse, MetaResponse> {
-        let mut guard = self.desk.acquire(self.groups.as_ref()).await?;
+        let mut guard = self.decision_lock.acquire(self.groups.as_ref()).await?;
         let to_failure = |error: rows::RowError| MetaResponse::Failed(error.to_string());
         let map = rows::read(self.groups.as_ref()).map_err(to_failure)?;
 

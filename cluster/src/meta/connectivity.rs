@@ -86,7 +86,7 @@ async fn run(inner: Arc<Inner>) {
     let mut tracker = LinkTracker::default();
     for round in 0_usize.. {
         sleep(inner.transport.timeout_scale().apply(CHECK_INTERVAL)).await;
-        let map = inner.view.map();
+        let map = inner.map_cache.map();
         let mut check = LinkCheck {
             slowdown: inner
                 .transport
@@ -146,7 +146,7 @@ fn suspects(inner: &Inner, tracker: &LinkTracker, round: usize) -> BTreeSet<Node
 }
 
 fn is_linked(inner: &Inner, peer: &Peer) -> bool {
-    peer.reach == Reachability::Connected || inner.transport.has_control_lane(peer.node)
+    peer.reachability == Reachability::Connected || inner.transport.has_control_lane(peer.node)
 }
 
 fn local_report(inner: &Inner) -> LinkReport {

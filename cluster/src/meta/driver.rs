@@ -104,7 +104,7 @@ pub(super) async fn drive(inner: Arc<Inner>) {
 
         // A new leader must not repeat the steps of a repair that has finished.
         inner.refresh();
-        let map = inner.view.map();
+        let map = inner.map_cache.map();
         if map.identity.is_none() {
             continue;
         }
@@ -300,7 +300,7 @@ pub(super) async fn observe(
         node == inner.me
             || peers
                 .iter()
-                .any(|peer| peer.node == node && peer.reach == Reachability::Connected)
+                .any(|peer| peer.node == node && peer.reachability == Reachability::Connected)
     };
     let members: Vec<NodeId> = map.members().map(|(id, _)| id).collect();
 
@@ -339,9 +339,9 @@ pub(super) async fn observe(
         let report = reports.get(&node);
         let observation = ObservedNode {
             up,
-            since: tracker.node(node, up, now),
+            unchanged_for: tracker.node(node, up, now),
             hosted: report.map(|report| report.hosted.clone()),
-            unfit: unfit.contains(&node),
+            is_unhealthy: unfit.contains(&node),
         };
         observed.nodes.insert(node, observation);
     }
@@ -358,7 +358,7 @@ pub(super) async fn observe(
             learners: leader_report.learners.clone(),
             joint: leader_report.joint,
             caught_up: leader_report.caught_up.clone(),
-            stable: tracker.group(shard, shape, now),
+            stable_for: tracker.group(shard, shape, now),
         };
         observed.groups.insert(shard, observation);
     }
@@ -444,8 +444,8 @@ impl Inner {
             led: leader_reports.collect(),
             hosted,
             full: health.full,
-            sync_ms: u64::try_from(health.pace.usual.as_millis()).unwrap_or(u64::MAX),
-            slow: health.pace.is_slow,
+            sync_ms: u64::try_from(health.sync_stats.average.as_millis()).unwrap_or(u64::MAX),
+            slow: health.sync_stats.is_slow,
         }
     }
 
@@ -468,7 +468,7 @@ impl Inner {
         // Erasing a replica is irreversible, so also check the epoch in the local map.
         self.refresh();
         let row_epoch = self
-            .view
+            .map_cache
             .map()
             .shards
             .get(&shard)

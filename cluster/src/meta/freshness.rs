@@ -109,7 +109,7 @@ pub struct Freshness {
     /// False for a node without a cluster, whose copy is always current.
     is_needed: bool,
     /// The end of the lease.
-    until: RwLock<BootInstant>,
+    lease_end: RwLock<BootInstant>,
     renewed: Notify,
     /// A renewal has failed, and none has succeeded since.
     is_failing: AtomicBool,
@@ -158,7 +158,7 @@ impl Freshness {
 
     /// Returns `true` if the node may authorize from its copy now.
     pub fn is_current(&self) -> bool {
-        !self.is_needed || BootInstant::now() < *self.until.read()
+        !self.is_needed || BootInstant::now() < *self.lease_end.read()
     }
 
     /// Waits briefly until the node may authorize from its copy. False if it is still stale.
@@ -170,7 +170,7 @@ impl Freshness {
         let requested_at = BootInstant::now();
         loop {
             let renewed = self.renewed.notified();
-            if requested_at < *self.until.read() {
+            if requested_at < *self.lease_end.read() {
                 return true;
             }
             if timeout_at(self.deadline(), renewed).await.is_err() {
@@ -201,7 +201,7 @@ impl Freshness {
                 is_renewed = timeout(LONG_TIMEOUT, self.adopted(progress)).await.is_ok();
             }
             if is_renewed {
-                *self.until.write() = requested_at.plus(LEASE);
+                *self.lease_end.write() = requested_at.plus(LEASE);
                 *self.deadline.lock() = None;
                 self.renewed.notify_waiters();
             }
@@ -237,7 +237,7 @@ impl Freshness {
 
 /// The progress of the meta leader, or else of all reachable nodes together. `None` before this node knows the cluster.
 async fn survey(inner: &Arc<Inner>) -> Option<Progress> {
-    let map = inner.view.map();
+    let map = inner.map_cache.map();
     let mut merged = Progress::local(inner);
     if map.nodes.is_empty() {
         return None;
@@ -256,7 +256,7 @@ async fn survey(inner: &Arc<Inner>) -> Option<Progress> {
     }
 
     let peers = inner.nodes.peers().into_iter();
-    let peers = peers.filter(|peer| peer.reach == Reachability::Connected);
+    let peers = peers.filter(|peer| peer.reachability == Reachability::Connected);
     // A late answer still releases the requests that waited for it, so an overloaded node waits as long as they do.
     let mut responses: FuturesUnordered<_> = peers
         .map(|peer| fetch_progress(inner, peer.node, GRACE))

@@ -59,7 +59,7 @@ pub struct ClusterIdentity {
     pub node: NodeId,
     pub shards: u16,
     /// The cluster CA certificate (DER).
-    pub authority: Vec<u8>,
+    pub ca_certificate: Vec<u8>,
     /// This node's certificate (DER).
     pub certificate: Vec<u8>,
     /// This node's private key (PKCS #8 DER).
@@ -67,18 +67,18 @@ pub struct ClusterIdentity {
     /// The gossip keys, by number; 32 bytes each.
     pub gossip_keys: Vec<(u32, Secret)>,
     /// ID of the gossip key used for sending.
-    pub spoken_key: u32,
+    pub active_key_id: u32,
     /// The last known peer addresses, used at startup.
     pub peers: Vec<(NodeId, SocketAddr)>,
     /// Bootstrap data. [`ClusterIdentity::renew`] clears it once the cluster exists.
-    pub founding: Option<BootstrapData>,
+    pub bootstrap: Option<BootstrapData>,
 }
 
 /// Data that only the first node holds, until it is stored in the meta group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootstrapData {
     /// The CA's private key (PKCS #8 DER).
-    pub authority_key: Secret,
+    pub ca_key: Secret,
     pub created_at: Timestamp,
 }
 
@@ -107,14 +107,14 @@ impl ClusterIdentity {
             cluster,
             node,
             shards,
-            authority: ca.certificate,
+            ca_certificate: ca.certificate,
             certificate,
             key: key.secret,
             gossip_keys: vec![(1, Secret::new(gossip_key.to_vec()))],
-            spoken_key: 1,
+            active_key_id: 1,
             peers: Vec::new(),
-            founding: Some(BootstrapData {
-                authority_key: ca.key,
+            bootstrap: Some(BootstrapData {
+                ca_key: ca.key,
                 created_at: now,
             }),
         };
@@ -147,7 +147,7 @@ impl ClusterIdentity {
 
     /// Deletes an identity whose cluster was never initialized.
     pub fn withdraw(&self, data_dir: &Path) -> Result<(), IdentityError> {
-        if self.founding.is_none() {
+        if self.bootstrap.is_none() {
             return Err(IdentityError::exists(data_dir));
         }
         let path = path(data_dir);
@@ -156,14 +156,14 @@ impl ClusterIdentity {
 
     /// Returns the command that initializes the cluster, if that is still pending.
     pub fn init_command(&self, profile: &Profile) -> Option<Init> {
-        let bootstrap = self.founding.as_ref()?;
+        let bootstrap = self.bootstrap.as_ref()?;
         let (_, gossip_key) = self.gossip_keys.first()?;
         Some(Init {
             cluster: self.cluster,
             shards: self.shards,
             authority: ClusterCa {
-                certificate: self.authority.clone(),
-                key: bootstrap.authority_key.clone(),
+                certificate: self.ca_certificate.clone(),
+                key: bootstrap.ca_key.clone(),
             },
             gossip_key: gossip_key.clone(),
             node: self.node,
@@ -181,10 +181,10 @@ impl ClusterIdentity {
         }
 
         let before = self.clone();
-        self.founding = None;
+        self.bootstrap = None;
         let keys = map.gossip_keys.iter();
         self.gossip_keys = keys.map(|(id, key)| (*id, key.key.clone())).collect();
-        self.spoken_key = map.active_gossip_key(now).unwrap_or(self.spoken_key);
+        self.active_key_id = map.active_gossip_key(now).unwrap_or(self.active_key_id);
         let others = map.members().filter(|(id, _)| *id != self.node);
         self.peers = others
             .map(|(id, node)| (id, node.profile.addresses.link))
@@ -200,7 +200,7 @@ impl ClusterIdentity {
         now: Timestamp,
     ) -> Result<bool, CertificateError> {
         let is_ours = map.identity.map(|identity| identity.cluster) == Some(self.cluster);
-        let Some(ca) = map.authority.as_ref().filter(|_| is_ours) else {
+        let Some(ca) = map.ca.as_ref().filter(|_| is_ours) else {
             return Ok(false);
         };
         if now < certificates::renewal_due(&self.certificate)? {
@@ -327,14 +327,14 @@ impl From<&ClusterIdentity> for Stored {
     fn from(identity: &ClusterIdentity) -> Self {
         let keys = identity.gossip_keys.iter();
         let peers = identity.peers.iter();
-        let bootstrap = identity.founding.as_ref();
+        let bootstrap = identity.bootstrap.as_ref();
 
         Self {
             format: FORMAT,
             cluster: identity.cluster.to_string(),
             node: identity.node.0,
             shards: identity.shards,
-            authority: BASE64.encode(&identity.authority),
+            authority: BASE64.encode(&identity.ca_certificate),
             certificate: BASE64.encode(&identity.certificate),
             key: BASE64.encode(identity.key.expose()),
             gossip_keys: keys
@@ -343,7 +343,7 @@ impl From<&ClusterIdentity> for Stored {
                     key: BASE64.encode(key.expose()),
                 })
                 .collect(),
-            spoken_key: identity.spoken_key,
+            spoken_key: identity.active_key_id,
             peers: peers
                 .map(|(node, link)| StoredPeer {
                     node: node.0,
@@ -351,7 +351,7 @@ impl From<&ClusterIdentity> for Stored {
                 })
                 .collect(),
             founding: bootstrap.map(|bootstrap| StoredFounding {
-                authority_key: BASE64.encode(bootstrap.authority_key.expose()),
+                authority_key: BASE64.encode(bootstrap.ca_key.expose()),
                 created_at_ms: bootstrap.created_at.millis(),
             }),
         }
@@ -376,7 +376,7 @@ fn parse(bytes: &[u8]) -> Result<ClusterIdentity, String> {
     }
     let founding = match &stored.founding {
         Some(founding) => Some(BootstrapData {
-            authority_key: Secret::new(bytes("CA key", &founding.authority_key)?),
+            ca_key: Secret::new(bytes("CA key", &founding.authority_key)?),
             created_at: Timestamp::from_millis(founding.created_at_ms),
         }),
         None => None,
@@ -387,13 +387,13 @@ fn parse(bytes: &[u8]) -> Result<ClusterIdentity, String> {
         cluster: cluster.map_err(|error| error.to_string())?,
         node: NodeId(stored.node),
         shards: stored.shards,
-        authority: bytes("authority", &stored.authority)?,
+        ca_certificate: bytes("authority", &stored.authority)?,
         certificate: bytes("certificate", &stored.certificate)?,
         key: Secret::new(bytes("key", &stored.key)?),
         gossip_keys,
-        spoken_key: stored.spoken_key,
+        active_key_id: stored.spoken_key,
         peers: peers.map(|peer| (NodeId(peer.node), peer.link)).collect(),
-        founding,
+        bootstrap: founding,
     })
 }
 

@@ -34,7 +34,7 @@ pub(super) const SEED_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct JoinToken {
     pub cluster: ClusterId,
     /// SHA-256 of the CA certificate.
-    pub authority: [u8; 32],
+    pub ca_hash: [u8; 32],
     secret: [u8; 32],
 }
 
@@ -48,7 +48,7 @@ impl JoinToken {
     pub(super) fn new(cluster: ClusterId, ca_certificate: &[u8]) -> Self {
         Self {
             cluster,
-            authority: sha256(ca_certificate),
+            ca_hash: sha256(ca_certificate),
             secret: rand::rng().random(),
         }
     }
@@ -61,7 +61,7 @@ impl JoinToken {
 
 impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ca_hash = BASE64.encode(self.authority);
+        let ca_hash = BASE64.encode(self.ca_hash);
         let secret = BASE64.encode(self.secret);
         write!(f, "{PREFIX}.{}.{ca_hash}.{secret}", self.cluster)
     }
@@ -93,7 +93,7 @@ impl FromStr for JoinToken {
 
         Ok(Self {
             cluster,
-            authority: ca_hash,
+            ca_hash,
             secret,
         })
     }
@@ -166,7 +166,7 @@ where
 
     let mut errors = Vec::new();
     for seed in seeds {
-        let result = send(seed.clone(), token.authority, body.clone(), SEED_TIMEOUT).await;
+        let result = send(seed.clone(), token.ca_hash, body.clone(), SEED_TIMEOUT).await;
         let verified = result.and_then(|response| verify_grant(token, &response));
         match verified {
             Ok(grant) => return Ok(save_identity(data_dir, grant, key)?),
@@ -184,7 +184,7 @@ where
 
 fn verify_grant(token: &JoinToken, response: &[u8]) -> Result<JoinGrant, String> {
     let grant: JoinGrant = wire::decode(response).map_err(|error| error.to_string())?;
-    if grant.cluster != token.cluster || sha256(&grant.authority) != token.authority {
+    if grant.cluster != token.cluster || sha256(&grant.authority) != token.ca_hash {
         return Err("the response comes from a different cluster than the token".to_owned());
     }
     Ok(grant)
@@ -200,13 +200,13 @@ pub(super) fn save_identity(
         cluster: grant.cluster,
         node: grant.node,
         shards: grant.shards,
-        authority: grant.authority,
+        ca_certificate: grant.authority,
         certificate: grant.certificate,
         key,
         gossip_keys: grant.gossip_keys,
-        spoken_key: grant.spoken_key,
+        active_key_id: grant.spoken_key,
         peers: grant.peers,
-        founding: None,
+        bootstrap: None,
     };
 
     identity.save(data_dir)?;
@@ -223,7 +223,7 @@ pub(super) fn grant(
     now: Timestamp,
 ) -> Result<Option<JoinGrant>, CertificateError> {
     let admitted = map.nodes.contains_key(&node);
-    let (Some(identity), Some(ca), true) = (map.identity, &map.authority, admitted) else {
+    let (Some(identity), Some(ca), true) = (map.identity, &map.ca, admitted) else {
         return Ok(None);
     };
 

@@ -41,7 +41,7 @@ impl Meta {
         // A node that just started needs a moment to load its map.
         drop(tokio::time::timeout(MAP_UPDATE_TIMEOUT, self.ready()).await);
         let map = self.map();
-        let (Some(identity), Some(ca)) = (map.identity, &map.authority) else {
+        let (Some(identity), Some(ca)) = (map.identity, &map.ca) else {
             return Err(MetaError::Rejected(ClusterCommandError::NotInitialised));
         };
         let token = JoinToken::new(identity.cluster, &ca.certificate);
@@ -123,7 +123,7 @@ impl Inner {
         node: NodeId,
         public_key: &[u8],
     ) -> Result<(NodeId, Bytes), String> {
-        let mut map = self.view.watch();
+        let mut map = self.map_cache.watch();
         let map_update = map.wait_for(|map| map.nodes.contains_key(&node));
         let map = match tokio::time::timeout(MAP_UPDATE_TIMEOUT, map_update).await {
             Ok(Ok(map)) => Arc::clone(&map),

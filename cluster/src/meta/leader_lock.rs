@@ -19,7 +19,7 @@ struct InDoubt(bool);
 pub(super) struct DecisionGuard<'a> {
     groups: &'a dyn Groups,
     term: Term,
-    doubt: MutexGuard<'a, InDoubt>,
+    in_doubt: MutexGuard<'a, InDoubt>,
 }
 
 impl DecisionLock {
@@ -39,9 +39,9 @@ impl DecisionLock {
         let mut guard = DecisionGuard {
             groups,
             term,
-            doubt: in_doubt,
+            in_doubt,
         };
-        if guard.doubt.0 {
+        if guard.in_doubt.0 {
             // Flush any in-doubt proposal with a barrier before reading the state.
             guard.propose(vec![rows::barrier()]).await?;
         }
@@ -53,11 +53,11 @@ impl DecisionGuard<'_> {
     /// Proposes writes. They are in doubt until the outcome is known, including when this future is
     /// dropped.
     pub(super) async fn propose(&mut self, writes: Vec<Write>) -> Result<(), MetaResponse> {
-        self.doubt.0 = true;
+        self.in_doubt.0 = true;
         crash::point("meta.before");
         let outcome = self.groups.propose(ShardId::META, self.term, writes).await;
         crash::point("meta.after");
-        self.doubt.0 = outcome == Err(ProposeError::Unknown);
+        self.in_doubt.0 = outcome == Err(ProposeError::Unknown);
 
         outcome.map_err(|error| match error {
             ProposeError::NotOwner => MetaResponse::NotLeader(self.groups.leader(ShardId::META)),

@@ -59,7 +59,7 @@ pub async fn refound(
     let params = RecoveryParams {
         node: old_identity.node,
         cluster,
-        authority: ca,
+        ca,
         gossip_key: gossip_key.clone(),
         now,
     };
@@ -71,13 +71,13 @@ pub async fn refound(
     let others = map.members().map(|(id, _)| id);
     let identity = ClusterIdentity {
         cluster,
-        authority: params.authority.certificate,
+        ca_certificate: params.ca.certificate,
         certificate,
         key: key.secret,
         gossip_keys: vec![(map.counters.next_key, gossip_key)],
-        spoken_key: map.counters.next_key,
+        active_key_id: map.counters.next_key,
         peers: Vec::new(),
-        founding: None,
+        bootstrap: None,
         ..old_identity.clone()
     };
     Ok((
@@ -95,7 +95,7 @@ pub async fn is_foreign(
 ) -> bool {
     let response = request(
         &address.to_string(),
-        sha256(&identity.authority),
+        sha256(&identity.ca_certificate),
         Bytes::new(),
         timeout,
     )

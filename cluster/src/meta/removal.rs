@@ -26,7 +26,7 @@ impl Inner {
         let peers = self.transport.peers().borrow().clone();
         let mut connected = peers
             .iter()
-            .filter(|peer| peer.reach == Reachability::Connected);
+            .filter(|peer| peer.reachability == Reachability::Connected);
         if node == self.me || connected.any(|peer| peer.node == node) {
             return Some(MetaResponse::Failed(format!(
                 "node {node} has the same name and is running: give the new node another host name or `cluster.node_name`"

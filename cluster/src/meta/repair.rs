@@ -51,7 +51,7 @@ impl Inner {
     /// replicas must then be kept.
     pub(super) async fn may_erase(&self, shard: ShardId) -> bool {
         let Some(source) = self
-            .view
+            .map_cache
             .map()
             .repairs
             .pending(shard)
@@ -77,14 +77,14 @@ impl Inner {
     fn connected_peers(&self) -> BTreeSet<NodeId> {
         let peers = self.nodes.peers().into_iter();
         peers
-            .filter(|peer| peer.reach == Reachability::Connected)
+            .filter(|peer| peer.reachability == Reachability::Connected)
             .map(|peer| peer.node)
             .collect()
     }
 
     /// Rebuilds a shard, once this node has learned of the repair and has banned the lost nodes.
     pub(super) async fn rebuild(&self, shard: ShardId, term: u64) -> Result<(), String> {
-        let map = self.view.map();
+        let map = self.map_cache.map();
         let pending = map
             .repairs
             .pending(shard)

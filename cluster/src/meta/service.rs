@@ -65,7 +65,7 @@ pub struct MetaConfig {
     pub clock: Clock,
     /// Called if the map is from a newer release. Removal is not fatal: the node sees it through
     /// [`Meta::watch`] and can shut down gracefully.
-    pub fatal: Arc<dyn Fn(String) + Send + Sync>,
+    pub on_fatal: Arc<dyn Fn(String) + Send + Sync>,
 }
 
 impl fmt::Debug for MetaConfig {
@@ -104,8 +104,8 @@ pub(super) struct Inner {
     pub(super) groups: Arc<dyn Groups>,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) nodes: Arc<dyn Nodes>,
-    pub(super) view: MapCache,
-    pub(super) desk: DecisionLock,
+    pub(super) map_cache: MapCache,
+    pub(super) decision_lock: DecisionLock,
     pub(super) catalog: Arc<CatalogService>,
     pub(super) revocations: Arc<revocations::RevocationService>,
     pub(super) config: MetaConfig,
@@ -150,8 +150,8 @@ impl Meta {
             groups,
             transport,
             nodes,
-            view: map_cache,
-            desk: DecisionLock::default(),
+            map_cache,
+            decision_lock: DecisionLock::default(),
             catalog: Arc::new(catalog),
             revocations: Arc::new(revocations),
             addresses: watch::Sender::new(config.profile.addresses.clone()),
@@ -178,12 +178,12 @@ impl Meta {
 
     /// The current local copy of the cluster map.
     pub fn map(&self) -> Arc<ClusterMap> {
-        self.inner.view.map()
+        self.inner.map_cache.map()
     }
 
     /// Watches the cluster map.
     pub fn watch(&self) -> watch::Receiver<Arc<ClusterMap>> {
-        self.inner.view.watch()
+        self.inner.map_cache.watch()
     }
 
     /// Resolves when this node has a map of a cluster it belongs to.
@@ -334,14 +334,14 @@ impl Inner {
     /// Reloads the map, the catalog and the revocation list. The group repairs corruption, but rows
     /// of a newer release are fatal.
     pub(super) fn refresh(&self) {
-        match self.view.refresh(self.groups.as_ref()) {
+        match self.map_cache.refresh(self.groups.as_ref()) {
             Ok(()) | Err(RowError::Read(ReadError::Damaged { .. })) => {},
             Err(RowError::Read(error)) => tracing::warn!(%error, "cannot read the cluster map"),
-            Err(error) => (self.config.fatal)(error.to_string()),
+            Err(error) => (self.config.on_fatal)(error.to_string()),
         }
         for result in [self.catalog.refresh(), self.revocations.refresh()] {
             if let Err(error) = result {
-                (self.config.fatal)(error.to_string());
+                (self.config.on_fatal)(error.to_string());
             }
         }
     }
@@ -362,7 +362,7 @@ async fn register_node(inner: Arc<Inner>) {
     let mut version = inner.config.profile.version.as_str();
 
     loop {
-        let map = inner.view.map();
+        let map = inner.map_cache.map();
         let own_addresses = addresses.borrow_and_update().clone();
         if is_registered(&map, &inner, &own_addresses, version) {
             if addresses.changed().await.is_err() {

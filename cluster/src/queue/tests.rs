@@ -20,8 +20,8 @@ fn proposal(name: &str, term: u64, weight: usize) -> Proposal {
         term: Term(term),
         writes,
         weight,
-        answer,
-        since: Instant::now(),
+        result_tx: answer,
+        proposed_at: Instant::now(),
     }
 }
 

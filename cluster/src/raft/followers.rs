@@ -25,14 +25,14 @@ const LEARNER_HEARTBEAT_PERIOD: u32 = 4;
 #[derive(Debug)]
 pub(crate) struct Followers {
     /// Commit notifications may be deferred.
-    is_patient: bool,
+    defers_commits: bool,
     inner: Mutex<Inner>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
-    known: BTreeMap<u64, Follower>,
-    beats: u32,
+    followers: BTreeMap<u64, Follower>,
+    heartbeats: u32,
 }
 
 /// A follower that has acknowledged an append of this leader.
@@ -44,7 +44,7 @@ struct Follower {
     /// The commit ID to send with the next heartbeat.
     committed: Option<Id>,
     /// A heartbeat is in flight.
-    is_asked: bool,
+    is_in_flight: bool,
 }
 
 /// The contents of a heartbeat.
@@ -61,10 +61,10 @@ impl Followers {
         let heartbeats =
             u32::try_from(phase % u64::from(OPENRAFT_HEARTBEAT_PERIOD)).unwrap_or_default();
         Self {
-            is_patient: defers_commits,
+            defers_commits,
             inner: Mutex::new(Inner {
-                known: BTreeMap::new(),
-                beats: heartbeats,
+                followers: BTreeMap::new(),
+                heartbeats,
             }),
         }
     }
@@ -75,9 +75,9 @@ impl Followers {
         let mut inner = self.inner.lock();
         let leader = request.vote.leader_id;
         let committed = request.leader_commit;
-        let entry = inner.known.get_mut(&node);
+        let entry = inner.followers.get_mut(&node);
         if let Some(follower) = entry.filter(|entry| {
-            self.is_patient
+            self.defers_commits
                 && request.entries.is_empty()
                 && entry.leader == leader
                 && request.prev_log_id <= entry.matched
@@ -86,7 +86,7 @@ impl Followers {
             return true;
         }
 
-        inner.known.remove(&node);
+        inner.followers.remove(&node);
         false
     }
 
@@ -97,19 +97,19 @@ impl Followers {
             leader,
             matched,
             committed,
-            is_asked: false,
+            is_in_flight: false,
         };
-        self.inner.lock().known.insert(node, follower);
+        self.inner.lock().followers.insert(node, follower);
     }
 
     /// Advances the heartbeat counter. Returns `true` if openraft must send this heartbeat, which
     /// it always must while busy.
     pub(crate) fn is_for_openraft(&self, is_busy: bool) -> bool {
         let mut inner = self.inner.lock();
-        inner.beats = (inner.beats + 1) % OPENRAFT_HEARTBEAT_PERIOD;
-        let is_due = is_busy || inner.beats == 0;
+        inner.heartbeats = (inner.heartbeats + 1) % OPENRAFT_HEARTBEAT_PERIOD;
+        let is_due = is_busy || inner.heartbeats == 0;
         if is_due {
-            inner.known.clear();
+            inner.followers.clear();
         }
         is_due
     }
@@ -118,19 +118,19 @@ impl Followers {
     pub(crate) fn is_for_learners(&self) -> bool {
         self.inner
             .lock()
-            .beats
+            .heartbeats
             .is_multiple_of(LEARNER_HEARTBEAT_PERIOD)
     }
 
     /// Builds a direct heartbeat. Returns `None` if openraft must contact the follower.
     pub(crate) fn next_heartbeat(&self, node: u64, leader: LeaderId<u64>) -> Option<Heartbeat> {
         let mut inner = self.inner.lock();
-        let follower = inner.known.get_mut(&node)?;
-        if follower.leader != leader || follower.is_asked {
-            inner.known.remove(&node);
+        let follower = inner.followers.get_mut(&node)?;
+        if follower.leader != leader || follower.is_in_flight {
+            inner.followers.remove(&node);
             return None;
         }
-        follower.is_asked = true;
+        follower.is_in_flight = true;
         Some(Heartbeat {
             matched: follower.matched,
             committed: follower.committed,
@@ -140,9 +140,9 @@ impl Followers {
     /// Records a heartbeat acknowledgment.
     pub(crate) fn record_ack(&self, node: u64, leader: LeaderId<u64>) {
         let mut inner = self.inner.lock();
-        let entry = inner.known.get_mut(&node);
+        let entry = inner.followers.get_mut(&node);
         if let Some(follower) = entry.filter(|follower| follower.leader == leader) {
-            follower.is_asked = false;
+            follower.is_in_flight = false;
         }
     }
 }

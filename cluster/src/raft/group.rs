@@ -116,10 +116,10 @@ pub(crate) struct Group {
     id: GroupId,
     pub(super) raft: Raft<Types>,
     pub(super) machine: Arc<Machine>,
-    server: watch::Receiver<RaftServerMetrics<u64, EmptyNode>>,
+    server_metrics: watch::Receiver<RaftServerMetrics<u64, EmptyNode>>,
     log: Arc<dyn GroupLog>,
     /// This node is the only voter.
-    alone: bool,
+    is_sole_voter: bool,
     common: Arc<Common>,
     config: Arc<Config>,
     lease: Arc<Lease>,
@@ -130,20 +130,20 @@ pub(crate) struct Group {
     stepping_down: AtomicBool,
     snapshot_requested: AtomicBool,
     /// Limits concurrent incoming RPCs. See [`rpc_handler`].
-    appending: Semaphore,
-    voting: Semaphore,
+    append_permits: Semaphore,
+    vote_permits: Semaphore,
     /// Proposals are rejected during a leadership transfer.
     fenced: AtomicBool,
     /// Neither votes nor campaigns; see [`probation`].
     probation: AtomicBool,
     /// Held while a batch is in flight.
-    writing: AsyncMutex<()>,
+    write_lock: AsyncMutex<()>,
     /// A batch that timed out but may still commit.
     overdue: Mutex<Option<commit::Overdue>>,
     /// One change of members or transfer at a time.
-    changing: AsyncMutex<()>,
+    change_lock: AsyncMutex<()>,
     /// Held while an incoming snapshot is processed.
-    pub(super) receiving: AsyncMutex<()>,
+    pub(super) snapshot_lock: AsyncMutex<()>,
 }
 
 impl Group {
@@ -167,7 +167,7 @@ impl Group {
                 state: deps.state,
                 fatal: deps.fatal,
                 with_peers: deps.mux.is_some(),
-                told: applied_tx,
+                applied_tx,
             };
             let log = deps.log;
             let config = deps.config;
@@ -211,9 +211,9 @@ impl Group {
                 id,
                 raft,
                 machine,
-                server: server_metrics,
+                server_metrics,
                 log,
-                alone: sole_voter,
+                is_sole_voter: sole_voter,
                 common,
                 config,
                 lease,
@@ -223,14 +223,14 @@ impl Group {
                 campaigning: AtomicBool::new(false),
                 stepping_down: AtomicBool::new(false),
                 snapshot_requested: AtomicBool::new(false),
-                appending: Semaphore::new(rpc_handler::APPENDS_MAX),
-                voting: Semaphore::new(rpc_handler::VOTES_MAX),
+                append_permits: Semaphore::new(rpc_handler::APPENDS_MAX),
+                vote_permits: Semaphore::new(rpc_handler::VOTES_MAX),
                 fenced: AtomicBool::new(false),
                 probation: AtomicBool::new(probation),
-                writing: AsyncMutex::new(()),
+                write_lock: AsyncMutex::new(()),
                 overdue: Mutex::default(),
-                changing: AsyncMutex::new(()),
-                receiving: AsyncMutex::new(()),
+                change_lock: AsyncMutex::new(()),
+                snapshot_lock: AsyncMutex::new(()),
             };
 
             group.bootstrap(mode).await?;
@@ -251,13 +251,13 @@ impl Group {
         } else if !initialized {
             // A crash here is harmless: entry 0 holds the membership, and the next start continues
             // from it.
-            self.alone = true;
+            self.is_sole_voter = true;
             let members = BTreeSet::from([self.node]);
             self.raft
                 .initialize(members)
                 .await
                 .map_err(|error| stopped(&self.machine, &error))
-        } else if self.alone {
+        } else if self.is_sole_voter {
             self.raft
                 .trigger()
                 .elect()
@@ -287,7 +287,7 @@ impl Group {
 
     /// Returns `true` if this node is the leader and has not yielded, regardless of the lease.
     pub(crate) fn leads(&self) -> bool {
-        let server = self.server.borrow();
+        let server = self.server_metrics.borrow();
         server.state == ServerState::Leader
             && !self.lease.is_yielded(server.vote.leader_id)
             && !self.machine.is_quarantined()
@@ -295,7 +295,7 @@ impl Group {
 
     /// The current leader ID, if this node leads with a valid lease.
     fn leased_leader(&self) -> Option<LeaderId<u64>> {
-        let server = self.server.borrow();
+        let server = self.server_metrics.borrow();
         if server.state != ServerState::Leader || !server.vote.committed {
             return None;
         }
@@ -309,7 +309,7 @@ impl Group {
     /// Waits until a sole voter owns the shard or the group stops. Returns immediately if there are
     /// other voters.
     pub(crate) async fn settled(&self) {
-        if !self.alone {
+        if !self.is_sole_voter {
             return;
         }
         let mut metrics = self.raft.metrics();
@@ -340,7 +340,7 @@ impl Group {
     }
 
     pub(crate) fn role(&self) -> Role {
-        let state = self.server.borrow().state;
+        let state = self.server_metrics.borrow().state;
         match state {
             ServerState::Leader => Role::Owner,
             ServerState::Candidate => Role::Candidate,

@@ -25,9 +25,9 @@ use crate::clock::BootInstant;
 #[derive(Debug)]
 pub(crate) struct Lease {
     node: u64,
-    length: Duration,
+    duration: Duration,
     inner: Mutex<Inner>,
-    deciding: AtomicUsize,
+    suspensions: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
@@ -35,9 +35,9 @@ struct Inner {
     /// The leadership that the acknowledgments belong to.
     leader: LeaderId<u64>,
     /// Send time of each node's last acknowledged append.
-    sent: BTreeMap<u64, BootInstant>,
+    send_times: BTreeMap<u64, BootInstant>,
     /// Cached lease expiry.
-    until: BootInstant,
+    expires_at: BootInstant,
     /// Leaderships up to this one have ended, regardless of openraft's state.
     yielded: Option<LeaderId<u64>>,
 }
@@ -47,9 +47,9 @@ impl Lease {
     pub(crate) fn new(node: u64, duration: Duration) -> Self {
         Self {
             node,
-            length: duration,
+            duration,
             inner: Mutex::default(),
-            deciding: AtomicUsize::new(0),
+            suspensions: AtomicUsize::new(0),
         }
     }
 
@@ -60,7 +60,7 @@ impl Lease {
             return;
         }
         inner.begin(leader);
-        let last = inner.sent.entry(node).or_default();
+        let last = inner.send_times.entry(node).or_default();
         *last = sent_at.max(*last);
     }
 
@@ -71,7 +71,7 @@ impl Lease {
         members: &Membership<u64, EmptyNode>,
         now: BootInstant,
     ) -> bool {
-        if self.deciding.load(Ordering::SeqCst) > 0 {
+        if self.suspensions.load(Ordering::SeqCst) > 0 {
             return false;
         }
         let mut inner = self.inner.lock();
@@ -80,18 +80,18 @@ impl Lease {
         }
 
         inner.begin(leader);
-        if now >= inner.until {
-            let sent_at = self.quorum_sent(&inner.sent, members, now);
+        if now >= inner.expires_at {
+            let sent_at = self.quorum_sent(&inner.send_times, members, now);
             if sent_at == Some(now) {
                 // This node alone is a quorum. Do not cache that, because a new voter may have a
                 // shorter timeout.
                 return inner.leader == leader;
             }
-            inner.until = sent_at
-                .map(|sent_at| sent_at.plus(self.length))
+            inner.expires_at = sent_at
+                .map(|sent_at| sent_at.plus(self.duration))
                 .unwrap_or_default();
         }
-        inner.leader == leader && now < inner.until
+        inner.leader == leader && now < inner.expires_at
     }
 
     /// The latest send time that a quorum of every voter set has acknowledged.
@@ -105,7 +105,7 @@ impl Lease {
         if inner.leader != leader {
             return None;
         }
-        self.quorum_sent(&inner.sent, members, now)
+        self.quorum_sent(&inner.send_times, members, now)
     }
 
     fn quorum_sent(
@@ -144,7 +144,7 @@ impl Lease {
 
     /// Suspends the lease until the guard is dropped, so that this node may grant a vote.
     pub(crate) fn suspend(&self) -> SuspendGuard<'_> {
-        self.deciding.fetch_add(1, Ordering::SeqCst);
+        self.suspensions.fetch_add(1, Ordering::SeqCst);
         SuspendGuard(self)
     }
 
@@ -152,7 +152,7 @@ impl Lease {
     pub(crate) fn relinquish(&self, leader: LeaderId<u64>) {
         let mut inner = self.inner.lock();
         inner.yielded = inner.yielded.max(Some(leader));
-        inner.until = BootInstant::default();
+        inner.expires_at = BootInstant::default();
     }
 
     /// Returns `true` if this leadership was given up, even if openraft still reports it.
@@ -166,8 +166,8 @@ impl Inner {
     fn begin(&mut self, leader: LeaderId<u64>) {
         if self.leader < leader {
             self.leader = leader;
-            self.sent.clear();
-            self.until = BootInstant::default();
+            self.send_times.clear();
+            self.expires_at = BootInstant::default();
         }
     }
 }
@@ -177,7 +177,7 @@ pub(crate) struct SuspendGuard<'a>(&'a Lease);
 
 impl Drop for SuspendGuard<'_> {
     fn drop(&mut self) {
-        self.0.deciding.fetch_sub(1, Ordering::SeqCst);
+        self.0.suspensions.fetch_sub(1, Ordering::SeqCst);
     }
 }
 

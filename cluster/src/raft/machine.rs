@@ -41,18 +41,18 @@ pub(crate) struct Machine {
     /// Held while rows are modified, and while a snapshot needs them to be stable.
     pub(super) applied: AsyncMutex<Applied>,
     /// Held while a snapshot is written, adopted or installed. Locked before `applied`.
-    pub(super) snapshotting: AsyncMutex<()>,
+    pub(super) snapshot_lock: AsyncMutex<()>,
     /// [`types::owner_term`] of the last applied entry.
     applied_term: AtomicU64,
     applied_index: AtomicU64,
     /// Publishes the applied index. Outlives the group.
-    told: watch::Sender<u64>,
+    applied_tx: watch::Sender<u64>,
     /// Bytes of batches applied since the last snapshot.
     pub(super) fresh_bytes: AtomicU64,
     pub(super) snapshot: Mutex<Option<StoredSnapshot>>,
     /// The latest snapshot was taken for openraft, which is about to ask for it.
     pub(super) prepared: AtomicBool,
-    quarantined: OnceLock<String>,
+    quarantine_reason: OnceLock<String>,
     /// The group has stopped; written under the lock of `applied`.
     pub(super) closed: AtomicBool,
 }
@@ -86,14 +86,14 @@ impl Machine {
             shard,
             state,
             common,
-            snapshotting: AsyncMutex::new(()),
+            snapshot_lock: AsyncMutex::new(()),
             applied_term: AtomicU64::new(0),
             applied_index: AtomicU64::new(0),
-            told: applied_tx,
+            applied_tx,
             fresh_bytes: AtomicU64::new(0),
             snapshot: Mutex::new(snapshot),
             prepared: AtomicBool::new(false),
-            quarantined: OnceLock::new(),
+            quarantine_reason: OnceLock::new(),
             closed: AtomicBool::new(false),
             applied: AsyncMutex::new(Applied::default()),
         };
@@ -129,25 +129,25 @@ impl Machine {
 
     /// The quarantine reason, if any.
     pub(crate) fn quarantined(&self) -> Option<String> {
-        self.quarantined.get().cloned()
+        self.quarantine_reason.get().cloned()
     }
 
     pub(crate) fn is_quarantined(&self) -> bool {
-        self.quarantined.get().is_some()
+        self.quarantine_reason.get().is_some()
     }
 
     /// Quarantines the shard. The first reason is kept.
     pub(crate) fn quarantine(&self, detail: String) {
-        if self.quarantined.get().is_none() {
+        if self.quarantine_reason.get().is_none() {
             tracing::error!(shard = %self.shard, %detail, "shard quarantined");
         }
-        self.quarantined.get_or_init(|| detail);
+        self.quarantine_reason.get_or_init(|| detail);
     }
 
     /// Waits for a running apply and blocks further ones. openraft's worker can briefly outlive its
     /// group, and the caller is about to change the rows.
     pub(crate) async fn close(&self) {
-        let _snapshot_guard = self.snapshotting.lock().await;
+        let _snapshot_guard = self.snapshot_lock.lock().await;
         let applied = self.applied.lock().await;
         self.closed.store(true, Ordering::Release);
         drop(applied);
@@ -163,7 +163,7 @@ impl Machine {
 
         // An apply on a full disk holds the lock until space is free, and the caller may be the
         // task that recovers from that.
-        let locks = async { (self.snapshotting.lock().await, self.applied.lock().await) };
+        let locks = async { (self.snapshot_lock.lock().await, self.applied.lock().await) };
         let locks = tokio::time::timeout(APPLY_LOCK_TIMEOUT, locks).await;
         let (_snapshot_guard, applied) = locks.map_err(|_elapsed| StateError::Full)?;
         let covered_bytes = self.fresh_bytes.load(Ordering::Relaxed);
@@ -201,7 +201,7 @@ impl Machine {
     /// Stores a received snapshot as the latest if it is newer, without restoring it. openraft
     /// purges the log before the install, so recovery needs the snapshot after a crash in between.
     pub(super) async fn adopt(&self, received: Snapshot) -> Result<Snapshot, StateError> {
-        let _snapshot_guard = self.snapshotting.lock().await;
+        let _snapshot_guard = self.snapshot_lock.lock().await;
         let applied = self.applied.lock().await;
         let applied_index = applied.id.map(|id| id.index);
         let snapshot_index = self.progress().snapshot;
@@ -262,7 +262,7 @@ impl Machine {
             self.applied_term
                 .store(types::owner_term(id.leader_id), Ordering::Release);
             self.common.recent.lock().applied(id.index);
-            self.told.send_replace(id.index);
+            self.applied_tx.send_replace(id.index);
         }
     }
 

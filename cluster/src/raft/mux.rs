@@ -102,16 +102,16 @@ impl ResponseSink {
 }
 
 struct PendingCall {
-    from: NodeId,
-    asker: ResponseSink,
+    peer: NodeId,
+    sink: ResponseSink,
     credit: Option<LeaseCredit>,
-    sent: BootInstant,
-    since: Instant,
+    sent_at: BootInstant,
+    started_at: Instant,
 }
 
 #[derive(Default)]
 struct Lane {
-    waiting: Mutex<Outgoing>,
+    queue: Mutex<Outgoing>,
     arrived: Notify,
 }
 
@@ -125,18 +125,18 @@ struct Outgoing {
 pub(crate) struct Mux {
     transport: Arc<dyn Transport>,
     lanes: Mutex<BTreeMap<NodeId, Arc<Lane>>>,
-    waiting: Mutex<HashMap<u64, PendingCall>>,
-    next: AtomicU64,
+    pending: Mutex<HashMap<u64, PendingCall>>,
+    next_id: AtomicU64,
     tasks: Mutex<JoinSet<()>>,
     /// The groups' runtime. Lanes run here regardless of which task creates them.
-    home: Handle,
-    vouched: Arc<VerifiedPeers>,
+    runtime: Handle,
+    verified_peers: Arc<VerifiedPeers>,
     /// Nodes whose disks were full when a group last asked.
-    full: Mutex<BTreeSet<NodeId>>,
+    full_peers: Mutex<BTreeSet<NodeId>>,
     /// This node's election timeout, on which its lease is based.
     election_max: Duration,
-    attention: Arc<PollRate>,
-    me: Weak<Self>,
+    poll_rate: Arc<PollRate>,
+    weak_self: Weak<Self>,
 }
 
 impl Mux {
@@ -146,15 +146,15 @@ impl Mux {
         let mux = Arc::new_cyclic(|weak_self| Self {
             transport,
             lanes: Mutex::default(),
-            waiting: Mutex::default(),
-            next: AtomicU64::new(1),
+            pending: Mutex::default(),
+            next_id: AtomicU64::new(1),
             tasks: Mutex::new(JoinSet::new()),
-            home: Handle::current(),
-            vouched: verified_peers,
-            full: Mutex::default(),
+            runtime: Handle::current(),
+            verified_peers,
+            full_peers: Mutex::default(),
             election_max,
-            attention: Arc::new(PollRate::new()),
-            me: Weak::clone(weak_self),
+            poll_rate: Arc::new(PollRate::new()),
+            weak_self: Weak::clone(weak_self),
         });
 
         let watcher = watch_links(Arc::clone(&mux.transport), Arc::downgrade(&mux));
@@ -169,17 +169,17 @@ impl Mux {
     }
 
     pub(crate) fn poll_rate(&self) -> &Arc<PollRate> {
-        &self.attention
+        &self.poll_rate
     }
 
     /// The peers whose votes count.
     pub(crate) fn verified_peers(&self) -> &Arc<VerifiedPeers> {
-        &self.vouched
+        &self.verified_peers
     }
 
     /// Records whether a peer has free disk space.
     pub(crate) fn record_disk_space(&self, node: NodeId, has_space: bool) {
-        let mut full_peers = self.full.lock();
+        let mut full_peers = self.full_peers.lock();
         if has_space {
             full_peers.remove(&node);
         } else {
@@ -189,12 +189,12 @@ impl Mux {
 
     /// Returns `true` if any peer last reported a full disk.
     pub(crate) fn any_peer_full(&self) -> bool {
-        !self.full.lock().is_empty()
+        !self.full_peers.lock().is_empty()
     }
 
     /// Returns `true` if the peer last reported a full disk.
     pub(crate) fn was_full(&self, node: NodeId) -> bool {
-        self.full.lock().contains(&node)
+        self.full_peers.lock().contains(&node)
     }
 
     pub(crate) fn is_connected(&self, to: NodeId) -> bool {
@@ -202,7 +202,7 @@ impl Mux {
         let peers = peers.borrow();
         peers
             .iter()
-            .any(|peer| peer.node == to && peer.reach == Reachability::Connected)
+            .any(|peer| peer.node == to && peer.reachability == Reachability::Connected)
     }
 
     /// Sends an RPC and waits for the response.
@@ -253,17 +253,17 @@ impl Mux {
         credit: Option<LeaseCredit>,
         sink: ResponseSink,
     ) -> Result<(), CallError> {
-        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         // Take the time before queuing, so that the lease ends before the follower's timeout.
         let sent_at = BootInstant::now();
         let call = PendingCall {
-            from: to,
-            asker: sink,
+            peer: to,
+            sink,
             credit,
-            sent: sent_at,
-            since: Instant::now(),
+            sent_at,
+            started_at: Instant::now(),
         };
-        self.waiting.lock().insert(id, call);
+        self.pending.lock().insert(id, call);
 
         let pushed = self.push(
             to,
@@ -275,7 +275,7 @@ impl Mux {
             },
         );
         if let Err(error) = pushed {
-            self.waiting.lock().remove(&id);
+            self.pending.lock().remove(&id);
             return Err(error);
         }
         Ok(())
@@ -296,7 +296,7 @@ impl Mux {
 
     fn push(&self, to: NodeId, envelope: Envelope) -> Result<(), CallError> {
         let lane = self.lane(to);
-        let mut queue = lane.waiting.lock();
+        let mut queue = lane.queue.lock();
         let bytes = envelope.body.len() + ENVELOPE_BYTES;
         if queue.bytes > 0 && queue.bytes + bytes > LANE_BYTES_MAX {
             return Err(CallError::Busy);
@@ -320,18 +320,18 @@ impl Mux {
             to,
             Arc::clone(&lane),
             Arc::clone(&self.transport),
-            Weak::clone(&self.me),
+            Weak::clone(&self.weak_self),
         );
         self.tasks
             .lock()
-            .spawn_on(critical("raft_sender", send_loop), &self.home);
+            .spawn_on(critical("raft_sender", send_loop), &self.runtime);
         lane
     }
 
     /// Completes the pending request `id`.
     pub(crate) fn handle_response(&self, from: NodeId, id: u64, body: &[u8]) {
-        let mut pending = self.waiting.lock();
-        if pending.get(&id).is_none_or(|call| call.from != from) {
+        let mut pending = self.pending.lock();
+        if pending.get(&id).is_none_or(|call| call.peer != from) {
             return;
         }
         let Some(call) = pending.remove(&id) else {
@@ -351,17 +351,17 @@ impl Mux {
             // If the peer's election timeout is shorter, backdate the send time by the difference.
             let peer_timeout = self.transport.election_timeout(from);
             let sent_at = call
-                .sent
+                .sent_at
                 .minus(self.election_max.saturating_sub(peer_timeout));
             credit.lease.record_ack(credit.leader, from.0, sent_at);
         }
 
         let leader = call.credit.map(|credit| credit.leader);
-        call.asker.deliver(from, leader, response);
+        call.sink.deliver(from, leader, response);
     }
 
     fn fail_pending(&self, error: CallError, predicate: impl Fn(u64, &PendingCall) -> bool) {
-        let mut pending = self.waiting.lock();
+        let mut pending = self.pending.lock();
         let failed_ids: Vec<u64> = pending
             .iter()
             .filter(|(id, call)| predicate(**id, call))
@@ -369,7 +369,7 @@ impl Mux {
             .collect();
         for id in failed_ids {
             if let Some(call) = pending.remove(&id) {
-                call.asker.deliver(call.from, None, Err(error));
+                call.sink.deliver(call.peer, None, Err(error));
             }
         }
     }
@@ -377,14 +377,14 @@ impl Mux {
     /// Drops expired requests.
     pub(crate) fn sweep(&self) {
         self.fail_pending(CallError::Timeout, |_, call| {
-            call.since.elapsed() > LATE_MAX
+            call.started_at.elapsed() > LATE_MAX
         });
     }
 }
 
 impl Lane {
     fn take(&self) -> Vec<Envelope> {
-        let mut queue = self.waiting.lock();
+        let mut queue = self.queue.lock();
         let mut batch = Vec::new();
         let mut bytes = 0;
         while let Some(next) = queue.envelopes.front() {
@@ -444,14 +444,14 @@ async fn watch_links(transport: Arc<dyn Transport>, mux: Weak<Mux>) {
         let down: Vec<NodeId> = peers
             .borrow_and_update()
             .iter()
-            .filter(|peer| peer.reach != Reachability::Connected)
+            .filter(|peer| peer.reachability != Reachability::Connected)
             .map(|peer| peer.node)
             .collect();
 
         let Some(mux) = mux.upgrade() else { return };
-        mux.attention.boost();
+        mux.poll_rate.boost();
         if !down.is_empty() {
-            mux.fail_pending(CallError::NotConnected, |_, call| down.contains(&call.from));
+            mux.fail_pending(CallError::NotConnected, |_, call| down.contains(&call.peer));
         }
     }
 }

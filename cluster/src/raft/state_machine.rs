@@ -166,7 +166,7 @@ impl RaftStateMachine<Types> for StateMachine {
             )));
         };
 
-        let _snapshot_guard = self.0.snapshotting.lock().await;
+        let _snapshot_guard = self.0.snapshot_lock.lock().await;
         let mut applied = self.0.applied.lock().await;
         crash::point("install.before");
         let installed = self.0.install(received).await;

@@ -39,7 +39,7 @@ impl Shards {
     /// The groups to start: all shards on a standalone node, otherwise those on disk.
     pub(super) fn found_on_disk(&self) -> Vec<(ShardId, StartMode)> {
         let shards = (0..self.config.shards).map(ShardId);
-        let mode = StartMode::for_restart(&self.parts);
+        let mode = StartMode::for_restart(&self.deps);
         shards
             .chain([ShardId::META])
             .filter(|shard| {
@@ -58,14 +58,14 @@ impl Shards {
 
     /// Registers a started replica and spawns its batcher.
     pub(super) fn register_replica(&self, shard: Arc<Shard>) {
-        self.hosted.add(&shard);
+        self.replicas.add(&shard);
 
         let log = Arc::clone(&self.log);
-        let metrics = Arc::clone(&self.meters);
+        let metrics = Arc::clone(&self.metrics);
         // A batcher waits behind the backlog of its proposers, so a busy node writes larger entries.
         let runtime = self
             .config
-            .work
+            .proposer_runtime
             .clone()
             .filter(|_| shard.id != ShardId::META);
         let batcher = batcher::run(shard, log, metrics);
@@ -78,8 +78,8 @@ impl Shards {
     /// Bootstraps a cluster: creates the meta group and all missing shards with this node as sole
     /// voter. Must only ever run on one node. Idempotent.
     pub async fn bootstrap(&self) -> Result<(), StartError> {
-        let _hosting_guard = self.hosting.lock().await;
-        let hosted = self.hosted.all();
+        let _hosting_guard = self.hosting_lock.lock().await;
+        let hosted = self.replicas.all();
         let missing = (0..self.config.shards)
             .map(ShardId)
             .chain([ShardId::META])
@@ -87,7 +87,7 @@ impl Shards {
             .map(|shard| (shard, StartMode::Alone))
             .collect();
 
-        for shard in start_all(&self.parts, missing).await? {
+        for shard in start_all(&self.deps, missing).await? {
             self.register_replica(shard);
         }
         Ok(())
@@ -95,19 +95,19 @@ impl Shards {
 
     /// The shards this node has a replica of.
     pub fn hosted(&self) -> Vec<ShardId> {
-        self.hosted.all().keys().copied().collect()
+        self.replicas.all().keys().copied().collect()
     }
 
     /// Returns `true` if this node hosts a data shard and can thus become an owner.
     pub(crate) fn has_replicas(&self) -> bool {
-        let hosted = self.hosted.all();
+        let hosted = self.replicas.all();
         hosted.keys().any(|shard| *shard != ShardId::META)
     }
 
     /// Starts an empty replica that the owner will populate. Idempotent.
     pub async fn host(&self, shard: ShardId) -> Result<(), ChangeError> {
-        let _hosting_guard = self.hosting.lock().await;
-        if self.hosted.get(shard).is_some() {
+        let _hosting_guard = self.hosting_lock.lock().await;
+        if self.replicas.get(shard).is_some() {
             return Ok(());
         }
         if shard.0 >= self.config.shards && shard != ShardId::META {
@@ -120,7 +120,7 @@ impl Shards {
         }
 
         let limits = self.config.limits;
-        let deps = self.parts.clone();
+        let deps = self.deps.clone();
         crash::point("replica.begin");
         let shard = Shard::start(shard, limits, deps, StartMode::Waiting).await;
         self.register_replica(Arc::new(shard));
@@ -130,8 +130,8 @@ impl Shards {
     /// Stops a replica and erases its log, vote, rows and snapshot. It must no longer be a member,
     /// because a voter that loses its vote could elect two owners.
     pub async fn retire(&self, shard: ShardId) -> Result<(), ChangeError> {
-        let _hosting_guard = self.hosting.lock().await;
-        let Some(replica) = self.hosted.remove(shard) else {
+        let _hosting_guard = self.hosting_lock.lock().await;
+        let Some(replica) = self.replicas.remove(shard) else {
             return Ok(());
         };
         replica.queue.close();
@@ -142,7 +142,7 @@ impl Shards {
     /// Makes the local replica the only voter. No other replica may exist. Idempotent, but not
     /// cancel-safe.
     pub(crate) async fn rebuild(&self, request: RebuildRequest) -> Result<(), ChangeError> {
-        let _hosting_guard = timeout(REBUILD_QUEUE_TIMEOUT, self.hosting.lock())
+        let _hosting_guard = timeout(REBUILD_QUEUE_TIMEOUT, self.hosting_lock.lock())
             .await
             .map_err(|_elapsed| ChangeError::Busy)?;
         let shard = request.shard;
@@ -153,12 +153,12 @@ impl Shards {
             .admit()
             .map_err(|error| ChangeError::Replica(error.to_string()))?;
 
-        let replica = self.hosted.remove(shard).ok_or(ChangeError::NotHosted)?;
+        let replica = self.replicas.remove(shard).ok_or(ChangeError::NotHosted)?;
         replica.queue.close();
         replica.end().await;
 
         let rebuilder = Rebuilder {
-            deps: self.parts.clone(),
+            deps: self.deps.clone(),
             request,
         };
         let result = rebuilder.run().await;
@@ -185,7 +185,7 @@ impl Shards {
             _ if shard.is_replaceable() => ReplicaState::Damaged,
             _ => ReplicaState::Stopped,
         };
-        self.hosted
+        self.replicas
             .all()
             .iter()
             .map(|(id, shard)| (*id, state(shard)))
@@ -193,7 +193,7 @@ impl Shards {
     }
 
     async fn erase(&self, shard: ShardId) -> Result<(), ChangeError> {
-        let erased = self.parts.erase(shard).await;
+        let erased = self.deps.erase(shard).await;
         erased.map_err(ChangeError::Replica)
     }
 
@@ -234,13 +234,13 @@ impl Shards {
     pub fn health(&self) -> Health {
         Health {
             full: matches!(self.log.admit(), Err(LogError::Full)),
-            pace: self.log.sync_stats(),
+            sync_stats: self.log.sync_stats(),
         }
     }
 
     /// Watches the local applied index. `None` without a replica.
     pub fn applied(&self, shard: ShardId) -> Option<watch::Receiver<u64>> {
-        self.hosted.with(shard, |shard| shard.applied())
+        self.replicas.with(shard, |shard| shard.applied())
     }
 
     /// Takes a durable snapshot for a backup. Owner only. It includes every write acknowledged
@@ -259,7 +259,7 @@ impl Shards {
     }
 
     fn group(&self, shard: ShardId) -> Result<Arc<Group>, ChangeError> {
-        let replica = self.hosted.get(shard).ok_or(ChangeError::NotHosted)?;
+        let replica = self.replicas.get(shard).ok_or(ChangeError::NotHosted)?;
         replica
             .group()
             .ok_or_else(|| ChangeError::Replica(replica.quarantined().unwrap_or_default()))

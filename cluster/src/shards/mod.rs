@@ -68,17 +68,17 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Shards {
     config: Arc<Config>,
     boot: Boot,
-    hosted: Arc<LocalReplicas>,
-    parts: GroupDeps,
+    replicas: Arc<LocalReplicas>,
+    deps: GroupDeps,
     log: Arc<dyn GroupLog>,
     state: Arc<dyn State>,
-    meters: Arc<ShardMetrics>,
+    metrics: Arc<ShardMetrics>,
     stopping: AtomicBool,
     batchers: Mutex<JoinSet<()>>,
     /// The maintenance task, the rollback guard and the ticker.
     tasks: Mutex<Vec<JoinHandle<()>>>,
     /// Serializes adding and removing replicas.
-    hosting: tokio::sync::Mutex<()>,
+    hosting_lock: tokio::sync::Mutex<()>,
 }
 
 impl Shards {
@@ -110,18 +110,18 @@ impl Shards {
         let shards = Arc::new(Self {
             config,
             boot,
-            hosted: Arc::default(),
-            parts: deps,
+            replicas: Arc::default(),
+            deps,
             log,
             state,
-            meters: Arc::new(ShardMetrics::new()),
+            metrics: Arc::new(ShardMetrics::new()),
             stopping: AtomicBool::new(false),
             batchers: Mutex::default(),
             tasks: Mutex::default(),
-            hosting: tokio::sync::Mutex::default(),
+            hosting_lock: tokio::sync::Mutex::default(),
         });
 
-        for shard in start_all(&shards.parts, shards.found_on_disk()).await? {
+        for shard in start_all(&shards.deps, shards.found_on_disk()).await? {
             shards.register_replica(shard);
         }
         shards.start_background_tasks()?;
@@ -131,9 +131,9 @@ impl Shards {
     /// Starts the background tasks and registers the RPC handlers.
     fn start_background_tasks(&self) -> Result<(), StartError> {
         let maintenance = MaintenanceTask {
-            hosted: Arc::clone(&self.hosted),
-            parts: self.parts.clone(),
-            meters: Arc::clone(&self.meters),
+            replicas: Arc::clone(&self.replicas),
+            deps: self.deps.clone(),
+            meters: Arc::clone(&self.metrics),
             rebuilds: BTreeMap::new(),
             retry_at: BTreeMap::new(),
             leave_at: Instant::now(),
@@ -144,23 +144,23 @@ impl Shards {
             maintenance.run(),
         )));
 
-        if let Some(mux) = &self.parts.mux {
+        if let Some(mux) = &self.deps.mux {
             let guard = RollbackGuard::new(
                 self.boot,
                 Arc::clone(&self.log),
-                Arc::clone(&self.hosted),
+                Arc::clone(&self.replicas),
                 mux,
             );
             let guard = Arc::new(guard.map_err(StartError::IdentityUnknown)?);
-            let handler = GroupHandler::new(&self.hosted, mux, &guard);
+            let handler = GroupHandler::new(&self.replicas, mux, &guard);
             let guard_task = rollback_guard::run(guard, mux.transport().peers());
             tasks.push(tokio::spawn(critical("rollback_guard", guard_task)));
 
             mux.transport().serve(Service::Raft, Arc::new(handler));
-            let receiver = Receiver(Arc::downgrade(&self.hosted));
+            let receiver = Receiver(Arc::downgrade(&self.replicas));
             mux.transport().serve(Service::Bulk, Arc::new(receiver));
 
-            let replicas = Arc::clone(&self.hosted);
+            let replicas = Arc::clone(&self.replicas);
             let heartbeat = self.config.heartbeat;
             let log = Arc::clone(&self.log);
             let ticker = ticker::run(replicas, Arc::clone(mux), log, heartbeat);
@@ -171,7 +171,7 @@ impl Shards {
 
     /// `None` on a standalone node.
     pub(crate) fn poll_rate(&self) -> Option<Arc<PollRate>> {
-        let mux = self.parts.mux.as_ref()?;
+        let mux = self.deps.mux.as_ref()?;
         Some(Arc::clone(mux.poll_rate()))
     }
 
@@ -182,7 +182,7 @@ impl Shards {
 
     /// Waits until this node owns every shard of which it is the sole voter.
     pub async fn settled(&self) {
-        for shard in self.hosted.all().values() {
+        for shard in self.replicas.all().values() {
             if let Some(group) = shard.group() {
                 group.settled().await;
             }
@@ -192,7 +192,7 @@ impl Shards {
     /// Returns the number of owned shards, and how many of them reject writes because no quorum
     /// stores them.
     pub fn refusing(&self) -> (usize, usize) {
-        let hosted = self.hosted.all();
+        let hosted = self.replicas.all();
         let groups = hosted.values().filter_map(|shard| shard.group());
         let owned: Vec<_> = groups.filter(|group| group.term().is_some()).collect();
         let refusing = owned.iter().filter(|group| group.refuses_writes());
@@ -201,7 +201,7 @@ impl Shards {
 
     /// The status of every local replica.
     pub fn status(&self) -> Vec<ShardStatus> {
-        let hosted = self.hosted.all();
+        let hosted = self.replicas.all();
         hosted.values().map(|shard| shard.status()).collect()
     }
 
@@ -211,7 +211,7 @@ impl Shards {
             return;
         }
 
-        let hosted = self.hosted.all();
+        let hosted = self.replicas.all();
         for shard in hosted.values() {
             shard.queue.close();
         }
@@ -249,7 +249,7 @@ impl Shards {
     /// optimization: the log has all the data.
     async fn final_checkpoint(&self) {
         // One call makes the rows of all shards durable, but it needs an undamaged shard.
-        let hosted = self.hosted.all();
+        let hosted = self.replicas.all();
         let Some(shard) = hosted.values().find(|shard| !shard.is_quarantined()) else {
             return;
         };
@@ -275,7 +275,7 @@ impl Shards {
         writes: Vec<Write>,
     ) -> Result<Receipt, ProposeError> {
         let weight = codec::weight(&writes);
-        let shard = self.hosted.get(shard).ok_or(ProposeError::NotOwner)?;
+        let shard = self.replicas.get(shard).ok_or(ProposeError::NotOwner)?;
         if self.stopping.load(Ordering::Acquire) {
             return Err(ProposeError::Unknown);
         }
@@ -297,15 +297,15 @@ impl Shards {
             term,
             writes,
             weight,
-            answer: result_tx,
-            since: Instant::now(),
+            result_tx,
+            proposed_at: Instant::now(),
         })?;
         Ok(receipt)
     }
 
     /// Fails for a quarantined or missing shard.
     fn readable(&self, shard: ShardId, table: Table) -> Result<(), ReadError> {
-        let replica = self.hosted.with(shard, |replica| {
+        let replica = self.replicas.with(shard, |replica| {
             replica
                 .is_quarantined()
                 .then(|| replica.quarantined().unwrap_or_default())
@@ -361,22 +361,22 @@ impl Ledger for Shards {
     }
 
     fn term(&self, shard: ShardId) -> Option<Term> {
-        self.hosted.with(shard, |shard| shard.term()).flatten()
+        self.replicas.with(shard, |shard| shard.term()).flatten()
     }
 
     fn leads(&self, shard: ShardId) -> bool {
         let leads = |shard: &Arc<Shard>| shard.group().is_some_and(|group| group.leads());
-        self.hosted.with(shard, leads).unwrap_or(false)
+        self.replicas.with(shard, leads).unwrap_or(false)
     }
 
     fn hosts(&self, shard: ShardId) -> bool {
         let is_healthy = |shard: &Arc<Shard>| !shard.is_quarantined();
-        self.hosted.with(shard, is_healthy).unwrap_or(false)
+        self.replicas.with(shard, is_healthy).unwrap_or(false)
     }
 
     fn propose(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Receipt {
         self.admit(shard, term, writes).unwrap_or_else(|error| {
-            self.meters.refused(error);
+            self.metrics.refused(error);
             Receipt::ready(Err(error))
         })
     }

@@ -10,7 +10,7 @@ use super::Shards;
 impl Shards {
     /// Replaces the snapshot of each replica, and purges the log entries that it covers.
     pub async fn compact_logs(&self) -> Result<(), String> {
-        let hosted = self.hosted.all();
+        let hosted = self.replicas.all();
         for shard in hosted.values() {
             let id = shard.id;
             let Some(group) = shard.group().filter(|group| !group.is_quarantined()) else {

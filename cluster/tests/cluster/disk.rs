@@ -41,7 +41,7 @@ fn runtime() -> Runtime {
 
 fn config(shards: u16) -> Config {
     let mut config = Config::new(NodeId(1), shards);
-    config.snapshots.every = Duration::from_millis(20);
+    config.snapshots.check_interval = Duration::from_millis(20);
     config.snapshots.tail_entries = 4;
     config
 }
@@ -321,7 +321,7 @@ fn a_full_disk_rejects_writes_and_recovers_without_a_restart() {
     let full = Arc::new(AtomicBool::new(false));
     let probed = Arc::clone(&full);
     let mut options = log_options(dir.path());
-    options.probe_every = Duration::ZERO;
+    options.probe_interval = Duration::ZERO;
     options.probe = Some(Arc::new(move || {
         Ok(if probed.load(Ordering::Relaxed) {
             0

@@ -212,7 +212,7 @@ async fn shutdown_drains_the_queue_and_rejects_new_proposals() {
 async fn rows_found_damaged_while_running_are_rebuilt() {
     let disk = Disk::new();
     let mut config = config(2);
-    config.snapshots.every = Duration::from_millis(10);
+    config.snapshots.check_interval = Duration::from_millis(10);
     let shards = disk.start(config).await;
     let (sound, broken) = (ShardId(0), ShardId(1));
     let term = owned(&shards, broken);
@@ -268,7 +268,7 @@ async fn a_shard_that_cannot_start_is_named_and_the_others_serve() {
 async fn the_log_of_a_busy_shard_is_replaced_by_snapshots() {
     let disk = Disk::new();
     let mut config = config(1);
-    config.snapshots.every = Duration::from_millis(5);
+    config.snapshots.check_interval = Duration::from_millis(5);
     config.snapshots.entries = 20;
     config.snapshots.tail_entries = 4;
     let shards = disk.start(config).await;

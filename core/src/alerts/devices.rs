@@ -44,7 +44,7 @@ impl DeviceRule {
             );
         }
 
-        let condition = match &self.concern {
+        let condition = match &self.condition {
             DeviceCondition::Matches(query) => {
                 DeviceCondition::Matches(catalog.expand_query(query)?)
             },
@@ -57,7 +57,7 @@ impl DeviceRule {
             among: filter
                 .map(|filter| catalog.expand_query(&filter))
                 .transpose()?,
-            by: self.by.clone(),
+            by: self.group_by.clone(),
             concern: condition,
         })
     }
@@ -74,12 +74,12 @@ impl DeviceRule {
                 .map_err(|error| invalid(field, error.to_string()))
         };
 
-        if let Some(group_by) = &self.by {
+        if let Some(group_by) = &self.group_by {
             fields
                 .check(group_by)
                 .map_err(|detail| invalid("by", detail))?;
         }
-        if let DeviceCondition::Matches(query) = &self.concern {
+        if let DeviceCondition::Matches(query) = &self.condition {
             check("match", query)?;
         }
         self.devices
@@ -130,10 +130,7 @@ impl DeviceRule {
                 };
                 let finding = self.finding(&group, level, count, &devices);
                 let devices = groups.tracked.is_some().then_some(devices);
-                findings.push(Finding {
-                    named: devices,
-                    ..finding
-                });
+                findings.push(Finding { devices, ..finding });
             }
         }
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.evidence.count));
@@ -166,7 +163,7 @@ impl DeviceRule {
     }
 
     fn reported_total(&self, count: &GroupCount) -> u64 {
-        let awaited = self.concern.metric().map_or(0, |_| count.by_us);
+        let awaited = self.condition.metric().map_or(0, |_| count.by_us);
         count.population.saturating_sub(awaited)
     }
 
@@ -180,7 +177,7 @@ impl DeviceRule {
         let affected = count.affected;
         let population = self.reported_total(&count);
         let group_suffix = self
-            .by
+            .group_by
             .as_ref()
             .map(|group_by| format!(" in {group_by} {group}"));
         let silent = devices
@@ -206,7 +203,7 @@ impl DeviceRule {
             "{affected} of {population} devices ({}){} {}{caveat}",
             format_percent(affected, population),
             group_suffix.unwrap_or_default(),
-            self.concern.predicate(affected == 1),
+            self.condition.predicate(affected == 1),
         );
 
         count.examples.sort_unstable();
@@ -217,7 +214,7 @@ impl DeviceRule {
         let evidence = &mut finding.evidence;
         evidence.count = Some(affected);
         evidence.population = Some(population);
-        evidence.cause = (self.concern == DeviceCondition::Offline && affected > 0)
+        evidence.cause = (self.condition == DeviceCondition::Offline && affected > 0)
             .then(|| outage_cause(&count));
         evidence.query = self.query(group).or_else(|| query_of_ids(&count.examples));
         evidence.examples = count.examples;
@@ -227,7 +224,7 @@ impl DeviceRule {
     /// Returns a query for a group's affected devices, or `None` if no query can express the
     /// condition.
     pub fn query(&self, group: &str) -> Option<String> {
-        let condition = match &self.concern {
+        let condition = match &self.condition {
             DeviceCondition::Offline => "state:offline".to_owned(),
             DeviceCondition::Matches(query) => format!("({query}) AND NOT state:never"),
             DeviceCondition::Metric { name, bound, .. } => {
@@ -239,7 +236,7 @@ impl DeviceRule {
 
         let parts = [
             self.devices.as_ref().map(|devices| format!("({devices})")),
-            self.by
+            self.group_by
                 .as_ref()
                 .map(|group_by| format!("{group_by}:{}", quote_query_value(group))),
             Some("maintenance:false".to_owned()),

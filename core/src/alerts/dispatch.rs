@@ -29,7 +29,7 @@ impl Alerts {
     ) -> Vec<Notification> {
         for alert in self.by_id.values_mut() {
             if alert.update_notifications(rules.get(&alert.rule), channels, now) {
-                self.changed.insert(Key::Alert(alert.id));
+                self.dirty.insert(Key::Alert(alert.id));
             }
         }
 
@@ -80,7 +80,7 @@ impl Alerts {
             .collect();
         let in_use = last_status
             .iter()
-            .filter(|(channel, _)| self.head.paced.contains_key(*channel));
+            .filter(|(channel, _)| self.counters.paced.contains_key(*channel));
         in_use
             .filter(|(_, status)| **status != DeliveryStatus::Delivered)
             .count()
@@ -96,7 +96,7 @@ impl Alerts {
         let delivery = self.deliveries.get_mut(&id);
         let delivery = delivery.filter(|delivery| delivery.status == DeliveryStatus::Sending)?;
         delivery.record_attempt(outcome, now);
-        self.changed.insert(Key::Delivery(id));
+        self.dirty.insert(Key::Delivery(id));
 
         if delivery.status == DeliveryStatus::Failed {
             for (alert, _) in &delivery.events {
@@ -104,7 +104,7 @@ impl Alerts {
                 let state = states.and_then(|states| states.get_mut(&delivery.channel));
                 if let Some(state @ NotificationState::Notified(_)) = state {
                     *state = NotificationState::Failed(now, delivery.revision);
-                    self.changed.insert(Key::Alert(*alert));
+                    self.dirty.insert(Key::Alert(*alert));
                 }
             }
         }
@@ -113,9 +113,9 @@ impl Alerts {
 
     /// Assigns an ID to a delivery and appends it to the log.
     pub fn log_delivery(&mut self, mut delivery: Delivery) -> &Delivery {
-        self.head.last_delivery += 1;
-        delivery.id = self.head.last_delivery;
-        self.changed.extend([Key::Head, Key::Delivery(delivery.id)]);
+        self.counters.last_delivery += 1;
+        delivery.id = self.counters.last_delivery;
+        self.dirty.extend([Key::Head, Key::Delivery(delivery.id)]);
         self.deliveries.entry(delivery.id).or_insert(delivery)
     }
 
@@ -153,8 +153,7 @@ impl Alerts {
             if delivery.status != DeliveryStatus::Sending {
                 let is_kept = excess == 0 && now.since(delivery.created_at) <= HISTORY_RETENTION;
                 excess = excess.saturating_sub(1);
-                self.changed
-                    .extend((!is_kept).then_some(Key::Delivery(*id)));
+                self.dirty.extend((!is_kept).then_some(Key::Delivery(*id)));
                 return is_kept;
             }
 
@@ -164,12 +163,12 @@ impl Alerts {
                 delivery.status = DeliveryStatus::Failed;
                 delivery.next_attempt_at = None;
                 delivery.error = Some("the channel was disabled or deleted".to_owned());
-                self.changed.insert(Key::Delivery(*id));
+                self.dirty.insert(Key::Delivery(*id));
             }
             true
         });
 
-        self.head
+        self.counters
             .paced
             .retain(|name, _| channels.contains_key(name));
         in_flight
@@ -211,7 +210,7 @@ impl Alerts {
                 },
                 Event::Resolved => states.remove(&channel.name),
             };
-            self.changed.insert(Key::Alert(id));
+            self.dirty.insert(Key::Alert(id));
             delivery.events.push((id, event));
         }
         Some(self.log_delivery(delivery).id)
@@ -221,7 +220,7 @@ impl Alerts {
     fn try_acquire_send(&mut self, channel: &Channel, now: Timestamp) -> bool {
         let interval = Duration::from_hours(1) / channel.max_per_hour.max(1);
         let burst = channel.max_per_hour.clamp(1, BURST_MAX);
-        let next_send_at = self.head.paced.entry(channel.name.clone()).or_default();
+        let next_send_at = self.counters.paced.entry(channel.name.clone()).or_default();
         // Cap the debt, so that raising the limit takes effect immediately.
         *next_send_at = (now + interval * burst).min(*next_send_at);
         let is_allowed = next_send_at.since(now) <= interval * (burst - 1);
@@ -248,7 +247,7 @@ impl Alert {
         let next = channels.values().filter_map(|channel| {
             let accepts_rule = rule.is_some_and(|rule| channel.accepts_rule(rule));
             let current = self.notices.get(&channel.name).copied();
-            let next = next_notice(current, (state, accepts_rule), channel, now)?;
+            let next = next_notice(current, state, accepts_rule, channel, now)?;
             Some((channel.name.clone(), next))
         });
         let next = next.collect();
@@ -263,7 +262,8 @@ impl Alert {
 /// rule.
 fn next_notice(
     current: Option<NotificationState>,
-    (state, accepts_rule): (State, bool),
+    state: State,
+    accepts_rule: bool,
     channel: &Channel,
     now: Timestamp,
 ) -> Option<NotificationState> {

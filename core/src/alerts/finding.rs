@@ -42,7 +42,7 @@ pub struct Finding {
     pub level: Level,
     pub evidence: Evidence,
     /// The devices that the owners named. `None` if the rule tracks no devices.
-    pub named: Option<BTreeMap<String, AlertDeviceState>>,
+    pub devices: Option<BTreeMap<String, AlertDeviceState>>,
 }
 
 /// The position of a group relative to the fire and clear thresholds.
@@ -121,7 +121,7 @@ impl Finding {
                 summary: one_line(summary),
                 ..Evidence::default()
             },
-            named: None,
+            devices: None,
         }
     }
 
@@ -165,7 +165,8 @@ impl Finding {
     /// Evaluates a stream whose last message arrived at `last`. Nodes lose that time on restart.
     /// Without it, only the `watched` time counts as silence.
     pub fn for_stream(
-        (name, silent_for): (&str, Duration),
+        name: &str,
+        silent_for: Duration,
         last_message_at: Option<Timestamp>,
         watched_for: Duration,
         now: Timestamp,
@@ -245,7 +246,8 @@ impl Finding {
     /// is longer.
     pub fn for_site(
         name: &str,
-        (link, backlog): (&Link, Backlog),
+        link: &Link,
+        backlog: Backlog,
         max_lag: Duration,
         now: Timestamp,
     ) -> Self {

@@ -98,7 +98,7 @@ pub struct TrackedDevices {
 
 /// The result of one evaluation for the devices of an alert.
 pub(super) struct DeviceObservation<'a> {
-    pub(super) named: &'a BTreeMap<String, AlertDeviceState>,
+    pub(super) devices: &'a BTreeMap<String, AlertDeviceState>,
     pub(super) affected: u64,
     /// Whether all shards answered. Otherwise a device that is not named may still be affected.
     pub(super) is_complete: bool,
@@ -123,7 +123,7 @@ impl TrackedDevices {
     /// Applies an evaluation. Returns whether a notification about further devices is due.
     pub(super) fn update(&mut self, observation: &DeviceObservation<'_>, now: Timestamp) -> bool {
         self.devices
-            .retain(|device, joined_at| match observation.named.get(device) {
+            .retain(|device, joined_at| match observation.devices.get(device) {
                 Some(state) => joined_at.is_none() || *state == AlertDeviceState::Affected,
                 None => !observation.is_complete,
             });
@@ -135,7 +135,7 @@ impl TrackedDevices {
             .map(|_| now);
         let affected = || {
             observation
-                .named
+                .devices
                 .iter()
                 .filter(|(_, state)| **state == AlertDeviceState::Affected)
         };

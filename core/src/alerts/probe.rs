@@ -81,7 +81,7 @@ pub enum DeviceVerdict {
 #[derive(Clone, Copy, Debug)]
 pub struct MetricContext {
     /// Time since the shard owner started to receive values. It has no older ones.
-    pub listened: Duration,
+    pub observed_for: Duration,
     /// Whether the device belongs to an open alert of the rule.
     pub is_tracked: bool,
     /// Whether the device has had a connection or sent a heartbeat. A connection to a linked site does not count.
@@ -147,7 +147,7 @@ impl DeviceCondition {
             Self::Offline | Self::Matches(_) => return DeviceVerdict::Healthy,
         };
 
-        let is_old = latest.map_or(context.listened >= window, |latest| {
+        let is_old = latest.map_or(context.observed_for >= window, |latest| {
             now.since(latest.at) >= window
         });
         let is_expected = latest.is_some() || context.is_tracked || context.was_online;
@@ -192,7 +192,8 @@ impl Probe {
     pub fn count(
         &self,
         device: &QueryableDevice<'_>,
-        (group_by, now): (Option<&Field>, Timestamp),
+        group_by: Option<&Field>,
+        now: Timestamp,
         metric_verdict: impl FnOnce(bool) -> DeviceVerdict,
         groups: &mut GroupCounts,
     ) {

@@ -239,7 +239,7 @@ impl Alert {
                 )
             },
         );
-        let author = silence.map(|silence| silence.by.as_str());
+        let author = silence.map(|silence| silence.author.as_str());
         self.record_transition(self.state(), author, Some(&detail), now);
 
         if self.state() == State::Firing {
@@ -260,7 +260,7 @@ impl Condition {
         match self {
             Self::Devices(rule) => {
                 let devices = rule.devices.as_ref().map(Query::to_string);
-                (rule.by.clone(), Subject::Devices(devices))
+                (rule.group_by.clone(), Subject::Devices(devices))
             },
             Self::Certificate(_) => (None, Subject::Devices(None)),
             Self::Stream(..) => cluster_grouping("stream"),

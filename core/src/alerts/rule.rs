@@ -17,7 +17,7 @@ pub struct Rule {
     /// Time for which the condition must hold before an alert fires.
     pub hold: Duration,
     /// Evaluation interval.
-    pub every: Duration,
+    pub interval: Duration,
     pub severity: Severity,
     /// The channels to notify. If empty, all channels that accept every rule.
     pub channels: Vec<Name>,
@@ -76,9 +76,9 @@ pub struct DeviceRule {
     /// The devices to count. Default: all.
     pub devices: Option<Query>,
     /// The field to group by. Default: a single group.
-    pub by: Option<String>,
+    pub group_by: Option<String>,
     /// The condition that makes a device affected.
-    pub concern: DeviceCondition,
+    pub condition: DeviceCondition,
     /// The alert fires above this threshold.
     pub above: Threshold,
     /// The alert resolves at or below this threshold.

@@ -189,7 +189,7 @@ fn read(name: &Name, spec: &Spec<'_>) -> Result<Rule, InvalidField> {
         description: spec.text("description")?.map(str::to_owned),
         condition: condition(kind, spec)?,
         hold: spec.duration_or_zero("for")?.unwrap_or_default(),
-        every: interval,
+        interval,
         severity: severity(spec, "severity")?.unwrap_or(Severity::Warning),
         channels: spec.names("channels", CHANNELS_MAX)?,
         is_disabled: spec.flag("disabled")?,
@@ -260,8 +260,8 @@ fn device_rule(condition: DeviceCondition, spec: &Spec<'_>) -> Result<DeviceRule
 
     let rule = DeviceRule {
         devices: query(spec, "devices")?,
-        by: parse_group_by(spec)?,
-        concern: condition,
+        group_by: parse_group_by(spec)?,
+        condition,
         above,
         clear,
         min_devices: spec

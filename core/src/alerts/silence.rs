@@ -19,7 +19,7 @@ pub struct Silence {
     pub ends_at: Timestamp,
     pub comment: Option<String>,
     /// The author of the silence.
-    pub by: String,
+    pub author: String,
 }
 
 impl Silence {

@@ -24,7 +24,7 @@ impl Silence {
     pub fn from_resource(name: &Name, resource: &Resource) -> Option<Self> {
         let silence = read(name, &Spec::new(&resource.fields())).ok()?;
         Some(Self {
-            by: resource.changed_by.clone(),
+            author: resource.changed_by.clone(),
             ..silence
         })
     }
@@ -48,7 +48,7 @@ pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Silence, InvalidField
         starts_at: spec.timestamp("starts_at")?,
         ends_at: spec.required("ends_at", Spec::timestamp)?,
         comment: spec.text("comment")?.map(str::to_owned),
-        by: String::new(),
+        author: String::new(),
     };
 
     if silence.starts_at >= Some(silence.ends_at) {

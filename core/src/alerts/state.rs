@@ -96,20 +96,20 @@ pub enum AcknowledgeError {
 /// The state of the evaluating node.
 #[derive(Debug, Default)]
 pub struct Alerts {
-    pub(super) head: AlertCounters,
+    pub(super) counters: AlertCounters,
     pub(super) by_id: BTreeMap<u64, Alert>,
     pub(super) deliveries: BTreeMap<u64, Delivery>,
     /// The devices of open alerts.
-    members: BTreeMap<u64, TrackedDevices>,
+    tracked_devices: BTreeMap<u64, TrackedDevices>,
     /// Dirty rows. A change of the counts alone is not persisted, because the next evaluation
     /// recomputes them.
-    pub(super) changed: BTreeSet<Key>,
+    pub(super) dirty: BTreeSet<Key>,
     /// The time since which this node has continuously seen each pending alert breached.
-    watched: BTreeMap<u64, Timestamp>,
+    breached_since: BTreeMap<u64, Timestamp>,
     /// Alerts that fired or resolved, to be logged.
-    news: Vec<(u64, String)>,
+    pending_log: Vec<(u64, String)>,
     /// The time of each rule's last evaluation on this node, and why it was incomplete.
-    evaluated: BTreeMap<Name, (Timestamp, Option<String>)>,
+    last_evaluations: BTreeMap<Name, (Timestamp, Option<String>)>,
 }
 
 impl FromIterator<Row> for Alerts {
@@ -117,19 +117,19 @@ impl FromIterator<Row> for Alerts {
         let mut alerts = Self::default();
         for row in rows {
             match row {
-                Row::Head(counters) => alerts.head = counters,
+                Row::Head(counters) => alerts.counters = counters,
                 Row::Delivery(record) => drop(alerts.deliveries.insert(record.id, record)),
                 Row::Alert(record) => drop(alerts.by_id.insert(record.id, *record)),
-                Row::Members(id, devices) => drop(alerts.members.insert(id, devices)),
+                Row::Members(id, devices) => drop(alerts.tracked_devices.insert(id, devices)),
             }
         }
 
         // A crash can fall between the last row of an alert and the deletion of its members.
         let is_closed =
             |id: &u64, _: &mut TrackedDevices| !alerts.by_id.get(id).is_some_and(Alert::is_open);
-        let orphaned = alerts.members.extract_if(.., is_closed);
+        let orphaned = alerts.tracked_devices.extract_if(.., is_closed);
         alerts
-            .changed
+            .dirty
             .extend(orphaned.map(|(id, _)| Key::Members(id)));
         alerts
     }
@@ -138,13 +138,13 @@ impl FromIterator<Row> for Alerts {
 impl Alerts {
     /// Takes the dirty rows. `None` marks a deleted row.
     pub fn take_changes(&mut self) -> Vec<(Key, Option<Row>)> {
-        let dirty = std::mem::take(&mut self.changed);
+        let dirty = std::mem::take(&mut self.dirty);
         let row = |key| match key {
-            Key::Head => Some(Row::Head(self.head.clone())),
+            Key::Head => Some(Row::Head(self.counters.clone())),
             Key::Delivery(id) => self.deliveries.get(&id).cloned().map(Row::Delivery),
             Key::Alert(id) => self.by_id.get(&id).cloned().map(Box::new).map(Row::Alert),
             Key::Members(id) => self
-                .members
+                .tracked_devices
                 .get(&id)
                 .map(|devices| Row::Members(id, devices.clone())),
         };
@@ -153,7 +153,7 @@ impl Alerts {
 
     /// Takes the IDs and headlines of the alerts that fired or resolved since the last call.
     pub fn take_log_events(&mut self) -> Vec<(u64, String)> {
-        std::mem::take(&mut self.news)
+        std::mem::take(&mut self.pending_log)
     }
 
     /// Returns the unresolved alerts.
@@ -167,7 +167,7 @@ impl Alerts {
             .open()
             .filter(|alert| alert.rule == *rule)
             .flat_map(|alert| {
-                let tracked = self.members.get(&alert.id);
+                let tracked = self.tracked_devices.get(&alert.id);
                 let examples = alert
                     .evidence
                     .examples
@@ -201,14 +201,14 @@ impl Alerts {
 
     /// Returns the time of the last evaluation of `rule`, or of any rule.
     pub fn evaluated_at(&self, rule: Option<&Name>) -> Option<Timestamp> {
-        let evaluations = self.evaluated.iter();
+        let evaluations = self.last_evaluations.iter();
         let matching = evaluations.filter(|(name, _)| rule.is_none_or(|rule| rule == *name));
         matching.map(|(_, (at, _))| *at).max()
     }
 
     /// Returns the rules whose last evaluation was incomplete, with the reason.
     pub fn problems(&self) -> impl Iterator<Item = (&Name, &str)> {
-        let evaluations = self.evaluated.iter();
+        let evaluations = self.last_evaluations.iter();
         evaluations.filter_map(|(rule, (_, problem))| Some((rule, problem.as_deref()?)))
     }
 
@@ -225,9 +225,9 @@ impl Alerts {
 
         let evaluated_at = self.evaluated_at(Some(&rule.name));
         if evaluated_at
-            .is_some_and(|evaluated_at| now.since(evaluated_at) > rule.every + GAP_THRESHOLD)
+            .is_some_and(|evaluated_at| now.since(evaluated_at) > rule.interval + GAP_THRESHOLD)
         {
-            self.watched
+            self.breached_since
                 .retain(|id, _| !open.values().any(|open_id| open_id == id));
         }
 
@@ -255,14 +255,15 @@ impl Alerts {
             format!("{omitted} more groups are affected, but the limit of open alerts is reached")
         });
         let problem = evaluation.incomplete.or(limit_warning);
-        self.evaluated.insert(rule.name.clone(), (now, problem));
+        self.last_evaluations
+            .insert(rule.name.clone(), (now, problem));
     }
 
     fn open_alert(&mut self, rule: &Rule, group: String, now: Timestamp) -> u64 {
-        self.head.last_alert += 1;
-        let id = self.head.last_alert;
+        self.counters.last_alert += 1;
+        let id = self.counters.last_alert;
         self.by_id.insert(id, Alert::new(id, rule, group, now));
-        self.changed.extend([Key::Head, Key::Alert(id)]);
+        self.dirty.extend([Key::Head, Key::Alert(id)]);
         id
     }
 
@@ -297,19 +298,19 @@ impl Alerts {
 
         if has_grown {
             alert.fire_again(now);
-            self.news.push((id, alert.headline(Event::Firing)));
-            self.changed.insert(Key::Alert(id));
+            self.pending_log.push((id, alert.headline(Event::Firing)));
+            self.dirty.insert(Key::Alert(id));
         } else if lacks_data && !was_incomplete && alert.fired_at.is_some() {
             let summary = alert.evidence.summary.clone();
             alert.record_transition(alert.state(), None, Some(&summary), now);
-            self.changed.insert(Key::Alert(id));
+            self.dirty.insert(Key::Alert(id));
         }
 
         let is_hold_over = if (alert.fired_at, level) == (None, Level::Breached) {
-            let breached_for = now.since(*self.watched.entry(id).or_insert(now));
+            let breached_for = now.since(*self.breached_since.entry(id).or_insert(now));
             now.since(alert.since) >= rule.hold && breached_for >= rule.hold.min(HOLD_AFTER_GAP)
         } else {
-            self.watched.remove(&id);
+            self.breached_since.remove(&id);
             false
         };
 
@@ -318,8 +319,8 @@ impl Alerts {
                 alert.fired_at = Some(now);
                 let summary = alert.evidence.summary.clone();
                 alert.record_transition(State::Firing, None, Some(&summary), now);
-                self.news.push((id, alert.headline(Event::Firing)));
-                self.changed.insert(Key::Alert(id));
+                self.pending_log.push((id, alert.headline(Event::Firing)));
+                self.dirty.insert(Key::Alert(id));
             },
             (None, Level::Between | Level::Clear) | (Some(_), Level::Clear) if is_complete => {
                 let detail = if has_finding {
@@ -345,7 +346,7 @@ impl Alerts {
         let Some(alert) = self.by_id.get(&id) else {
             return false;
         };
-        let Some(devices) = &finding.named else {
+        let Some(devices) = &finding.devices else {
             // Until all nodes run release 0.3, the examples are the only record of the alert's devices.
             let examples = &mut finding.evidence.examples;
             if finding.level == Level::Between && examples.is_empty() {
@@ -354,7 +355,7 @@ impl Alerts {
             return false;
         };
 
-        let previous = self.members.get(&id).cloned();
+        let previous = self.tracked_devices.get(&id).cloned();
         let is_announced = alert.fired_at.is_some() && previous.is_some();
         // Below the threshold, a new device is not announced until the alert is breached again.
         let hold = if finding.level == Level::Breached {
@@ -363,36 +364,36 @@ impl Alerts {
             Duration::MAX
         };
         let observation = DeviceObservation {
-            named: devices,
+            devices,
             affected: finding.evidence.count.unwrap_or_default(),
             is_complete,
             hold: is_announced.then_some(hold),
         };
 
         let tracked = self
-            .members
+            .tracked_devices
             .entry(id)
             .or_insert_with(|| TrackedDevices::from_examples(&alert.evidence.examples));
         let has_grown = tracked.update(&observation, now);
         tracked.prepend_newest(&mut finding.evidence.examples);
         if previous.as_ref() != Some(tracked) {
-            self.changed.insert(Key::Members(id));
+            self.dirty.insert(Key::Members(id));
         }
         has_grown
     }
 
     /// Resolves an alert, or deletes it if it never fired.
     fn close_alert(&mut self, id: u64, detail: &str, now: Timestamp) {
-        self.changed.insert(Key::Alert(id));
-        self.watched.remove(&id);
-        self.changed
-            .extend(self.members.remove(&id).map(|_| Key::Members(id)));
+        self.dirty.insert(Key::Alert(id));
+        self.breached_since.remove(&id);
+        self.dirty
+            .extend(self.tracked_devices.remove(&id).map(|_| Key::Members(id)));
 
         match self.by_id.get_mut(&id) {
             Some(alert) if alert.fired_at.is_some() => {
                 alert.resolved_at = Some(now);
                 alert.record_transition(State::Resolved, None, Some(detail), now);
-                self.news.push((id, alert.headline(Event::Resolved)));
+                self.pending_log.push((id, alert.headline(Event::Resolved)));
             },
             Some(_) | None => drop(self.by_id.remove(&id)),
         }
@@ -405,7 +406,8 @@ impl Alerts {
         silences: &[Silence],
         now: Timestamp,
     ) {
-        self.evaluated.retain(|rule, _| rules.contains_key(rule));
+        self.last_evaluations
+            .retain(|rule, _| rules.contains_key(rule));
         let orphans = self.open().filter_map(|alert| {
             let reason = match rules.get(&alert.rule) {
                 Some(rule) if alert.matches_rule(rule) => return None,
@@ -421,7 +423,7 @@ impl Alerts {
         let fired = self.by_id.values_mut();
         for alert in fired.filter(|alert| alert.is_open() && alert.fired_at.is_some()) {
             if alert.apply_silences(silences, now) {
-                self.changed.insert(Key::Alert(alert.id));
+                self.dirty.insert(Key::Alert(alert.id));
             }
         }
 
@@ -433,7 +435,7 @@ impl Alerts {
         for (index, (resolved_at, id)) in resolved.into_iter().enumerate() {
             if index < excess || now.since(resolved_at) > HISTORY_RETENTION {
                 self.by_id.remove(&id);
-                self.changed.insert(Key::Alert(id));
+                self.dirty.insert(Key::Alert(id));
             }
         }
     }
@@ -455,13 +457,13 @@ impl Alerts {
         if alert.acknowledged_by.is_none() {
             alert.acknowledged_by = Some(author.to_owned());
             alert.record_transition(State::Acknowledged, Some(author), comment, now);
-            self.changed.insert(Key::Alert(id));
+            self.dirty.insert(Key::Alert(id));
         }
         Ok(alert)
     }
 }
 
 fn names_silent_device(finding: &Finding) -> bool {
-    let mut named = finding.named.iter().flatten();
+    let mut named = finding.devices.iter().flatten();
     named.any(|(_, standing)| *standing == AlertDeviceState::NoData)
 }

@@ -130,7 +130,7 @@ impl Fixture {
         let tracked = std::sync::Arc::new(self.alerts.tracked(&rule.name));
         let by_value = |id: &DeviceId, was_online| {
             let history = MetricContext {
-                listened: Duration::from_secs(self.seconds),
+                observed_for: Duration::from_secs(self.seconds),
                 is_tracked: tracked.contains(id.as_str()),
                 was_online,
             };
@@ -142,7 +142,7 @@ impl Fixture {
         let missing = usize::from(self.is_second_shard_missing);
         for shard in &self.shards[..2 - missing] {
             assert_eq!(
-                shard.evaluate_probe(&probe, (by.as_ref(), now), &by_value, &mut groups),
+                shard.evaluate_probe(&probe, by.as_ref(), now, &by_value, &mut groups),
                 []
             );
         }
@@ -573,10 +573,10 @@ proptest! {
         };
         for id in all.keys() {
             index.put(id, &known(id));
-            probe.count(&known(id), (Some(&by), now), |_| DeviceVerdict::Healthy, &mut expected);
+            probe.count(&known(id), Some(&by), now, |_| DeviceVerdict::Healthy, &mut expected);
         }
-        for id in index.evaluate_probe(&probe, (Some(&by), now), &|_, _| DeviceVerdict::Healthy, &mut found) {
-            probe.count(&known(&id), (Some(&by), now), |_| DeviceVerdict::Healthy, &mut found);
+        for id in index.evaluate_probe(&probe, Some(&by), now, &|_, _| DeviceVerdict::Healthy, &mut found) {
+            probe.count(&known(&id), Some(&by), now, |_| DeviceVerdict::Healthy, &mut found);
         }
         for count in expected.counts.values_mut().chain(found.counts.values_mut()) {
             prop_assert_eq!(std::mem::take(&mut count.examples).len() as u64, count.affected.min(10));

@@ -164,7 +164,8 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<(), InvalidField> {
 /// Rejects a change of an existing artifact's file or version.
 pub(crate) fn check_unchanged(
     catalog: &Catalog,
-    (kind, name): (Kind, &Name),
+    kind: Kind,
+    name: &Name,
     next: &Resource,
 ) -> Result<(), ChangeError> {
     if kind == Kind::Artifact

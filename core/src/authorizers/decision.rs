@@ -27,7 +27,7 @@ pub struct Decision {
     pub principal: String,
     /// The user name, `sub` or `principalId`, if policies can use it.
     pub subject: Option<String>,
-    pub until: Option<Timestamp>,
+    pub expires_at: Option<Timestamp>,
     pub refresh_after: Option<Duration>,
     /// Why a part of the permissions has no effect.
     pub warning: Option<String>,
@@ -50,7 +50,7 @@ impl Decision {
         Self {
             principal: principal(name),
             subject: is_usable.then(|| name.to_owned()),
-            until: None,
+            expires_at: None,
             refresh_after: None,
             warning: None,
             permissions: Permissions::Unspecified,
@@ -85,7 +85,7 @@ impl Decision {
                 .unwrap_or(DURATION_MAX)
                 .clamp(Duration::from_secs(1), DURATION_MAX)
         };
-        decision.until = Some(now + clamp(seconds(response, "disconnectAfterInSeconds")?));
+        decision.expires_at = Some(now + clamp(seconds(response, "disconnectAfterInSeconds")?));
         decision.refresh_after = Some(clamp(seconds(response, "refreshAfterInSeconds")?));
         Ok(Some(decision))
     }
@@ -128,7 +128,7 @@ impl Decision {
 
     fn with_acl(name: &str, fields: &Value, expiry_field: &str) -> Result<Self, String> {
         let mut decision = Self::new(name);
-        decision.until = numeric_date(fields, expiry_field)?;
+        decision.expires_at = numeric_date(fields, expiry_field)?;
         if let Some(list) = fields.get("acl").filter(|list| !list.is_null()) {
             let mut acl = Acl::parse(list, decision.subject.as_deref())
                 .map_err(|cause| format!("`acl`: {cause}"))?;

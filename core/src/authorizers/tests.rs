@@ -123,7 +123,7 @@ fn a_restricted_rule_never_allows_more_than_in_emqx() {
 #[test]
 fn an_expiry_can_have_a_fraction() {
     let decision = Decision::from_claims(&json!({"sub": "ada", "exp": 1.25})).unwrap();
-    assert_eq!(decision.until, Some(Timestamp::from_millis(1250)));
+    assert_eq!(decision.expires_at, Some(Timestamp::from_millis(1250)));
 }
 
 #[test]

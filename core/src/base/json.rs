@@ -99,17 +99,14 @@ pub fn read(bytes: &[u8], limits: &JsonLimits) -> Result<Json, JsonError> {
     let text = str::from_utf8(bytes).map_err(|_utf8| JsonError::Utf8)?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
 
-    let Prescan {
-        notes: state,
-        readable: sanitized,
-    } = Prescan::scan(text, limits)?;
+    let Prescan { state, sanitized } = Prescan::scan(text, limits)?;
     let text = sanitized.as_deref().unwrap_or(text);
 
     let mut deserializer = serde_json::Deserializer::from_str(text);
     JsonSeed(&state)
         .deserialize(&mut deserializer)
         .and_then(|value| deserializer.end().map(|()| value))
-        .map_err(|error| match state.twice.take() {
+        .map_err(|error| match state.duplicate_key.take() {
             Some(key) => JsonError::DuplicateKey(truncate_for_display(&key)),
             None => JsonError::Syntax(describe(text, &error)),
         })

@@ -44,8 +44,8 @@ pub struct Generation(pub u32);
 #[derive(Clone, Debug)]
 pub struct TimerWheel<K> {
     /// Elapsed steps of [`GRANULARITY`]. Every entry is scheduled for a later step.
-    done: u64,
-    wheels: [Level<K>; LEVELS],
+    current_step: u64,
+    levels: [Level<K>; LEVELS],
     len: usize,
 }
 
@@ -56,14 +56,14 @@ type Level<K> = [Vec<(K, Generation)>; 1 << SLOT_BITS];
 pub struct TimerEntry {
     generation: Generation,
     /// The deadline of the current entry, or `None` without an entry.
-    at: Option<Tick>,
+    deadline: Option<Tick>,
 }
 
 impl<K> TimerWheel<K> {
     pub fn new(start: Tick) -> Self {
         Self {
-            done: steps(start),
-            wheels: std::array::from_fn(|_| std::array::from_fn(|_| Vec::new())),
+            current_step: steps(start),
+            levels: std::array::from_fn(|_| std::array::from_fn(|_| Vec::new())),
             len: 0,
         }
     }
@@ -80,10 +80,10 @@ impl<K> TimerWheel<K> {
     /// Schedules a key. A past deadline expires on the next advance that completes a step.
     pub fn insert(&mut self, key: K, generation: Generation, deadline: Tick) {
         // The first step that completes after the deadline.
-        let step = steps(deadline).saturating_add(1).max(self.done + 1);
+        let step = steps(deadline).saturating_add(1).max(self.current_step + 1);
         let (level, slot) = self.locate(step);
         if let Some(entries) = self
-            .wheels
+            .levels
             .get_mut(level)
             .and_then(|slots| slots.get_mut(slot))
         {
@@ -101,15 +101,15 @@ impl<K> TimerWheel<K> {
         mut on_expired: impl FnMut(K, Generation),
     ) {
         let target = steps(now);
-        if target.saturating_sub(self.done) > SLOTS {
+        if target.saturating_sub(self.current_step) > SLOTS {
             self.catch_up(now, target, &mut deadline_of, &mut on_expired);
             return;
         }
 
-        while self.done < target {
-            self.done += 1;
+        while self.current_step < target {
+            self.current_step += 1;
             for level in (0..LEVELS).rev() {
-                let Some(slot) = due_slot(level, self.done) else {
+                let Some(slot) = due_slot(level, self.current_step) else {
                     continue;
                 };
                 let entries = self.take(level, slot);
@@ -127,8 +127,8 @@ impl<K> TimerWheel<K> {
         deadline_of: &mut impl FnMut(&K, Generation) -> Option<Tick>,
         on_expired: &mut impl FnMut(K, Generation),
     ) {
-        self.done = target;
-        let levels = self.wheels.iter_mut();
+        self.current_step = target;
+        let levels = self.levels.iter_mut();
         let slots: Vec<_> = levels
             .flatten()
             .map(std::mem::take)
@@ -144,7 +144,7 @@ impl<K> TimerWheel<K> {
 
     fn take(&mut self, level: usize, slot: usize) -> Vec<(K, Generation)> {
         let slot = self
-            .wheels
+            .levels
             .get_mut(level)
             .and_then(|slots| slots.get_mut(slot));
         slot.map(std::mem::take).unwrap_or_default()
@@ -170,7 +170,7 @@ impl<K> TimerWheel<K> {
     /// Returns the level and slot for a future step, using the lowest level that reaches it.
     fn locate(&self, step: u64) -> (usize, usize) {
         for level in 0..LEVELS {
-            let current = step_at_level(level, self.done);
+            let current = step_at_level(level, self.current_step);
             let target = step_at_level(level, step);
             if target - current < SLOTS {
                 return (level, slot(target));
@@ -179,7 +179,7 @@ impl<K> TimerWheel<K> {
         // Out of range: use the last slot of the top level.
         (
             LEVELS - 1,
-            slot(step_at_level(LEVELS - 1, self.done) + SLOTS - 1),
+            slot(step_at_level(LEVELS - 1, self.current_step) + SLOTS - 1),
         )
     }
 }
@@ -188,11 +188,11 @@ impl TimerEntry {
     /// Ensures that the key is visited by its deadline. Inserts an entry unless an earlier one
     /// exists.
     pub fn arm<K>(&mut self, wheel: &mut TimerWheel<K>, key: K, deadline: Tick) {
-        if self.at.is_some_and(|current| current <= deadline) {
+        if self.deadline.is_some_and(|current| current <= deadline) {
             return;
         }
         self.generation = Generation(self.generation.0.wrapping_add(1));
-        self.at = Some(deadline);
+        self.deadline = Some(deadline);
         wheel.insert(key, self.generation, deadline);
     }
 
@@ -208,7 +208,7 @@ impl TimerEntry {
             return None;
         }
         // The wheel reinserts the entry only if it is not due.
-        self.at = deadline.filter(|deadline| *deadline > now);
+        self.deadline = deadline.filter(|deadline| *deadline > now);
         deadline
     }
 }

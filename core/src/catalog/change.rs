@@ -181,17 +181,17 @@ fn propose(
         Verb::Delete => return check_deletion(catalog, change, now).map(|()| Decision::Delete),
         Verb::Steer(control) => {
             let new_spec =
-                rollouts::spec::apply_control(catalog, (kind, name), &change.by, control, now)?;
-            return decide_store(catalog, change, new_spec, (revision, now));
+                rollouts::spec::apply_control(catalog, kind, name, &change.by, control, now)?;
+            return decide_store(catalog, change, new_spec, revision, now);
         },
         Verb::Mirror(spec) => {
             let new_spec = parse_mirrored(change, spec)?;
-            return decide_store(catalog, change, new_spec, (revision, now));
+            return decide_store(catalog, change, new_spec, revision, now);
         },
         Verb::Revise(operation) => {
             let current = current.ok_or_else(not_found)?;
-            let new_spec = revise_policy(catalog, change, current, (operation, now))?;
-            return decide_store(catalog, change, new_spec, (revision, now));
+            let new_spec = revise_policy(catalog, change, current, operation, now)?;
+            return decide_store(catalog, change, new_spec, revision, now);
         },
     };
 
@@ -201,8 +201,8 @@ fn propose(
     rollouts::spec::preserve_action(kind, &supplied, &mut new_spec);
 
     let mut new_spec = complete_spec(catalog, change, old_spec.as_ref(), new_spec, now)?;
-    status::attach(catalog, change, &mut new_spec, (revision, now))?;
-    decide_store(catalog, change, new_spec, (revision, now))
+    status::attach(catalog, change, &mut new_spec, revision, now)?;
+    decide_store(catalog, change, new_spec, revision, now)
 }
 
 /// Validates a spec, and applies the rules of its kind that depend on the stored resource.
@@ -292,7 +292,8 @@ fn revise_policy(
     catalog: &Catalog,
     change: &Change,
     current: &Resource,
-    (operation, now): (&PolicyOperation, Timestamp),
+    operation: &PolicyOperation,
+    now: Timestamp,
 ) -> Result<JsonObject, ChangeError> {
     let kind = change.kind;
     let name = &change.name;
@@ -310,7 +311,8 @@ fn decide_store(
     catalog: &Catalog,
     change: &Change,
     new_spec: JsonObject,
-    (revision, now): (u64, Timestamp),
+    revision: u64,
+    now: Timestamp,
 ) -> Result<Decision, ChangeError> {
     let kind = change.kind;
     let name = &change.name;

@@ -15,7 +15,7 @@ use crate::{
 /// If not, nodes can skip the lookup. A policy stays marked until it is deleted, which is
 /// impossible while it is attached.
 pub fn may_attach(catalog: &Catalog) -> bool {
-    catalog.attaching > 0 || catalog.has_group_policies()
+    catalog.may_attach_count > 0 || catalog.has_group_policies()
 }
 
 /// Whether a resource is a policy that a certificate may have, or a template that gives policies to certificates.
@@ -47,15 +47,15 @@ impl Catalog {
         let resource = resource.map(Arc::new);
         let entries = self.kinds.entry(kind).or_default();
         if let Some(previous) = entries.set(name, resource.clone()) {
-            self.index((kind, name), &previous, false);
+            self.index(kind, name, &previous, false);
         }
         if let Some(resource) = resource {
-            self.index((kind, name), &resource, true);
+            self.index(kind, name, &resource, true);
         }
     }
 
     /// Adds a resource to the counters and indexes, or removes it from them.
-    fn index(&mut self, (kind, name): (Kind, &Name), resource: &Arc<Resource>, is_added: bool) {
+    fn index(&mut self, kind: Kind, name: &Name, resource: &Arc<Resource>, is_added: bool) {
         let adjust = |counter: &mut usize, amount: usize| {
             *counter = if is_added {
                 *counter + amount
@@ -63,9 +63,9 @@ impl Catalog {
                 *counter - amount
             };
         };
-        adjust(&mut self.resources, 1);
+        adjust(&mut self.resource_count, 1);
         adjust(&mut self.bytes, resource_bytes(name, resource));
-        adjust(&mut self.attaching, attaches(kind, resource).into());
+        adjust(&mut self.may_attach_count, attaches(kind, resource).into());
 
         for dependency in dependencies_of(kind, name, resource) {
             let pair = (dependency, Some((kind, name.clone())));
@@ -85,7 +85,7 @@ impl Catalog {
                 .set(name, is_dynamic.then(|| Arc::clone(resource)));
         } else if kind == Kind::Configuration {
             let scope = is_added.then(|| configurations::spec::scope_of(&resource.fields()));
-            self.reaches.set(name, scope);
+            self.configuration_scopes.set(name, scope);
         }
     }
 }

@@ -119,5 +119,5 @@ fn check_artifact(
     if kind == Kind::Artifact && catalog.get(kind, name).is_none() {
         return catalog.check_new_artifact(name, resource);
     }
-    artifacts::check_unchanged(catalog, (kind, name), resource)
+    artifacts::check_unchanged(catalog, kind, name, resource)
 }

@@ -44,7 +44,7 @@ pub fn catalog_digest(catalog: &Catalog) -> u64 {
 }
 
 /// Whether a resource of the cloud is for a site.
-pub fn applies_to_site(site: &str, (kind, name): (Kind, &Name), resource: &Resource) -> bool {
+pub fn applies_to_site(site: &str, kind: Kind, name: &Name, resource: &Resource) -> bool {
     if kind == Kind::Site {
         name.as_str() == site
     } else if kind == Kind::Configuration {

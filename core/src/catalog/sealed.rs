@@ -102,7 +102,8 @@ pub fn encrypt_secrets(
 
 /// Decrypts a resource's secrets. The error names the field that failed.
 pub fn decrypt_secrets(
-    (kind, name): (Kind, &Name),
+    kind: Kind,
+    name: &Name,
     resource: &Resource,
     cipher: &dyn Cipher,
 ) -> Result<Resource, &'static str> {

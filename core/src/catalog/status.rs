@@ -22,15 +22,12 @@ pub(super) fn attach(
     catalog: &Catalog,
     change: &Change,
     new_spec: &mut JsonObject,
-    (revision, now): (u64, Timestamp),
+    revision: u64,
+    now: Timestamp,
 ) -> Result<(), ChangeError> {
     if change.kind == Kind::Rollout {
-        let status = rollouts::spec::status(
-            catalog,
-            (&change.name, &change.by),
-            new_spec,
-            (revision, now),
-        )?;
+        let status =
+            rollouts::spec::status(catalog, &change.name, &change.by, new_spec, revision, now)?;
         new_spec.insert(STATUS_FIELD, status);
     } else if change.kind == Kind::Sink {
         let current = catalog.get(change.kind, &change.name);

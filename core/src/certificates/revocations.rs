@@ -102,7 +102,7 @@ impl fmt::Display for RevocationReason {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ban {
-    made_before: Timestamp,
+    issued_before: Timestamp,
     until: Timestamp,
 }
 
@@ -162,7 +162,7 @@ impl Revocations {
                 until,
             } => {
                 let ban = Ban {
-                    made_before: issued_before,
+                    issued_before,
                     until,
                 };
                 match self.devices.get(device) {
@@ -208,7 +208,7 @@ impl Revocations {
                 self.devices.insert(
                     device,
                     Ban {
-                        made_before: issued_before,
+                        issued_before,
                         until,
                     },
                 );
@@ -222,7 +222,7 @@ impl Revocations {
     /// Returns the issuance cutoff and the end of a device's ban.
     pub fn ban(&self, device: &DeviceId) -> Option<(Timestamp, Timestamp)> {
         let ban = self.devices.get(device)?;
-        Some((ban.made_before, ban.until))
+        Some((ban.issued_before, ban.until))
     }
 
     /// Returns whether a certificate is individually revoked.
@@ -246,8 +246,8 @@ impl Revocations {
         let ban = self.devices.get(presented.device)?;
         // Undo the backdating to get the issuance time, and compare whole seconds.
         let issued_at = presented.not_before + BACKDATE_MAX;
-        let is_old = issued_at.seconds() < ban.made_before.seconds();
-        (is_old && now < ban.until).then_some(RevocationReason::Device(ban.made_before))
+        let is_old = issued_at.seconds() < ban.issued_before.seconds();
+        (is_old && now < ban.until).then_some(RevocationReason::Device(ban.issued_before))
     }
 
     /// Removes expired entries.

@@ -78,7 +78,7 @@ fn decide_with_counters(
             profile,
         } => join::admit(map, (*token, *key), profile, now, counters)?,
         Command::AdmitNamed { name, key, profile } => {
-            names::admit(map, (name, *key), profile, now, counters)?
+            names::admit(map, name, *key, profile, now, counters)?
         },
         Command::CreateToken {
             hash,

@@ -202,7 +202,7 @@ pub struct ClusterMap {
     pub counters: Counters,
     pub settings: Settings,
     /// The CA that issues node certificates.
-    pub authority: Option<ClusterCa>,
+    pub ca: Option<ClusterCa>,
     /// Includes removed nodes.
     pub nodes: BTreeMap<NodeId, Node>,
     /// The nodes that were removed since release 0.3, except those that never started.
@@ -229,7 +229,7 @@ impl ClusterMap {
             Row::Settings(settings) => self.settings = settings,
             Row::Replicas(count) => self.replicas = Some(count),
             Row::Repairs(repairs) => self.repairs = repairs,
-            Row::Authority(ca) => self.authority = Some(ca),
+            Row::Authority(ca) => self.ca = Some(ca),
             Row::Node(id, node) => put(&mut self.nodes, id, Some(node)),
             Row::Shard(id, shard) => put(&mut self.shards, id, Some(shard)),
             Row::Token(hash, token) => put(&mut self.tokens, hash, token),
@@ -244,7 +244,7 @@ impl ClusterMap {
     pub fn rows(&self) -> Vec<Row> {
         let mut rows = vec![Row::Counters(self.counters), Row::Settings(self.settings)];
         rows.extend(self.identity.map(Row::Identity));
-        rows.extend(self.authority.clone().map(Row::Authority));
+        rows.extend(self.ca.clone().map(Row::Authority));
         rows.extend(
             self.nodes
                 .iter()

@@ -23,7 +23,8 @@ impl ClusterMap {
 /// return, because its Raft votes and log are lost.
 pub(super) fn admit(
     map: &ClusterMap,
-    (name, key): (&str, [u8; 32]),
+    name: &str,
+    key: [u8; 32],
     profile: &Profile,
     now: Timestamp,
     counters: &mut Counters,

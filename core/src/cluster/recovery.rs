@@ -18,7 +18,7 @@ pub struct RecoveryParams {
     /// A new ID, so that the nodes of the lost cluster are rejected.
     pub cluster: ClusterId,
     /// The new CA for node certificates.
-    pub authority: ClusterCa,
+    pub ca: ClusterCa,
     pub gossip_key: Secret,
     pub now: Timestamp,
 }
@@ -45,7 +45,7 @@ pub fn recover_cluster(
             shards: old_identity.shards,
             created_at: params.now,
         }),
-        Row::Authority(params.authority.clone()),
+        Row::Authority(params.ca.clone()),
     ];
 
     rows.extend(map.nodes.iter().map(|(id, node)| {

@@ -37,7 +37,7 @@ pub fn plan_shadow_update(shadow: &ConfigShadow, config: &EffectiveConfig) -> Co
 
     let label = Label {
         version: config.version,
-        mark: is_ambiguous(shadow, config).then(|| content_hash(&config.body)),
+        hash: is_ambiguous(shadow, config).then(|| content_hash(&config.body)),
     };
     let mut desired = config.body.clone();
     desired.insert(VERSION, Json::Text(label.to_string().into()));
@@ -64,7 +64,7 @@ impl EffectiveConfig {
         self.issued == hash
             || shadow
                 .reported_label()
-                .is_some_and(|label| label.mark == hash)
+                .is_some_and(|label| label.hash == hash)
             || (is_older && self.issued.is_some())
     }
 }
@@ -74,7 +74,7 @@ impl EffectiveConfig {
 fn is_ambiguous(shadow: &ConfigShadow, config: &EffectiveConfig) -> bool {
     let unmarked = Some(Label {
         version: config.version,
-        mark: None,
+        hash: None,
     });
     let is_same = |label: Option<Label>| label.is_some_and(|label| label.version == config.version);
     match config.issued {

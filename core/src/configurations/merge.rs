@@ -37,7 +37,7 @@ pub struct Layer<'a> {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Merged {
     /// The merged fields, without nulls.
-    pub members: JsonObject,
+    pub fields: JsonObject,
     /// The origin of each leaf value, by JSON pointer. Nonempty objects have no entry.
     pub origins: BTreeMap<String, Origin>,
 }
@@ -49,10 +49,7 @@ pub struct Merged {
 pub fn merge<'a>(layers: impl IntoIterator<Item = Layer<'a>>) -> Merged {
     let mut merged = Merged::default();
     for layer in layers {
-        let Merged {
-            members: fields,
-            origins,
-        } = &mut merged;
+        let Merged { fields, origins } = &mut merged;
         apply_layer(fields, origins, layer, "");
     }
     merged

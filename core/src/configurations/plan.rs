@@ -63,13 +63,13 @@ type ConfigScope = (Option<String>, Option<String>);
 /// An index of all configurations by device type and site.
 #[derive(Clone, Debug, Default)]
 pub struct ConfigPlan {
-    terms: ConfigDelivery,
-    number: u64,
+    delivery: ConfigDelivery,
+    generation: u64,
     resources: Resources,
     /// The resources that this release can read.
-    known: SharedMap<Name, Arc<Configuration>>,
+    configurations: SharedMap<Name, Arc<Configuration>>,
     /// Names in ascending order.
-    reaches: SharedMap<ConfigScope, Arc<[Name]>>,
+    by_scope: SharedMap<ConfigScope, Arc<[Name]>>,
 }
 
 /// The resources of which a plan is made.
@@ -81,7 +81,7 @@ impl ConfigPlan {
     /// Creates an empty plan.
     pub fn new(delivery: ConfigDelivery) -> Self {
         Self {
-            terms: delivery,
+            delivery,
             ..Self::default()
         }
     }
@@ -95,7 +95,7 @@ impl ConfigPlan {
         }
 
         let mut next = Self {
-            number: self.number + 1,
+            generation: self.generation + 1,
             resources: resources.clone(),
             ..self.clone()
         };
@@ -104,7 +104,7 @@ impl ConfigPlan {
                 .get(name)
                 .and_then(|configuration| Configuration::from_resource(configuration));
             let configuration = configuration.map(Arc::new);
-            if let Some(previous) = next.known.set(name, configuration.clone()) {
+            if let Some(previous) = next.configurations.set(name, configuration.clone()) {
                 next.update_index(name, &previous, false);
             }
             if let Some(configuration) = configuration {
@@ -120,28 +120,28 @@ impl ConfigPlan {
             configuration.device_type.clone(),
             configuration.site.clone(),
         );
-        let existing = self.reaches.get(&scope);
+        let existing = self.by_scope.get(&scope);
         let mut names = existing.map(|names| names.to_vec()).unwrap_or_default();
         names.retain(|other| other != name);
         if is_added {
             names.insert(names.partition_point(|other| other < name), name.clone());
         }
-        self.reaches
+        self.by_scope
             .set(&scope, (!names.is_empty()).then(|| names.into()));
     }
 
     pub fn delivery(&self) -> &ConfigDelivery {
-        &self.terms
+        &self.delivery
     }
 
     /// Returns a number that increases with each change.
     pub fn generation(&self) -> u64 {
-        self.number
+        self.generation
     }
 
     /// Returns `true` if there are no configurations or delivery is disabled.
     pub fn is_empty(&self) -> bool {
-        self.reaches.is_empty() || self.terms.shadow.is_none()
+        self.by_scope.is_empty() || self.delivery.shadow.is_none()
     }
 
     /// Computes a device's effective configuration from its attributes. Returns `None` if none
@@ -160,14 +160,14 @@ impl ConfigPlan {
             attributes.device_type.as_deref(),
             attributes.site.as_deref(),
         );
-        let names = scopes.iter().filter_map(|scope| self.reaches.get(scope));
+        let names = scopes.iter().filter_map(|scope| self.by_scope.get(scope));
 
         let mut layers = Vec::new();
         for name in names
             .flat_map(|names| names.iter())
             .filter(|name| !overrides::is_excluded(attributes, name))
         {
-            let Some(configuration) = self.known.get(name) else {
+            let Some(configuration) = self.configurations.get(name) else {
                 continue;
             };
             let pinned = pins.version(name, configuration);
@@ -189,10 +189,7 @@ impl ConfigPlan {
 
         layers.extend(patch.as_ref().map(|patch| (Origin::Device, patch)));
         let layers = layers.iter().map(|(origin, body)| Layer { origin, body });
-        let Merged {
-            members: fields,
-            origins,
-        } = merge(layers);
+        let Merged { fields, origins } = merge(layers);
         self.check_fits(&fields)?;
         Ok(Some(EffectiveConfig {
             version,
@@ -209,7 +206,7 @@ impl ConfigPlan {
         attributes: &Attributes,
         name: &Name,
     ) -> Result<&Configuration, String> {
-        let Some(configuration) = self.known.get(name) else {
+        let Some(configuration) = self.configurations.get(name) else {
             return Err(format!("there is no configuration `{name}`"));
         };
 
@@ -244,7 +241,7 @@ impl ConfigPlan {
             bytes_max: max,
             depth_max,
             ..
-        } = self.terms;
+        } = self.delivery;
         Patch::check(body, depth_max)
             .map_err(|error| EffectiveConfigError::Shape(error.message))?;
 
@@ -260,7 +257,7 @@ impl ConfigPlan {
     /// Checks that a configuration merges validly with the others for all devices. The error names
     /// the failing version, or type and site.
     pub fn check(&self, name: &Name) -> Result<(), (String, EffectiveConfigError)> {
-        let Some(configuration) = self.known.get(name) else {
+        let Some(configuration) = self.configurations.get(name) else {
             return Ok(());
         };
         for (version, body) in &configuration.versions {
@@ -307,7 +304,7 @@ impl ConfigPlan {
         select: impl Fn(&ConfigScope) -> &Option<String>,
     ) -> Vec<Option<&String>> {
         let mut values: Vec<_> = self
-            .reaches
+            .by_scope
             .iter()
             .map(|(scope, _)| select(scope).as_ref())
             .collect();

@@ -115,7 +115,7 @@ proptest! {
         let one_by_one = bodies
             .iter()
             .fold(JsonObject::default(), |all, body| json::apply_merge_patch(&all, body));
-        prop_assert_eq!(merged.members, one_by_one);
+        prop_assert_eq!(merged.fields, one_by_one);
     }
 
     #[test]
@@ -124,7 +124,7 @@ proptest! {
     ) {
         let all = origins(bodies.len());
         let layers = all.iter().zip(&bodies).map(|(origin, body)| Layer { origin, body });
-        let Merged { members, origins } = merge(layers);
+        let Merged { fields: members, origins } = merge(layers);
         let mut values = Vec::new();
         leaves(&members, "", &mut values);
         values.sort_by(|(one, _), (other, _)| one.cmp(other));

@@ -63,7 +63,10 @@ impl Catalog {
                 own_scope.is_none() || other.is_none() || own_scope == other
             })
         };
-        let others = self.reaches.iter().filter(|(_, scope)| overlaps(scope));
+        let others = self
+            .configuration_scopes
+            .iter()
+            .filter(|(_, scope)| overlaps(scope));
         let others = others.filter_map(|(other, _)| {
             let resource = self.get(Kind::Configuration, other)?;
             Some((other.clone(), Arc::clone(resource)))

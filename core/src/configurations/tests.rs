@@ -218,7 +218,7 @@ fn a_shadow_that_umbel_did_not_make_is_left_alone() {
     };
     assert_eq!(label.version, wanted.version);
     assert!(
-        label.mark.is_some(),
+        label.hash.is_some(),
         "the content of the reported version is unknown"
     );
     let request = std::str::from_utf8(&request).expect("text");
@@ -460,7 +460,7 @@ fn a_stored_shadow_and_its_get_response_parse_equally() {
     let parsed =
         ConfigShadow::from_response(std::str::from_utf8(&response).expect("text")).expect("JSON");
     assert_eq!(parsed, ConfigShadow::from_shadow(&updated));
-    assert_eq!(parsed.told_at, Some(Timestamp::from_millis(7_000)));
+    assert_eq!(parsed.desired_at, Some(Timestamp::from_millis(7_000)));
     assert_eq!(
         reported_version(&updated),
         parsed.reported_label().map(|label| label.version)

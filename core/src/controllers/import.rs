@@ -61,11 +61,11 @@ pub struct Import {
     /// Each row with its position in its file.
     pub(super) rows: BTreeMap<(Table, Id), (usize, Row)>,
     /// The first errors. If there are any, the rows must not be used.
-    pub faults: Vec<ImportError>,
+    pub errors: Vec<ImportError>,
     /// Ignored or suspicious input.
     pub warnings: BTreeSet<String>,
     /// Whether the file that is being read holds none of the tables.
-    is_foreign: bool,
+    is_unrelated_file: bool,
 }
 
 /// Maps each input field to a column index.
@@ -77,10 +77,10 @@ impl Import {
         let mut import = Self::default();
         let mut unrelated_errors = Vec::new();
         for (name, bytes) in files {
-            let errors_before = import.faults.len();
+            let errors_before = import.errors.len();
             import.add_file(name, bytes);
-            if std::mem::take(&mut import.is_foreign) {
-                unrelated_errors.extend(import.faults.split_off(errors_before));
+            if std::mem::take(&mut import.is_unrelated_file) {
+                unrelated_errors.extend(import.errors.split_off(errors_before));
             }
         }
 
@@ -129,7 +129,7 @@ impl Import {
                 ..ImportError::default()
             });
         }
-        if self.faults.is_empty() && self.row(table, id).is_none() {
+        if self.errors.is_empty() && self.row(table, id).is_none() {
             let detail = format!("must be {id}, or be omitted");
             self.add_error(ImportError::at(table, 1, table.key(), detail));
         }
@@ -273,12 +273,12 @@ impl Import {
         );
 
         let table = table_of(name, fields);
-        self.is_foreign = table.is_err();
+        self.is_unrelated_file = table.is_err();
         let table = table.map_err(|reason| format!("{reason}{header_hint}"))?;
 
-        let errors_before = self.faults.len();
+        let errors_before = self.errors.len();
         let positions = self.positions(table, number, fields);
-        if let Some(error) = self.faults.get_mut(errors_before) {
+        if let Some(error) = self.errors.get_mut(errors_before) {
             error.detail.push_str(&header_hint);
         }
         Ok(positions.map(|positions| (table, positions)))
@@ -384,8 +384,8 @@ impl Import {
     }
 
     fn add_error(&mut self, error: ImportError) {
-        if self.faults.len() < ERRORS_MAX {
-            self.faults.push(error);
+        if self.errors.len() < ERRORS_MAX {
+            self.errors.push(error);
         }
     }
 

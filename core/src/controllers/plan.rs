@@ -120,7 +120,7 @@ pub fn plan(snapshot: &Snapshot, edit: Edit<'_>) -> PlanResult {
         missing: BTreeSet::new(),
         groups: BTreeMap::new(),
         added: BTreeMap::new(),
-        faults: Vec::new(),
+        errors: Vec::new(),
         plan: Plan::default(),
     };
 
@@ -129,12 +129,12 @@ pub fn plan(snapshot: &Snapshot, edit: Edit<'_>) -> PlanResult {
         Edit::Delete(table, id) => draft.delete(table, id),
     }
     draft.stage();
-    draft.faults.truncate(ERRORS_MAX);
+    draft.errors.truncate(ERRORS_MAX);
 
     if !draft.missing.is_empty() {
         PlanResult::Missing(draft.missing)
-    } else if !draft.faults.is_empty() {
-        PlanResult::Invalid(draft.faults)
+    } else if !draft.errors.is_empty() {
+        PlanResult::Invalid(draft.errors)
     } else {
         PlanResult::Ready(Box::new(draft.plan))
     }
@@ -148,7 +148,7 @@ struct Draft<'a> {
     groups: BTreeMap<(Table, Id), Group>,
     /// The index entries that this edit adds.
     added: BTreeMap<Key, BTreeSet<Id>>,
-    faults: Vec<ImportError>,
+    errors: Vec<ImportError>,
     plan: Plan,
 }
 
@@ -159,7 +159,7 @@ impl Draft<'_> {
             match self.put(row) {
                 Ok(group) => placed.push((*number, row, group)),
                 Err((column, detail)) => self
-                    .faults
+                    .errors
                     .push(ImportError::at(row.table, *number, column, detail)),
             }
         }
@@ -168,7 +168,7 @@ impl Draft<'_> {
         let mut devices = BTreeSet::new();
         for (number, row, group) in placed {
             let error = self.check(number, row, group);
-            self.faults.extend(error);
+            self.errors.extend(error);
             devices.extend(row.integer("deviceid"));
         }
         for device in devices {

@@ -107,7 +107,7 @@ fn file(name: &str, bytes: impl AsRef<[u8]>) -> Import {
 
 fn import(tables: &Value) -> Import {
     let import = file("body", tables.to_string());
-    assert_eq!(import.faults, []);
+    assert_eq!(import.errors, []);
     import
 }
 
@@ -275,7 +275,7 @@ fn tables_read_the_same_however_they_were_exported() {
         file("C:\\x\\Device_20261205.txt", utf16),
         file("body", format!("\u{feff}{pascal}")),
     ] {
-        assert_eq!(read.faults, []);
+        assert_eq!(read.errors, []);
         assert_eq!(read.row(Table::Devices, 1), wanted.row(Table::Devices, 1));
     }
 }
@@ -290,7 +290,7 @@ fn plain_csv_of_excel_is_read_with_a_warning() {
     assert_eq!(row.text("append"), Some("°C"));
     assert!(read.warnings.first().unwrap().contains("Windows-1252"));
     let refused = file("body", b"{\"devices\": \"\xB0\"}");
-    assert!(refused.faults[0].detail.contains("not UTF-8"));
+    assert!(refused.errors[0].detail.contains("not UTF-8"));
 }
 
 #[test]
@@ -332,7 +332,7 @@ fn an_error_names_table_row_and_column() {
         (r#"{"things":[]}"#, "none of the tables"),
         ("a,b\n", "neither the file name nor the columns"),
     ] {
-        let error = file("body", text).faults[0].to_string();
+        let error = file("body", text).errors[0].to_string();
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -425,11 +425,11 @@ fn a_file_of_an_unknown_table_is_ignored_beside_a_known_one() {
     let icons = ("icons.csv", b"id,label\n1,drop\n".as_slice());
     let devices = ("devices.csv", b"deviceid,devicename\n1,Hall\n".as_slice());
     let both = Import::from_files([icons, devices]);
-    assert_eq!((both.len(), both.faults.len()), (1, 0));
+    assert_eq!((both.len(), both.errors.len()), (1, 0));
     assert!(
         both.warnings
             .iter()
             .any(|warning| warning.starts_with("icons.csv"))
     );
-    assert_eq!(Import::from_files([icons]).faults.len(), 1);
+    assert_eq!(Import::from_files([icons]).errors.len(), 1);
 }

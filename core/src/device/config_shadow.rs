@@ -27,7 +27,7 @@ pub struct ConfigShadow {
     /// The shadow's version, or `None` if the shadow does not exist.
     pub version: Option<u64>,
     /// The time at which the desired version was last written.
-    pub told_at: Option<Timestamp>,
+    pub desired_at: Option<Timestamp>,
 }
 
 impl ConfigShadow {
@@ -52,7 +52,7 @@ impl ConfigShadow {
             desired: section(&document.desired),
             reported: section(&document.reported),
             version: Some(shadow.version()),
-            told_at: desired_at,
+            desired_at,
         }
     }
 
@@ -74,7 +74,7 @@ impl ConfigShadow {
             desired: section_of("state", "desired").unwrap_or_default(),
             reported: section_of("state", "reported").unwrap_or_default(),
             version: number(&response, "version"),
-            told_at: stamp
+            desired_at: stamp
                 .and_then(|stamp| number(stamp, "timestamp"))
                 .map(timestamp_from_seconds),
         })
@@ -132,7 +132,7 @@ pub type IssuedHashes = BTreeMap<Version, u32>;
 /// Returns the updated hashes if the shadow has a version that is not recorded yet.
 pub fn record_issued(previous: &IssuedHashes, shadow: &Shadow) -> Option<IssuedHashes> {
     let label = label_in(shadow.document()?.desired.as_ref()?)?;
-    if label.mark.is_some() || previous.contains_key(&label.version) {
+    if label.hash.is_some() || previous.contains_key(&label.version) {
         return None;
     }
 

@@ -80,7 +80,7 @@ impl fmt::Display for Version {
 pub struct Label {
     pub version: Version,
     /// The content hash.
-    pub mark: Option<u32>,
+    pub hash: Option<u32>,
 }
 
 impl FromStr for Label {
@@ -91,7 +91,7 @@ impl FromStr for Label {
             let version = text.parse()?;
             return Ok(Self {
                 version,
-                mark: None,
+                hash: None,
             });
         };
 
@@ -100,14 +100,14 @@ impl FromStr for Label {
         let hash = digits.and_then(|digits| u32::from_str_radix(digits, 16).ok());
         Ok(Self {
             version: version.parse()?,
-            mark: Some(hash.ok_or(ParseVersionError)?),
+            hash: Some(hash.ok_or(ParseVersionError)?),
         })
     }
 }
 
 impl fmt::Display for Label {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.mark {
+        match self.hash {
             Some(hash) => write!(f, "{}+{hash:08x}", self.version),
             None => self.version.fmt(f),
         }

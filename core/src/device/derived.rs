@@ -222,8 +222,8 @@ impl DeviceRecord {
             if version != self.config_version {
                 next.get_or_insert_with(|| self.clone()).config_version = version;
             }
-            if let Some(issued) =
-                config_shadow::record_issued(&derived.issued, shadow).filter(|_| rules.groups)
+            if let Some(issued) = config_shadow::record_issued(&derived.issued, shadow)
+                .filter(|_| rules.allows_hidden_tags)
             {
                 next.get_or_insert_with(|| self.clone())
                     .attributes
@@ -233,7 +233,7 @@ impl DeviceRecord {
         }
 
         let values = rules.shadow_fields.values(kind, shadow);
-        if rules.groups
+        if rules.allows_hidden_tags
             && derived
                 .fields
                 .iter()

@@ -14,8 +14,8 @@ impl DeviceRecord {
     /// never have authenticated, be long absent, and have no attributes, session, will or recent
     /// error.
     pub fn is_abandoned(&self, now: Timestamp, rules: &Rules) -> bool {
-        let is_old = |at: Timestamp| now.since(at) >= rules.forget_unproven;
-        !rules.forget_unproven.is_zero()
+        let is_old = |at: Timestamp| now.since(at) >= rules.unproven_retention;
+        !rules.unproven_retention.is_zero()
             && self.unproven
             && self.kind == Kind::Device
             && !self.listed

@@ -47,7 +47,7 @@ pub enum HeartbeatSender {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeartbeatRule {
     /// The default interval.
-    pub every: Duration,
+    pub interval: Duration,
     /// Overrides by device type.
     pub by_type: Arc<BTreeMap<String, Duration>>,
 }
@@ -55,7 +55,7 @@ pub struct HeartbeatRule {
 impl Default for HeartbeatRule {
     fn default() -> Self {
         Self {
-            every: Duration::from_secs(30),
+            interval: Duration::from_secs(30),
             by_type: Arc::default(),
         }
     }
@@ -85,7 +85,7 @@ impl Rules {
         let rule = &self.heartbeats;
         let by_type = record.attributes.device_type.as_ref();
         let by_type = by_type.and_then(|by_type| rule.by_type.get(by_type));
-        let default = by_type.copied().unwrap_or(rule.every) * MISSED_HEARTBEATS;
+        let default = by_type.copied().unwrap_or(rule.interval) * MISSED_HEARTBEATS;
         let relayed = record.attributes.relayed.as_ref();
         relayed.map_or(Some(default), |state| state.heartbeat_timeout(default))
     }
@@ -162,7 +162,7 @@ impl<'a> RecordUpdate<'a> {
     /// Publishes `disconnected` for a device that was online by heartbeats. AWS defines reasons
     /// only for connections, so those are reused.
     pub(super) fn publish_heartbeat_end(&mut self, reason: DisconnectReason) {
-        let until = self.now + self.rules.remember;
+        let until = self.now + self.rules.retention;
         let number = self.record.version_number.get_or_insert_default();
         number.until = Some(until);
         let number = number.value;

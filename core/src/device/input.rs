@@ -294,9 +294,9 @@ impl Admission {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FlappingRule {
     /// Unintended disconnects at which a device is flapping. 0 disables detection.
-    pub breaks: u32,
+    pub threshold: u32,
     /// The count decays by one per interval.
-    pub forget_one_after: Duration,
+    pub decay_interval: Duration,
 }
 
 /// The settings of the state machine. They must be the same on every node.
@@ -311,16 +311,16 @@ pub struct Rules {
     /// Allows shadows only for devices with a record. AWS does not require one.
     pub things_must_exist: bool,
     /// Allows groups and other hidden tags in records. Requires support on every node.
-    pub groups: bool,
+    pub allows_hidden_tags: bool,
     /// The shadow fields that are copied into records for queries.
     pub shadow_fields: ShadowFields,
     pub shadow: shadow::Limits,
     pub configuration: ConfigDelivery,
     pub flapping: FlappingRule,
     /// Retention of the AWS connection counter and of app records after a disconnect.
-    pub remember: Duration,
+    pub retention: Duration,
     /// Retention of abandoned records of devices that never authenticated. Zero keeps them forever.
-    pub forget_unproven: Duration,
+    pub unproven_retention: Duration,
 }
 
 impl Default for Rules {
@@ -331,16 +331,16 @@ impl Default for Rules {
             admission: Admission::Open,
             proofs: ListenerProofs::default(),
             things_must_exist: false,
-            groups: true,
+            allows_hidden_tags: true,
             shadow_fields: ShadowFields::default(),
             shadow: shadow::Limits::default(),
             configuration: ConfigDelivery::default(),
             flapping: FlappingRule {
-                breaks: 5,
-                forget_one_after: Duration::from_mins(2),
+                threshold: 5,
+                decay_interval: Duration::from_mins(2),
             },
-            remember: Duration::from_hours(1),
-            forget_unproven: Duration::from_hours(30 * 24),
+            retention: Duration::from_hours(1),
+            unproven_retention: Duration::from_hours(30 * 24),
         }
     }
 }

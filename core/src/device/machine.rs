@@ -103,10 +103,10 @@ impl<'a> InputContext<'a> {
             now,
             rules,
             record,
-            touched: DirtyState::Clean,
+            dirty: DirtyState::Clean,
             writes: Vec::new(),
-            before: Vec::new(),
-            after: Vec::new(),
+            before_reply: Vec::new(),
+            after_reply: Vec::new(),
         }
     }
 
@@ -277,21 +277,21 @@ pub(super) struct RecordUpdate<'a> {
     pub(super) now: Timestamp,
     pub(super) rules: &'a Rules,
     pub(super) record: DeviceRecord,
-    touched: DirtyState,
+    dirty: DirtyState,
     writes: Vec<RecordWrite>,
-    before: Vec<Effect>,
-    after: Vec<Effect>,
+    before_reply: Vec<Effect>,
+    after_reply: Vec<Effect>,
 }
 
 impl RecordUpdate<'_> {
     /// Marks the record for persistence.
     pub(super) fn mark_durable(&mut self) {
-        self.touched = DirtyState::Durable;
+        self.dirty = DirtyState::Durable;
     }
 
     /// Marks a change that a new owner would derive again.
     pub(super) fn mark_in_memory(&mut self) {
-        self.touched = self.touched.max(DirtyState::Memory);
+        self.dirty = self.dirty.max(DirtyState::Memory);
     }
 
     /// Adds a write to the record's commit.
@@ -302,33 +302,33 @@ impl RecordUpdate<'_> {
 
     /// Adds an effect that runs before the reply.
     pub(super) fn before_reply(&mut self, effect: Effect) {
-        self.before.push(effect);
+        self.before_reply.push(effect);
     }
 
     /// Adds an effect that runs after the reply.
     pub(super) fn after_reply(&mut self, effect: Effect) {
-        self.after.push(effect);
+        self.after_reply.push(effect);
     }
 
     /// Publishes a lifecycle event after the reply.
     pub(super) fn publish_event(&mut self, event: Option<Message>) {
-        self.after.extend(event.map(Effect::Publish));
+        self.after_reply.extend(event.map(Effect::Publish));
     }
 
     /// Orders the effects: persist, close old connections and sessions, reply, publish.
     pub(super) fn finish(self, reply: Option<Reply>) -> Change {
         let record = Arc::new(self.record);
-        let mut effects = Vec::with_capacity(2 + self.before.len() + self.after.len());
-        if self.touched == DirtyState::Durable {
+        let mut effects = Vec::with_capacity(2 + self.before_reply.len() + self.after_reply.len());
+        if self.dirty == DirtyState::Durable {
             let mut writes = self.writes;
             writes.push(RecordWrite::Record(Arc::clone(&record)));
             effects.push(Effect::Persist(writes));
         }
-        effects.extend(self.before);
+        effects.extend(self.before_reply);
         effects.extend(reply.map(Effect::Reply));
-        effects.extend(self.after);
+        effects.extend(self.after_reply);
 
-        let record = match self.touched {
+        let record = match self.dirty {
             DirtyState::Clean => RecordChange::Keep,
             DirtyState::Memory | DirtyState::Durable => RecordChange::Put(record),
         };
@@ -344,9 +344,9 @@ impl RecordUpdate<'_> {
         let mut writes = self.writes;
         writes.push(RecordWrite::RemoveRecord);
         let mut effects = vec![Effect::Persist(writes)];
-        effects.extend(self.before);
+        effects.extend(self.before_reply);
         effects.extend(reply.map(Effect::Reply));
-        effects.extend(self.after);
+        effects.extend(self.after_reply);
         Change {
             record: RecordChange::Remove,
             shadow: None,

@@ -116,7 +116,7 @@ impl RecordUpdate<'_> {
             let timer = Timer::Forget {
                 epoch: self.record.epoch,
             };
-            self.schedule(self.record.since, self.rules.remember, timer);
+            self.schedule(self.record.since, self.rules.retention, timer);
         }
     }
 
@@ -132,7 +132,7 @@ impl RecordUpdate<'_> {
             return true;
         }
         // Keep the record until the will's publication is confirmed.
-        self.schedule(self.now, self.rules.remember, Timer::Forget { epoch });
+        self.schedule(self.now, self.rules.retention, Timer::Forget { epoch });
         false
     }
 

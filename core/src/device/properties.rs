@@ -30,9 +30,9 @@ struct ModelOwner {
     wills: BTreeMap<SessionEpoch, usize>,
     forbidden: BTreeSet<SessionEpoch>,
     /// The last heartbeat input was a heartbeat, not a timeout.
-    may_be_heard: bool,
+    has_heartbeat: bool,
     /// The published lifecycle events.
-    told: Vec<String>,
+    events: Vec<String>,
 }
 
 fn link(record: Option<&DeviceRecord>) -> Option<Link> {
@@ -51,8 +51,8 @@ impl ModelOwner {
             epochs: Vec::new(),
             wills: BTreeMap::new(),
             forbidden: BTreeSet::new(),
-            may_be_heard: false,
-            told: Vec::new(),
+            has_heartbeat: false,
+            events: Vec::new(),
         }
     }
 
@@ -182,11 +182,11 @@ impl ModelOwner {
             Some(Link::Up | Link::Lost { .. })
         ) {
             let before = self.memory.clone();
-            let event_count = self.told.len();
+            let event_count = self.events.len();
             self.feed(input);
-            assert_eq!((&self.memory, self.told.len()), (&before, event_count));
+            assert_eq!((&self.memory, self.events.len()), (&before, event_count));
         } else {
-            self.may_be_heard = matches!(input, Input::Heartbeat(_));
+            self.has_heartbeat = matches!(input, Input::Heartbeat(_));
             self.feed(input);
         }
     }
@@ -241,7 +241,7 @@ impl ModelOwner {
                 let highest = self.epochs.iter().max().copied().unwrap_or_default();
                 assert!(opened.epoch > highest, "epochs never repeat");
                 self.epochs.push(opened.epoch);
-                self.may_be_heard = false;
+                self.has_heartbeat = false;
             },
             Effect::PublishWill { epoch, .. } => {
                 *self.wills.entry(epoch).or_default() += 1;
@@ -250,7 +250,7 @@ impl ModelOwner {
             Effect::Schedule { after, what: timer } => self.timers.push((self.now + after, timer)),
             Effect::Publish(ref message) => {
                 let event = message.topic.split('/').nth(3);
-                self.told.extend(event.map(str::to_owned));
+                self.events.extend(event.map(str::to_owned));
             },
             Effect::Persist(_)
             | Effect::Reply(_)
@@ -278,7 +278,7 @@ impl ModelOwner {
                 Presence::Online | Presence::Stale
             )),
             Some(Link::Lost { .. }) => assert_eq!(record.presence, Presence::Stale),
-            Some(Link::Down { .. }) | None if self.may_be_heard => {
+            Some(Link::Down { .. }) | None if self.has_heartbeat => {
                 assert_ne!(record.presence, Presence::Stale);
             },
             Some(Link::Down { .. }) => assert_eq!(record.presence, Presence::Offline),
@@ -384,7 +384,7 @@ proptest! {
         world.apply(&TestEvent::Heartbeat(HeartbeatSender::Itself));
         let came = world.memory.clone().unwrap();
         prop_assert_eq!((came.presence, came.unproven), (Presence::Online, false));
-        world.told.clear();
+        world.events.clear();
         for _ in 1..heartbeats {
             world.apply(&TestEvent::Heartbeat(HeartbeatSender::Other));
         }
@@ -398,7 +398,7 @@ proptest! {
         }
         let record = world.memory.as_ref().unwrap();
         prop_assert_eq!((record.presence, record.reason), (Presence::Offline, Reason::HeartbeatLate));
-        prop_assert_eq!(&world.told, &["disconnected"]);
+        prop_assert_eq!(&world.events, &["disconnected"]);
     }
 
     #[test]

@@ -246,7 +246,7 @@ pub struct FlapCounter {
 
 impl FlapCounter {
     fn level(self, now: Timestamp, rule: &FlappingRule) -> u32 {
-        let leak_ms = rule.forget_one_after.as_millis().max(1);
+        let leak_ms = rule.decay_interval.as_millis().max(1);
         let leaked = now.since(self.at).as_millis() / leak_ms;
         self.points
             .saturating_sub(u32::try_from(leaked).unwrap_or(u32::MAX))
@@ -257,7 +257,7 @@ impl FlapCounter {
         let points = self
             .level(now, rule)
             .saturating_add(1)
-            .min(rule.breaks.saturating_mul(2));
+            .min(rule.threshold.saturating_mul(2));
         *self = Self { points, at: now };
     }
 }
@@ -350,7 +350,7 @@ impl DeviceRecord {
 
     /// Returns whether the client loses its connection too often for presence to be meaningful.
     pub fn is_flapping(&self, now: Timestamp, rule: &FlappingRule) -> bool {
-        rule.breaks > 0 && self.flaps.level(now, rule) >= rule.breaks
+        rule.threshold > 0 && self.flaps.level(now, rule) >= rule.threshold
     }
 
     /// Whether the change from `before` needs a presence event. A takeover is one event.

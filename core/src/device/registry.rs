@@ -119,13 +119,13 @@ fn apply_patch(mut update: RecordUpdate<'_>, patch: &Bytes) -> Change {
     let current = &update.record.attributes;
     match current.patched(patch) {
         Err(error) => reply_only(Reply::Invalid(error)),
-        Ok(next) if next.needs_0_2(current) && !update.rules.groups => {
+        Ok(next) if next.needs_0_2(current) && !update.rules.allows_hidden_tags => {
             reply_only(Reply::Invalid(AttributesError::GroupsTooEarly))
         },
         Ok(mut attributes) => {
             let is_unversioned = attributes != *current && attributes.is_same_thing(current);
             // Release 0.1 would show the count as a tag.
-            if is_unversioned && update.record.revision > 1 && update.rules.groups {
+            if is_unversioned && update.record.revision > 1 && update.rules.allows_hidden_tags {
                 attributes.unversioned += 1;
             }
             if attributes.site != current.site {

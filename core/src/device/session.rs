@@ -208,7 +208,7 @@ impl RecordUpdate<'_> {
         }
         let expiry = Duration::from_secs(session.expiry.into());
         if let Some(number) = &mut self.record.version_number {
-            number.until = Some(closed_at + self.rules.remember.max(expiry));
+            number.until = Some(closed_at + self.rules.retention.max(expiry));
         }
 
         self.publish_event(events::disconnected(

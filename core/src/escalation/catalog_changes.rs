@@ -72,7 +72,7 @@ fn specs_before_and_after(catalog: &Catalog, change: &Change) -> (JsonObject, Js
         | Verb::Revise(PolicyOperation::Add { document: spec, .. }) => parse(spec),
         Verb::Merge(patch) => apply_merge_patch(&before, &parse(patch)),
         Verb::Revise(PolicyOperation::Choose(number)) => stored
-            .and_then(|policy| Versions::from_resource(policy).all.remove(number))
+            .and_then(|policy| Versions::from_resource(policy).by_number.remove(number))
             .map(|version| version.document)
             .unwrap_or_default(),
         Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => JsonObject::default(),

@@ -198,7 +198,7 @@ impl Permissions {
         }
 
         let action = format!("changing the devices of the group `{group}`, which has policies,");
-        self.require_for_device(device, (Area::Certificates, Verb::Write), &action)?;
+        self.require_for_device(device, Area::Certificates, Verb::Write, &action)?;
         let required = if joins {
             Self::for_policies(
                 catalog,
@@ -221,8 +221,8 @@ impl Permissions {
         // Provisioning a device needs no access to shadows. Taking over a device in service does.
         if device.record.presence != Presence::Never {
             let action = format!("{action}, which has connected before,");
-            self.require_for_device(Some(device), (Area::Shadows, Verb::Read), &action)?;
-            self.require_for_device(Some(device), (Area::Shadows, Verb::Write), &action)?;
+            self.require_for_device(Some(device), Area::Shadows, Verb::Read, &action)?;
+            self.require_for_device(Some(device), Area::Shadows, Verb::Write, &action)?;
         }
 
         let groups = device.record.attributes.groups.iter();
@@ -239,7 +239,8 @@ impl Permissions {
         self.first_missing(required).map_or(Ok(()), |(area, verb)| {
             Err(missing_permission_error(
                 action,
-                (area, verb),
+                area,
+                verb,
                 "without a device scope",
             ))
         })
@@ -248,7 +249,8 @@ impl Permissions {
     fn require_for_device(
         &self,
         device: Option<QueryableDevice<'_>>,
-        (area, verb): (Area, Verb),
+        area: Area,
+        verb: Verb,
         action: &str,
     ) -> Result<(), EscalationError> {
         match (self.scope(area, verb), device) {
@@ -256,7 +258,8 @@ impl Permissions {
             (AccessScope::Devices(scope), Some(device)) if scope.matches(&device) => Ok(()),
             (AccessScope::Devices(_) | AccessScope::Nothing, _) => Err(missing_permission_error(
                 action,
-                (area, verb),
+                area,
+                verb,
                 "for this device",
             )),
         }
@@ -275,11 +278,7 @@ impl Permissions {
     }
 }
 
-fn missing_permission_error(
-    action: &str,
-    (area, verb): (Area, Verb),
-    extent: &str,
-) -> EscalationError {
+fn missing_permission_error(action: &str, area: Area, verb: Verb, extent: &str) -> EscalationError {
     EscalationError(format!(
         "{action} would grant access that you do not have: ask a user with permission to {} {} {extent}",
         verb.as_str(),

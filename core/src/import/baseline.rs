@@ -35,7 +35,7 @@ pub struct Baseline {
 pub struct Merged {
     pub fields: Fields,
     /// Fields that have changed only in Umbel.
-    pub kept: Vec<String>,
+    pub local_changes: Vec<String>,
     /// Fields that have changed on both sides. They keep Umbel's value.
     pub conflicts: Vec<String>,
 }
@@ -162,7 +162,7 @@ impl Baseline {
                 self.set(incoming, &name);
                 incoming
             } else if self.matches(incoming, &name) {
-                merged.kept.push(name.clone());
+                merged.local_changes.push(name.clone());
                 local
             } else {
                 merged.conflicts.push(name.clone());
@@ -205,7 +205,7 @@ mod tests {
         for _ in 0..2 {
             let merged = baseline.merge(&local, &wanted);
             assert_eq!(merged.fields, fields("changed=2 both=2 own=1 added=1"));
-            assert_eq!(merged.kept, ["own", "withdrawn"]);
+            assert_eq!(merged.local_changes, ["own", "withdrawn"]);
             assert_eq!(merged.conflicts, ["both"]);
             local = merged.fields;
         }

@@ -8,9 +8,9 @@ use crate::{
 
 /// A predicate on a value.
 pub(super) struct ValueFilter<'a> {
-    pub(super) passes: &'a dyn Fn(Value<'_>) -> bool,
+    pub(super) predicate: &'a dyn Fn(Value<'_>) -> bool,
     /// A lowercase prefix of every matching string.
-    pub(super) beginning: String,
+    pub(super) prefix: String,
 }
 
 /// Looks up the latest value of a device's metric.
@@ -20,29 +20,29 @@ pub type Metrics<'a> = &'a dyn Fn(&DeviceId, &str) -> Option<f64>;
 /// (`open`).
 #[derive(Clone, Debug, Default)]
 pub(super) struct MatchSets {
-    pub(super) sure: BitSet,
-    pub(super) open: BitSet,
+    pub(super) definite: BitSet,
+    pub(super) undecided: BitSet,
 }
 
 impl MatchSets {
     fn intersect_with(&mut self, mut other: Self) {
-        if !self.open.is_empty() || !other.open.is_empty() {
-            self.open.union_with(&self.sure);
-            other.open.union_with(&other.sure);
-            self.open.intersect_with(&other.open);
+        if !self.undecided.is_empty() || !other.undecided.is_empty() {
+            self.undecided.union_with(&self.definite);
+            other.undecided.union_with(&other.definite);
+            self.undecided.intersect_with(&other.undecided);
         }
-        self.sure.intersect_with(&other.sure);
-        self.open.difference_with(&self.sure);
+        self.definite.intersect_with(&other.definite);
+        self.undecided.difference_with(&self.definite);
     }
 
     fn union_with(&mut self, other: &Self) {
-        self.sure.union_with(&other.sure);
-        self.open.union_with(&other.open);
-        self.open.difference_with(&self.sure);
+        self.definite.union_with(&other.definite);
+        self.undecided.union_with(&other.undecided);
+        self.undecided.difference_with(&self.definite);
     }
 
     fn is_empty(&self) -> bool {
-        self.sure.is_empty() && self.open.is_empty()
+        self.definite.is_empty() && self.undecided.is_empty()
     }
 }
 
@@ -50,7 +50,7 @@ impl MatchSets {
 #[derive(Clone, Debug)]
 pub struct IndexMatches<'a> {
     index: &'a Index,
-    answer: MatchSets,
+    sets: MatchSets,
 }
 
 impl Index {
@@ -58,7 +58,7 @@ impl Index {
     pub fn all(&self) -> IndexMatches<'_> {
         IndexMatches {
             index: self,
-            answer: self.match_all(),
+            sets: self.match_all(),
         }
     }
 
@@ -71,7 +71,7 @@ impl Index {
     pub fn find_with(&self, query: &Query, metrics: Metrics<'_>) -> IndexMatches<'_> {
         IndexMatches {
             index: self,
-            answer: self.evaluate(query.tree(), true, metrics),
+            sets: self.evaluate(query.tree(), true, metrics),
         }
     }
 
@@ -85,8 +85,8 @@ impl Index {
 
     pub(super) fn match_all(&self) -> MatchSets {
         MatchSets {
-            sure: self.there.clone(),
-            open: BitSet::default(),
+            definite: self.present.clone(),
+            undecided: BitSet::default(),
         }
     }
 
@@ -96,14 +96,14 @@ impl Index {
         // One pass over the devices, instead of one for each ID.
         if let Some(ids) = node.id_list() {
             let mut id = String::new();
-            let definite = self.there.iter().filter(|number| {
+            let definite = self.present.iter().filter(|number| {
                 self.id(*number).clone_into(&mut id);
                 id.make_ascii_lowercase();
                 ids.contains(id.as_str()) == expected
             });
             return MatchSets {
-                sure: definite.collect(),
-                open: BitSet::default(),
+                definite: definite.collect(),
+                undecided: BitSet::default(),
             };
         }
 
@@ -146,12 +146,12 @@ impl Index {
 
         let is_match = |value: Value<'_>| predicate.matches(value);
         let filter = ValueFilter {
-            passes: &is_match,
-            beginning: predicate.prefix(),
+            predicate: &is_match,
+            prefix: predicate.prefix(),
         };
         let mut matches = self.match_field(field, &filter);
         if let Field::Metric(name) = field {
-            matches.sure = self.scan(&filter, |number| {
+            matches.definite = self.scan(&filter, |number| {
                 metrics(self.device(number)?, name).map(Value::Number)
             });
         }
@@ -160,9 +160,9 @@ impl Index {
         }
 
         let mut complement = self.match_all();
-        complement.sure.difference_with(&matches.sure);
-        complement.sure.difference_with(&matches.open);
-        complement.open = matches.open;
+        complement.definite.difference_with(&matches.definite);
+        complement.definite.difference_with(&matches.undecided);
+        complement.undecided = matches.undecided;
         complement
     }
 
@@ -176,9 +176,9 @@ impl Index {
                 }
             },
             Field::Id => {
-                matches.sure = self.scan(filter, |number| Some(Value::Text(self.id(number))))
+                matches.definite = self.scan(filter, |number| Some(Value::Text(self.id(number))));
             },
-            Field::Position => matches.sure = self.scan(filter, |number| self.position(number)),
+            Field::Position => matches.definite = self.scan(filter, |number| self.position(number)),
             Field::State
             | Field::Reason
             | Field::Flapping
@@ -187,10 +187,10 @@ impl Index {
             | Field::Connected
             | Field::DisconnectReason => matches = self.match_status(field, filter),
             Field::ConnectionChanged => {
-                matches.sure = self.scan(filter, |number| self.changed_at(number))
+                matches.definite = self.scan(filter, |number| self.changed_at(number));
             },
             // It changes with every packet, so the index does not keep it.
-            Field::LastSeen => matches.open = self.there.clone(),
+            Field::LastSeen => matches.undecided = self.present.clone(),
             Field::Tag(name) | Field::Attribute(name) | Field::Fact(name) if name.is_empty() => {
                 let is_same = |other: &&Field| {
                     std::mem::discriminant(*other) == std::mem::discriminant(field)
@@ -214,7 +214,7 @@ impl Index {
             Field::Metric(_) | Field::Unsupported(_) => {},
         }
 
-        matches.open.difference_with(&matches.sure);
+        matches.undecided.difference_with(&matches.definite);
         matches
     }
 
@@ -224,9 +224,9 @@ impl Index {
         filter: &ValueFilter<'_>,
         value_of: impl Fn(u32) -> Option<Value<'a>>,
     ) -> BitSet {
-        self.there
+        self.present
             .iter()
-            .filter(|number| value_of(*number).is_some_and(filter.passes))
+            .filter(|number| value_of(*number).is_some_and(filter.predicate))
             .collect()
     }
 
@@ -235,23 +235,23 @@ impl Index {
     }
 
     fn changed_at(&self, number: u32) -> Option<Value<'_>> {
-        let millis = *self.changed.get(number as usize)?;
+        let millis = *self.changed_at.get(number as usize)?;
         (!millis.is_nan()).then_some(Value::Number(millis))
     }
 
     /// Matches a field of the status flags.
     fn match_status(&self, field: &Field, filter: &ValueFilter<'_>) -> MatchSets {
-        let is_match = |text: &str| (filter.passes)(Value::Text(text));
+        let is_match = |text: &str| (filter.predicate)(Value::Text(text));
         let depends_on_flapping =
             *field == Field::Flapping && is_match("true") != is_match("false");
 
         let mut matches = MatchSets::default();
-        for (status, devices) in &self.conditions {
+        for (status, devices) in &self.by_status {
             // Flapping ends over time without an index update, so the record must decide.
             if depends_on_flapping && status.is_flapping() {
-                matches.open.union_with(devices);
-            } else if status.any(field, &mut |value| (filter.passes)(value)) == Some(true) {
-                matches.sure.union_with(devices);
+                matches.undecided.union_with(devices);
+            } else if status.any(field, &mut |value| (filter.predicate)(value)) == Some(true) {
+                matches.definite.union_with(devices);
             }
         }
         matches
@@ -263,10 +263,10 @@ impl IndexMatches<'_> {
     #[must_use]
     pub fn filter_field(mut self, field: &Field, predicate: &dyn Fn(Value<'_>) -> bool) -> Self {
         let filter = ValueFilter {
-            passes: predicate,
-            beginning: String::new(),
+            predicate,
+            prefix: String::new(),
         };
-        self.answer
+        self.sets
             .intersect_with(self.index.match_field(field, &filter));
         self
     }
@@ -278,9 +278,9 @@ impl IndexMatches<'_> {
             order.partition_point(|number| self.index.id(*number) <= after)
         });
         let MatchSets {
-            sure: definite,
-            open: undecided,
-        } = &self.answer;
+            definite,
+            undecided,
+        } = &self.sets;
         let rest = order.get(start..).unwrap_or_default().iter();
         rest.filter(|number| definite.contains(**number) || undecided.contains(**number))
             .take(limit)
@@ -291,14 +291,14 @@ impl IndexMatches<'_> {
     /// Returns the unsorted keys, including undecided devices. For `last_seen`, a key has the time
     /// in the record.
     pub fn sort_keys(mut self, field: SortField) -> Vec<SortKey> {
-        self.answer.sure.union_with(&self.answer.open);
-        self.index.sort_keys(&self.answer.sure, field)
+        self.sets.definite.union_with(&self.sets.undecided);
+        self.index.sort_keys(&self.sets.definite, field)
     }
 
     /// Adds the matches to a map, and returns the undecided devices.
     pub fn draw(&self, view: &MapView, map: &mut DeviceMap) -> Vec<DeviceId> {
-        self.index.draw(&self.answer.sure, view, map);
-        let undecided = self.answer.open.iter();
+        self.index.draw(&self.sets.definite, view, map);
+        let undecided = self.sets.undecided.iter();
         undecided
             .filter_map(|number| self.index.device(number).cloned())
             .collect()
@@ -308,9 +308,9 @@ impl IndexMatches<'_> {
     /// instead of counted.
     pub fn tally(&self, group_by: Option<&Field>) -> (Tally, Vec<DeviceId>) {
         let MatchSets {
-            sure: mut definite,
-            open: mut undecided,
-        } = self.answer.clone();
+            mut definite,
+            mut undecided,
+        } = self.sets.clone();
         if let Some(field) = group_by {
             let mut unindexed = self.index.unindexed(field);
             unindexed.intersect_with(&definite);
@@ -338,8 +338,8 @@ impl Index {
     pub(super) fn unindexed(&self, field: &Field) -> BitSet {
         let match_nothing = |_: Value<'_>| false;
         let filter = ValueFilter {
-            passes: &match_nothing,
-            beginning: String::new(),
+            predicate: &match_nothing,
+            prefix: String::new(),
         };
 
         if *field == Field::Flapping {
@@ -349,13 +349,13 @@ impl Index {
                 .match_status(
                     field,
                     &ValueFilter {
-                        passes: predicate,
+                        predicate,
                         ..filter
                     },
                 )
-                .open;
+                .undecided;
         }
-        self.match_field(field, &filter).open
+        self.match_field(field, &filter).undecided
     }
 
     /// Counts devices by the values of a field. Returns how many have a value.
@@ -386,7 +386,7 @@ impl Index {
             }
         }
 
-        for (status, devices) in &self.conditions {
+        for (status, devices) in &self.by_status {
             status.any(field, &mut |value| {
                 count(value, devices.intersection_len(selected));
                 false

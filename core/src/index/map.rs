@@ -210,7 +210,7 @@ impl Index {
             });
         }
 
-        for (status, devices) in &self.conditions {
+        for (status, devices) in &self.by_status {
             for number in devices.iter().filter(|number| selected.contains(*number)) {
                 if let Some(device) = self.device(number) {
                     let location = positions.get(number as usize).copied().flatten();

@@ -56,19 +56,19 @@ const FIELDS: [Field; 6] = [
 pub struct Index {
     devices: Vec<Option<Entry>>,
     /// The time of each device's last connect or disconnect, or NaN.
-    changed: Vec<f64>,
+    changed_at: Vec<f64>,
     /// Ends at the last device with a position, because many fleets have none.
     positions: Vec<Option<Position>>,
     /// Unused device numbers.
     free: Vec<u32>,
     /// Device numbers sorted by device ID.
     order: Vec<u32>,
-    there: BitSet,
+    present: BitSet,
     /// The devices for each combination of status flags. A fleet has a few dozen.
-    conditions: Vec<(StatusFlags, BitSet)>,
+    by_status: Vec<(StatusFlags, BitSet)>,
     values: Values,
     /// Heap bytes owned by the entries.
-    heap: usize,
+    heap_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -97,7 +97,7 @@ impl Index {
                 queryable.flapping,
             )),
         );
-        if let Some(changed_at) = self.changed.get_mut(number as usize) {
+        if let Some(changed_at) = self.changed_at.get_mut(number as usize) {
             *changed_at = connection_changed(queryable);
         }
         self.set_position(number as usize, queryable.record.attributes.position());
@@ -119,8 +119,8 @@ impl Index {
         }
 
         let old_values = std::mem::replace(&mut entry.values, values.into());
-        self.heap -= size_of_val(&*old_values);
-        self.heap += size_of_val(&*entry.values);
+        self.heap_bytes -= size_of_val(&*old_values);
+        self.heap_bytes += size_of_val(&*entry.values);
         for value in old_values
             .iter()
             .filter(|value| !has(&entry.values, **value))
@@ -156,10 +156,10 @@ impl Index {
             return;
         };
 
-        self.there.remove(number);
+        self.present.remove(number);
         self.set_condition(number, None);
         self.free.push(number);
-        self.heap -= size_of_val(&*removed.values);
+        self.heap_bytes -= size_of_val(&*removed.values);
         for value in &removed.values {
             self.values.remove(*value, number);
         }
@@ -173,13 +173,13 @@ impl Index {
         self.devices.capacity() * bytes_per_device
             + number_bytes
             + self.positions.capacity() * size_of::<Option<Position>>()
-            + self.there.heap_bytes()
+            + self.present.heap_bytes()
             + self
-                .conditions
+                .by_status
                 .iter()
                 .map(|(_, devices)| devices.heap_bytes())
                 .sum::<usize>()
-            + self.heap
+            + self.heap_bytes
             + self.values.heap_bytes()
     }
 
@@ -210,7 +210,7 @@ impl Index {
         } else {
             let number = u32::try_from(self.devices.len()).unwrap_or(u32::MAX);
             push(&mut self.devices, entry);
-            push(&mut self.changed, f64::NAN);
+            push(&mut self.changed_at, f64::NAN);
             number
         };
 
@@ -218,19 +218,19 @@ impl Index {
             self.order.reserve_exact(growth_step(self.order.len()));
         }
         self.order.insert(index, number);
-        self.there.insert(number);
+        self.present.insert(number);
         number
     }
 
     fn set_condition(&mut self, number: u32, mut next: Option<StatusFlags>) {
-        for (status, devices) in &mut self.conditions {
+        for (status, devices) in &mut self.by_status {
             if next.take_if(|next| next == status).is_some() {
                 devices.insert(number);
             } else {
                 devices.remove(number);
             }
         }
-        self.conditions
+        self.by_status
             .extend(next.map(|new| (new, BitSet::from_iter([number]))));
     }
 

@@ -194,7 +194,7 @@ impl Index {
                 postings.for_each(|number| set(number, &text));
             }
         }
-        for (status, devices) in &self.conditions {
+        for (status, devices) in &self.by_status {
             status.any(field, &mut |value| {
                 if let Some(text) = lowercase(value) {
                     devices.iter().for_each(|number| set(number, &text));

@@ -15,8 +15,8 @@ use crate::{
 struct VerdictSets {
     population: BitSet,
     affected: BitSet,
-    by_us: BitSet,
-    unsure: BitSet,
+    by_cluster: BitSet,
+    uncertain: BitSet,
     /// A subset of `unsure`.
     no_data: BitSet,
     uncounted: BitSet,
@@ -28,17 +28,17 @@ impl VerdictSets {
     fn add(&mut self, verdict: DeviceVerdict, add: impl Fn(&mut BitSet)) {
         match verdict {
             DeviceVerdict::Healthy => {},
-            DeviceVerdict::Uncertain => add(&mut self.unsure),
+            DeviceVerdict::Uncertain => add(&mut self.uncertain),
             DeviceVerdict::Uncounted => add(&mut self.uncounted),
-            DeviceVerdict::Awaited => add(&mut self.by_us),
+            DeviceVerdict::Awaited => add(&mut self.by_cluster),
             DeviceVerdict::NoData => {
-                add(&mut self.unsure);
+                add(&mut self.uncertain);
                 add(&mut self.no_data);
             },
             DeviceVerdict::Affected => add(&mut self.affected),
             DeviceVerdict::AffectedByCluster => {
                 add(&mut self.affected);
-                add(&mut self.by_us);
+                add(&mut self.by_cluster);
             },
         }
     }
@@ -51,13 +51,14 @@ impl Index {
     pub fn evaluate_probe(
         &self,
         probe: &Probe,
-        (group_by, now): (Option<&Field>, Timestamp),
+        group_by: Option<&Field>,
+        now: Timestamp,
         metric_verdict: &dyn Fn(&DeviceId, bool) -> DeviceVerdict,
         groups: &mut GroupCounts,
     ) -> Vec<DeviceId> {
         let MatchSets {
-            sure: mut definite,
-            open: mut undecided,
+            mut definite,
+            mut undecided,
         } = self.probe_population(probe, group_by);
 
         let mut verdicts = VerdictSets::default();
@@ -65,15 +66,15 @@ impl Index {
             DeviceCondition::Offline => self.classify_by_presence(&definite, now, &mut verdicts),
             DeviceCondition::Matches(query) => {
                 let mut matched = self.evaluate(query.tree(), true, &|_, _| None);
-                matched.open.intersect_with(&definite);
-                definite.difference_with(&matched.open);
-                undecided.union_with(&matched.open);
-                matched.sure.intersect_with(&definite);
-                verdicts.affected = matched.sure;
+                matched.undecided.intersect_with(&definite);
+                definite.difference_with(&matched.undecided);
+                undecided.union_with(&matched.undecided);
+                matched.definite.intersect_with(&definite);
+                verdicts.affected = matched.definite;
             },
             DeviceCondition::Metric { .. } | DeviceCondition::Absent { .. } => {
                 let mut never_online = BitSet::default();
-                let statuses = self.conditions.iter();
+                let statuses = self.by_status.iter();
                 for (_, devices) in statuses.filter(|(status, _)| !status.was_online_here()) {
                     never_online.union_with(devices);
                 }
@@ -97,7 +98,7 @@ impl Index {
         let tracked = tracked.filter_map(|id| self.order.get(self.search_order(id).ok()?).copied());
         verdicts.tracked = tracked
             .filter(|number| {
-                verdicts.affected.contains(*number) || verdicts.unsure.contains(*number)
+                verdicts.affected.contains(*number) || verdicts.uncertain.contains(*number)
             })
             .collect();
 
@@ -125,25 +126,25 @@ impl Index {
             None => self.match_all(),
         };
 
-        for (status, devices) in &self.conditions {
+        for (status, devices) in &self.by_status {
             let is_new = status.presence() == Presence::Never && probe.concern.metric().is_none();
             if is_new || status.is_in_maintenance() {
-                population.sure.difference_with(devices);
-                population.open.difference_with(devices);
+                population.definite.difference_with(devices);
+                population.undecided.difference_with(devices);
             }
         }
 
         if let Some(field) = group_by {
             let mut unindexed = self.unindexed(field);
-            unindexed.intersect_with(&population.sure);
-            population.sure.difference_with(&unindexed);
-            population.open.union_with(&unindexed);
+            unindexed.intersect_with(&population.definite);
+            population.definite.difference_with(&unindexed);
+            population.undecided.union_with(&unindexed);
         }
         population
     }
 
     fn classify_by_presence(&self, selected: &BitSet, now: Timestamp, verdicts: &mut VerdictSets) {
-        for (status, devices) in &self.conditions {
+        for (status, devices) in &self.by_status {
             let presence = status.presence();
             let reason = status.reason();
             let worst_verdict = DeviceVerdict::from_presence(presence, reason, None);
@@ -160,7 +161,7 @@ impl Index {
 
             for number in devices.iter() {
                 let flapping_for = self
-                    .changed
+                    .changed_at
                     .get(number as usize)
                     .map(|millis| now.since(to_timestamp(*millis)));
                 let verdict = DeviceVerdict::from_presence(presence, reason, flapping_for);
@@ -186,8 +187,8 @@ impl Index {
         }
 
         count.affected = count_in(&verdicts.affected);
-        count.unsure = count_in(&verdicts.unsure);
-        count.by_us = count_in(&verdicts.by_us);
+        count.unsure = count_in(&verdicts.uncertain);
+        count.by_us = count_in(&verdicts.by_cluster);
         if count.affected > 0 && !groups.has_examples(value) {
             let mut affected = BitSet::default();
             postings.add_to(&mut affected);

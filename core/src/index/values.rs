@@ -25,7 +25,7 @@ enum IndexedValue {
 #[derive(Debug, Default)]
 struct Entry {
     value: IndexedValue,
-    holders: PostingList,
+    postings: PostingList,
 }
 
 /// All values by number.
@@ -37,9 +37,9 @@ pub(super) struct Values {
     /// unindexed marker.
     fields: BTreeMap<Field, Vec<u32>>,
     /// Values that lost their last device since the last sweep.
-    left: usize,
+    unused: usize,
     /// Heap bytes of strings and posting lists.
-    heap: usize,
+    heap_bytes: usize,
 }
 
 impl Values {
@@ -66,7 +66,7 @@ impl Values {
             entry.value = match value {
                 Some(Value::Number(number)) => IndexedValue::Number(number),
                 Some(Value::Text(text)) => {
-                    self.heap += text.len();
+                    self.heap_bytes += text.len();
                     IndexedValue::Text(text.into())
                 },
                 Some(Value::Position(_)) | None => IndexedValue::Unindexed,
@@ -84,32 +84,29 @@ impl Values {
     pub(super) fn remove(&mut self, value: u32, device: u32) {
         self.change(value, |postings| postings.remove(device));
         let entry = self.entries.get(value as usize);
-        self.left += usize::from(entry.is_some_and(|entry| entry.holders.is_empty()));
+        self.unused += usize::from(entry.is_some_and(|entry| entry.postings.is_empty()));
     }
 
     fn change(&mut self, value: u32, change: impl FnOnce(&mut PostingList)) {
-        if let Some(Entry {
-            holders: postings, ..
-        }) = self.entries.get_mut(value as usize)
-        {
-            self.heap -= postings.heap_bytes();
+        if let Some(Entry { postings, .. }) = self.entries.get_mut(value as usize) {
+            self.heap_bytes -= postings.heap_bytes();
             change(postings);
-            self.heap += postings.heap_bytes();
+            self.heap_bytes += postings.heap_bytes();
         }
     }
 
     /// Frees unused values once enough have accumulated. No device may still refer to one of them.
     pub(super) fn sweep(&mut self) {
-        if self.left < SWEEP_THRESHOLD || self.left * 4 < self.entries.len() {
+        if self.unused < SWEEP_THRESHOLD || self.unused * 4 < self.entries.len() {
             return;
         }
 
-        self.left = 0;
+        self.unused = 0;
         let Self {
             entries,
             free,
             fields,
-            heap: heap_bytes,
+            heap_bytes,
             ..
         } = self;
         fields.retain(|_, numbers| {
@@ -117,12 +114,12 @@ impl Values {
                 let Some(entry) = entries.get_mut(*number as usize) else {
                     return false;
                 };
-                if !entry.holders.is_empty() {
+                if !entry.postings.is_empty() {
                     return true;
                 }
 
                 let removed = std::mem::take(entry);
-                *heap_bytes -= removed.holders.heap_bytes();
+                *heap_bytes -= removed.postings.heap_bytes();
                 if let IndexedValue::Text(text) = removed.value {
                     *heap_bytes -= text.len();
                 }
@@ -140,11 +137,11 @@ impl Values {
         filter: &ValueFilter<'_>,
         matches: &mut MatchSets,
     ) {
-        for (value, postings) in self.with_prefix(field, &filter.beginning) {
+        for (value, postings) in self.with_prefix(field, &filter.prefix) {
             match value {
-                Some(value) if (filter.passes)(value) => postings.add_to(&mut matches.sure),
+                Some(value) if (filter.predicate)(value) => postings.add_to(&mut matches.definite),
                 Some(_) => {},
-                None => postings.add_to(&mut matches.open),
+                None => postings.add_to(&mut matches.undecided),
             }
         }
     }
@@ -173,7 +170,7 @@ impl Values {
         let matching = matching.get(from..).unwrap_or_default().iter();
         matching.chain(unindexed).filter_map(move |number| {
             let entry = self.entries.get(*number as usize)?;
-            Some((entry.value.get(), &entry.holders))
+            Some((entry.value.get(), &entry.postings))
         })
     }
 
@@ -185,7 +182,7 @@ impl Values {
     /// Estimates the heap size.
     pub(super) fn heap_bytes(&self) -> usize {
         let entry_bytes = size_of::<Entry>() + size_of::<u32>();
-        self.heap + self.entries.capacity() * entry_bytes + self.fields.len() * FIELD_BYTES
+        self.heap_bytes + self.entries.capacity() * entry_bytes + self.fields.len() * FIELD_BYTES
     }
 }
 

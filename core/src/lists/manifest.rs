@@ -85,7 +85,7 @@ pub struct Edit {
     /// The entries that change.
     pub revisions: Vec<(String, Revision)>,
     /// Pruned tombstones.
-    pub forgotten: Vec<String>,
+    pub pruned: Vec<String>,
 }
 
 /// A change would make a list too long.
@@ -174,7 +174,7 @@ impl Manifest {
             .filter(|(_, id)| changes.get(*id).is_none_or(Option::is_none));
         for (version, id) in oldest.take((rows - entries).saturating_sub(ENTRIES_MAX)) {
             edit.head.horizon = edit.head.horizon.max(*version);
-            edit.forgotten.push(id.clone());
+            edit.pruned.push(id.clone());
         }
         Ok(edit)
     }
@@ -183,7 +183,7 @@ impl Manifest {
     pub fn apply(&mut self, edit: Edit) {
         self.head = edit.head;
         for id in edit
-            .forgotten
+            .pruned
             .iter()
             .chain(edit.revisions.iter().map(|(id, _)| id))
         {

@@ -42,12 +42,7 @@ pub(super) fn balance(
     let zone_max = zone_max(zones, count);
     let mut sets: ReplicaSets = current
         .iter()
-        .map(|(shard, set)| {
-            (
-                *shard,
-                retain_replicas(*shard, set, zones, (count, zone_max)),
-            )
-        })
+        .map(|(shard, set)| (*shard, retain_replicas(*shard, set, zones, count, zone_max)))
         .collect();
 
     let mut loads: Loads = zones.keys().map(|node| (*node, 0)).collect();
@@ -58,7 +53,7 @@ pub(super) fn balance(
     let fair_share = (current.len() * count).div_ceil(zones.len().max(1));
     for (shard, set) in &mut sets {
         while set.len() < count {
-            let Some(node) = pick_node(*shard, set, zones, down, &loads, (zone_max, fair_share))
+            let Some(node) = pick_node(*shard, set, zones, down, &loads, zone_max, fair_share)
             else {
                 break;
             };
@@ -100,7 +95,8 @@ fn retain_replicas(
     shard: ShardId,
     set: &BTreeSet<NodeId>,
     zones: &Zones<'_>,
-    (count, zone_max): (usize, usize),
+    count: usize,
+    zone_max: usize,
 ) -> BTreeSet<NodeId> {
     let mut ranked: Vec<NodeId> = set.iter().copied().collect();
     ranked.sort_by_key(|node| Reverse(rank(shard, *node)));
@@ -125,7 +121,8 @@ fn pick_node(
     zones: &Zones<'_>,
     down: &BTreeSet<NodeId>,
     loads: &Loads,
-    (zone_max, fair_share): (usize, usize),
+    zone_max: usize,
+    fair_share: usize,
 ) -> Option<NodeId> {
     let load = |node: &NodeId| loads.get(node).copied().unwrap_or_default();
     zones
@@ -157,7 +154,7 @@ fn find_move(
     for (high, from) in by_load.iter().rev() {
         for (low, to) in by_load.iter().take_while(|(low, _)| low + 2 <= *high) {
             debug_assert!(low < high, "loads are in order");
-            let movable = pick_movable_shard(sets, zones, zone_max, (*from, *to));
+            let movable = pick_movable_shard(sets, zones, zone_max, *from, *to);
             if let Some(shard) = movable {
                 return Some((shard, *from, *to));
             }
@@ -171,7 +168,8 @@ fn pick_movable_shard(
     sets: &ReplicaSets,
     zones: &Zones<'_>,
     zone_max: usize,
-    (from, to): (NodeId, NodeId),
+    from: NodeId,
+    to: NodeId,
 ) -> Option<ShardId> {
     let from_zone = zones.get(&from)?;
     let to_zone = zones.get(&to)?;

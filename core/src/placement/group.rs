@@ -30,7 +30,7 @@ pub(super) struct PlanningPass<'a> {
     transfers: usize,
     rescues: usize,
     /// The number of groups that each node leads, including transfers planned in this pass.
-    leads: BTreeMap<NodeId, usize>,
+    leader_counts: BTreeMap<NodeId, usize>,
     pub(super) steps: Vec<Step>,
 }
 
@@ -43,7 +43,7 @@ impl<'a> PlanningPass<'a> {
             moving: 0,
             transfers: 0,
             rescues: 0,
-            leads: BTreeMap::new(),
+            leader_counts: BTreeMap::new(),
             steps: Vec::new(),
         };
 
@@ -55,7 +55,7 @@ impl<'a> PlanningPass<'a> {
         pass.moving = moving.count();
 
         for group in observed.groups.values() {
-            *pass.leads.entry(group.leader).or_default() += 1;
+            *pass.leader_counts.entry(group.leader).or_default() += 1;
         }
         pass
     }
@@ -186,7 +186,7 @@ impl<'a> PlanningPass<'a> {
             return false;
         }
 
-        let load = |node: &NodeId| self.leads.get(node).copied().unwrap_or_default();
+        let load = |node: &NodeId| self.leader_counts.get(node).copied().unwrap_or_default();
         let candidates = self
             .leader_candidates(row, group)
             .filter(|node| !self.observed.is_unhealthy(*node))
@@ -203,7 +203,7 @@ impl<'a> PlanningPass<'a> {
 
         if self.rescues < self.limits.rescues_max {
             self.rescues += 1;
-            *self.leads.entry(to).or_default() += 1;
+            *self.leader_counts.entry(to).or_default() += 1;
             self.steps.push(Step::Transfer {
                 leader: group.leader,
                 shard,
@@ -241,7 +241,8 @@ impl<'a> PlanningPass<'a> {
     /// Picks the next leader: healthy and well-connected nodes first, then the preferred owner, then
     /// the node that leads the fewest groups.
     fn successor(&self, row: &Assignment, group: &ObservedGroup) -> Option<NodeId> {
-        let leader_count = |node: &NodeId| self.leads.get(node).copied().unwrap_or_default();
+        let leader_count =
+            |node: &NodeId| self.leader_counts.get(node).copied().unwrap_or_default();
         self.leader_candidates(row, group).min_by_key(|node| {
             let is_not_preferred = row.preferred() != Some(*node);
             (
@@ -284,7 +285,7 @@ impl<'a> PlanningPass<'a> {
     fn transfer(&mut self, shard: ShardId, group: &ObservedGroup, to: NodeId) {
         if self.transfers < self.limits.transfers_max {
             self.transfers += 1;
-            *self.leads.entry(to).or_default() += 1;
+            *self.leader_counts.entry(to).or_default() += 1;
             self.steps.push(Step::Transfer {
                 leader: group.leader,
                 shard,
@@ -329,7 +330,7 @@ impl<'a> PlanningPass<'a> {
         if !self.has_quorum(&voters) {
             return true;
         }
-        self.change_membership(shard, row, group, (voters, learners));
+        self.change_membership(shard, row, group, voters, learners);
         true
     }
 
@@ -363,7 +364,8 @@ impl<'a> PlanningPass<'a> {
         shard: ShardId,
         row: &Assignment,
         group: &ObservedGroup,
-        (mut voters, learners): (BTreeSet<NodeId>, BTreeSet<NodeId>),
+        mut voters: BTreeSet<NodeId>,
+        learners: BTreeSet<NodeId>,
     ) {
         let leader = group.leader;
         if !voters.contains(&leader) {
@@ -402,7 +404,9 @@ impl<'a> PlanningPass<'a> {
 
         let is_stable = |node: NodeId| {
             let observed = self.observed.nodes.get(&node);
-            observed.is_some_and(|observed| observed.up && observed.since >= self.limits.stable_for)
+            observed.is_some_and(|observed| {
+                observed.up && observed.unchanged_for >= self.limits.stable_for
+            })
         };
         let is_active = self.map.nodes.get(&to).is_some_and(Node::is_active);
         let is_caught_up = observed.voters.contains(&to) && observed.caught_up.contains(&to);
@@ -415,7 +419,7 @@ impl<'a> PlanningPass<'a> {
             && is_eligible
             && is_linked
             && is_stable(to)
-            && observed.stable >= self.limits.stable_for
+            && observed.stable_for >= self.limits.stable_for
         {
             self.transfer(shard, observed, to);
         }

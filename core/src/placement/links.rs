@@ -99,7 +99,7 @@ pub struct LinkTracker {
     links: BTreeMap<Link, CheckCounts>,
     /// The nodes that owned shards in their last report.
     owners: BTreeSet<NodeId>,
-    isolated: u32,
+    isolated_checks: u32,
     checks: u32,
 }
 
@@ -140,13 +140,13 @@ impl LinkTracker {
             counts.age = 0;
             counts.passed = 0;
         }
-        self.isolated = if is_isolated(map, check) {
-            self.isolated.saturating_add(weight)
+        self.isolated_checks = if is_isolated(map, check) {
+            self.isolated_checks.saturating_add(weight)
         } else {
             0
         };
 
-        let partition = if self.isolated >= ISOLATED_CHECKS {
+        let partition = if self.isolated_checks >= ISOLATED_CHECKS {
             Some(Partition::Isolated)
         } else {
             self.cut_from(me, map).map(Partition::CutFrom)

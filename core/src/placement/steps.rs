@@ -41,11 +41,11 @@ pub struct ObservedNode {
     /// The node is reachable.
     pub up: bool,
     /// Time since `up` last changed.
-    pub since: Duration,
+    pub unchanged_for: Duration,
     /// The groups that the node has a replica of. `None` if it has not reported.
     pub hosted: Option<BTreeSet<ShardId>>,
     /// The node should own no shards, because its disk is slow or full.
-    pub unfit: bool,
+    pub is_unhealthy: bool,
 }
 
 /// The state of a group, as its leader reports it.
@@ -60,7 +60,7 @@ pub struct ObservedGroup {
     /// The members whose replica has caught up.
     pub caught_up: BTreeSet<NodeId>,
     /// Time since the leader or the membership last changed.
-    pub stable: Duration,
+    pub stable_for: Duration,
 }
 
 impl ObservedGroup {
@@ -102,7 +102,9 @@ impl Observed {
 
     /// Returns whether a node should own no shards.
     pub fn is_unhealthy(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|observed| observed.unfit)
+        self.nodes
+            .get(&node)
+            .is_some_and(|observed| observed.is_unhealthy)
     }
 
     /// Returns whether a node has a replica of a group, or `None` if it has not reported.
@@ -126,7 +128,8 @@ impl Observed {
             return BTreeSet::new();
         };
         let nodes = self.nodes.iter();
-        let lost = nodes.filter(|(_, observed)| !observed.up && observed.since >= replace_after);
+        let lost =
+            nodes.filter(|(_, observed)| !observed.up && observed.unchanged_for >= replace_after);
         lost.map(|(id, _)| *id).collect()
     }
 }

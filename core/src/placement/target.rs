@@ -55,7 +55,7 @@ pub fn target(
         .map(|(shard, row)| (*shard, row))
         .collect();
     let holders = zones(map, |node| node.profile.roles.shards);
-    let mut targets: BTreeMap<_, _> = place(&shards, &holders, (down, lost), replica_count(map))
+    let mut targets: BTreeMap<_, _> = place(&shards, &holders, down, lost, replica_count(map))
         .into_iter()
         .map(|(shard, replicas)| {
             let learners = Vec::new();
@@ -91,7 +91,7 @@ fn meta(
     let count = meta_voter_count(available.max(REPLICAS).min(holders.len()));
 
     let shards = BTreeMap::from([(ShardId::META, row)]);
-    let placed = place(&shards, &holders, (down, lost), count);
+    let placed = place(&shards, &holders, down, lost, count);
     let replicas = placed.into_values().next().unwrap_or_default();
 
     // Every participating node needs a copy of the map, even without another role.
@@ -124,7 +124,8 @@ fn zones(map: &ClusterMap, has_role: impl Fn(&Node) -> bool) -> Zones<'_> {
 fn place(
     rows: &BTreeMap<ShardId, &Assignment>,
     holders: &Zones<'_>,
-    (down, lost): (&BTreeSet<NodeId>, &BTreeSet<NodeId>),
+    down: &BTreeSet<NodeId>,
+    lost: &BTreeSet<NodeId>,
     count: usize,
 ) -> BTreeMap<ShardId, Vec<NodeId>> {
     let current: BTreeMap<ShardId, BTreeSet<NodeId>> = rows

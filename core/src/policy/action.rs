@@ -174,14 +174,14 @@ impl Kind {
 #[derive(Debug)]
 pub(super) struct MatchedActions {
     /// Empty if the entry matches only actions that Umbel does not have.
-    pub(super) here: Vec<Action>,
+    pub(super) actions: Vec<Action>,
 }
 
 impl MatchedActions {
     /// Describes the resource kinds that these actions need, for an error message.
     pub(super) fn resource_hint(&self) -> String {
         let mut kinds: Vec<_> = self
-            .here
+            .actions
             .iter()
             .map(|action| action.kind().prefix())
             .collect();
@@ -234,7 +234,7 @@ pub(super) fn resolve_actions(text: &str) -> Result<MatchedActions, String> {
             ));
         }
     }
-    Ok(MatchedActions { here: actions })
+    Ok(MatchedActions { actions })
 }
 
 #[cfg(test)]

@@ -155,7 +155,7 @@ pub(super) fn parse(text: &str, subject: Subject) -> Result<Vec<Statement>, Poli
 
 /// A statement's actions and resources, each with its source text.
 struct Parts<'a> {
-    place: PolicyLocation,
+    location: PolicyLocation,
     allow: bool,
     actions: Vec<(&'a str, MatchedActions)>,
     resources: Vec<(&'a str, Resource)>,
@@ -182,7 +182,7 @@ pub(super) fn statement(
     let condition = condition.transpose()?.map(Arc::new);
 
     let mut parts = Parts {
-        place: location,
+        location,
         allow: allows(required(fields, location, "Effect")?, location)?,
         actions: Vec::new(),
         resources: Vec::new(),
@@ -190,7 +190,7 @@ pub(super) fn statement(
     for text in texts(fields, location, "Action")? {
         let matched = action::resolve_actions(text)
             .map_err(|cause| parts.value_error("Action", text, cause))?;
-        if matched.here.is_empty() && !parts.allow {
+        if matched.actions.is_empty() && !parts.allow {
             return Err(parts.value_error(
                 "Action",
                 text,
@@ -205,7 +205,9 @@ pub(super) fn statement(
 
     // This follows the check, so that stored policies with `iotjobsdata:*` on a topic stay valid.
     for (text, matched) in &mut parts.actions {
-        matched.here.retain(|action| action.is_in_service_of(text));
+        matched
+            .actions
+            .retain(|action| action.is_in_service_of(text));
     }
     let excluded = parts.read_excluded(fields, subject)?;
     Ok(parts.into_statement(condition, excluded))
@@ -228,7 +230,7 @@ impl<'a> Parts<'a> {
         fields: &'a JsonObject,
         subject: Subject,
     ) -> Result<(), PolicyError> {
-        let location = self.place;
+        let location = self.location;
         let resources = match (fields.get("NotResource"), fields.get("Resource")) {
             (None, _) => texts(fields, location, "Resource")?,
             (Some(_), None) => vec!["*"],
@@ -334,7 +336,7 @@ impl<'a> Parts<'a> {
             return Ok(excluded);
         }
 
-        for text in texts(fields, self.place, "NotResource")? {
+        for text in texts(fields, self.location, "NotResource")? {
             let error = |cause: &str| self.value_error("NotResource", text, cause);
             let parsed = resource::read(text, subject).map_err(|cause| error(&cause))?;
             let applies = self
@@ -358,7 +360,7 @@ impl<'a> Parts<'a> {
         let unused = self
             .actions
             .iter()
-            .find(|(_, matched)| !self.allow && matched.here.iter().all(is_excluded));
+            .find(|(_, matched)| !self.allow && matched.actions.iter().all(is_excluded));
         if let Some((text, _)) = unused {
             return Err(self.value_error(
                 "Action",
@@ -377,7 +379,7 @@ impl<'a> Parts<'a> {
         let mut actions: Vec<_> = self
             .actions
             .into_iter()
-            .flat_map(|(_, matched)| matched.here)
+            .flat_map(|(_, matched)| matched.actions)
             .collect();
         actions.sort_unstable();
         actions.dedup();
@@ -401,7 +403,7 @@ impl<'a> Parts<'a> {
         cause: impl Into<String>,
     ) -> PolicyError {
         PolicyError::Value {
-            place: self.place,
+            place: self.location,
             element,
             value: text.to_owned(),
             cause: cause.into(),
@@ -414,7 +416,7 @@ fn can_apply(matched: &MatchedActions, resource: &Resource) -> bool {
     match resource {
         Resource::Local(pattern) => {
             let can_match = |action: &Action| resource::can_match(pattern, action.kind());
-            matched.here.iter().any(can_match) || matched.here.is_empty()
+            matched.actions.iter().any(can_match) || matched.actions.is_empty()
         },
         Resource::Foreign => true,
     }

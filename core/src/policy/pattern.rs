@@ -61,7 +61,7 @@ pub(super) struct Pattern {
 /// and a variable, which is compared only once.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Patterns {
-    bundles: Vec<PrefixGroup>,
+    groups: Vec<PrefixGroup>,
 }
 
 #[derive(Clone, Debug)]
@@ -267,12 +267,12 @@ impl FromIterator<Pattern> for Patterns {
 
 impl Patterns {
     pub(super) const fn is_empty(&self) -> bool {
-        self.bundles.is_empty()
+        self.groups.is_empty()
     }
 
     /// Adds a pattern without prefix sharing, because its variables may match any text.
     pub(super) fn push_unshared(&mut self, pattern: Pattern) {
-        self.bundles.push(PrefixGroup {
+        self.groups.push(PrefixGroup {
             head: Box::default(),
             tails: vec![pattern],
         });
@@ -287,9 +287,9 @@ impl Patterns {
             .into_boxed_slice();
         let tail = Pattern { parts };
 
-        match self.bundles.iter_mut().find(|group| *group.head == *head) {
+        match self.groups.iter_mut().find(|group| *group.head == *head) {
             Some(group) => group.tails.push(tail),
-            None => self.bundles.push(PrefixGroup {
+            None => self.groups.push(PrefixGroup {
                 head: head.into(),
                 tails: vec![tail],
             }),
@@ -309,7 +309,7 @@ impl Patterns {
         };
 
         let mut patterns = Vec::new();
-        for group in &self.bundles {
+        for group in &self.groups {
             for tail in &group.tails {
                 let parts: Option<_> = group
                     .head
@@ -326,7 +326,7 @@ impl Patterns {
     /// Matches the whole text of a shared subscription. Only patterns that start with `$share` take part, because
     /// the client chooses its group: `*/lamp/*` must not allow `$share/lamp/#`.
     pub(super) fn match_shared(&self, text: &str, values: &impl Values) -> bool {
-        self.bundles.iter().any(|group| {
+        self.groups.iter().any(|group| {
             let rest = group
                 .head
                 .iter()
@@ -342,7 +342,7 @@ impl Patterns {
     }
 
     pub(super) fn match_any(&self, text: &str, values: &impl Values) -> bool {
-        self.bundles.iter().any(|group| {
+        self.groups.iter().any(|group| {
             let rest = group
                 .head
                 .iter()

@@ -44,14 +44,14 @@ pub enum PolicyOperation {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Version {
     pub document: JsonObject,
-    pub made_at: Timestamp,
+    pub created_at: Timestamp,
 }
 
 /// The versions and attachment state of a policy.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Versions {
     /// By version number.
-    pub all: BTreeMap<u64, Version>,
+    pub by_number: BTreeMap<u64, Version>,
     /// The number of the active version.
     pub default: u64,
     pub created_at: Timestamp,
@@ -59,7 +59,7 @@ pub struct Versions {
     pub is_attached: bool,
     is_closing: bool,
     /// The highest version number ever assigned.
-    last: u64,
+    last_number: u64,
 }
 
 impl Versions {
@@ -91,7 +91,7 @@ impl Versions {
                     name.parse().ok()?,
                     Version {
                         document,
-                        made_at: created_at,
+                        created_at,
                     },
                 ))
             })
@@ -101,30 +101,30 @@ impl Versions {
             default,
             Version {
                 document,
-                made_at: created_at,
+                created_at,
             },
         );
 
         Self {
-            all: by_number,
+            by_number,
             default,
             created_at: time("created_at"),
             is_attached: flag("attached"),
             is_closing: flag("closing"),
-            last: number("last").unwrap_or(default),
+            last_number: number("last").unwrap_or(default),
         }
     }
 
     /// The spec that is stored.
     fn into_spec(mut self) -> JsonObject {
-        let Some(active) = self.all.remove(&self.default) else {
+        let Some(active) = self.by_number.remove(&self.default) else {
             return JsonObject::default();
         };
 
-        let others = self.all.into_iter().map(|(number, version)| {
+        let others = self.by_number.into_iter().map(|(number, version)| {
             let fields = [
                 ("document".into(), Json::Object(version.document)),
-                ("made_at".into(), version.made_at.millis().into()),
+                ("made_at".into(), version.created_at.millis().into()),
             ];
             let version = Json::Object(JsonObject::from_iter(fields));
             (number.to_string().into(), version)
@@ -135,8 +135,8 @@ impl Versions {
             ("closing".into(), Json::Bool(self.is_closing)),
             ("created_at".into(), self.created_at.millis().into()),
             ("default".into(), self.default.into()),
-            ("last".into(), self.last.into()),
-            ("made_at".into(), active.made_at.millis().into()),
+            ("last".into(), self.last_number.into()),
+            ("made_at".into(), active.created_at.millis().into()),
             ("others".into(), Json::Object(others.collect())),
         ];
 
@@ -149,18 +149,18 @@ impl Versions {
     }
 
     fn add(&mut self, document: JsonObject, now: Timestamp) -> u64 {
-        self.last += 1;
+        self.last_number += 1;
         let version = Version {
             document,
-            made_at: now,
+            created_at: now,
         };
-        self.all.insert(self.last, version);
-        self.last
+        self.by_number.insert(self.last_number, version);
+        self.last_number
     }
 
     /// Rejects an unknown version number.
     fn check(&self, number: u64) -> Result<(), ChangeError> {
-        if self.all.contains_key(&number) {
+        if self.by_number.contains_key(&number) {
             return Ok(());
         }
         let detail = format!("the policy has no version {number}");
@@ -204,12 +204,12 @@ pub(crate) fn replace_default(
         return document;
     };
     let mut versions = Versions::from_resource(current);
-    let active = versions.all.get(&versions.default);
+    let active = versions.by_number.get(&versions.default);
     if active.is_some_and(|active| active.document == document) {
         return current.fields();
     }
 
-    versions.all.remove(&versions.default);
+    versions.by_number.remove(&versions.default);
     versions.default = versions.add(document, now);
     versions.into_spec()
 }
@@ -231,7 +231,7 @@ pub(crate) fn apply_operation(
                 ChangeError::Invalid(InvalidField::new("/spec", error.to_string()))
             })?;
             spec::check(name, &document).map_err(ChangeError::Invalid)?;
-            if versions.all.len() >= VERSIONS_MAX {
+            if versions.by_number.len() >= VERSIONS_MAX {
                 let limit_name = "versions of a policy".into();
                 let max = VERSIONS_MAX;
                 return Err(ChangeError::Full {
@@ -258,7 +258,7 @@ pub(crate) fn apply_operation(
                     all: 1,
                 });
             }
-            versions.all.remove(number);
+            versions.by_number.remove(number);
         },
         PolicyOperation::Attach => {
             versions.is_attached = true;

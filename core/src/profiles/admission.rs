@@ -17,7 +17,7 @@ const SECONDARY_SEPARATOR: char = '.';
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CertificateRule {
     /// Common names of certificates that all devices share; none if each has its own.
-    pub(crate) shared: Vec<String>,
+    pub(crate) shared_names: Vec<String>,
     pub(crate) client_ids: Vec<Affixes>,
     pub(crate) has_other_clients: bool,
 }
@@ -50,7 +50,8 @@ impl Profiles {
     pub fn by_device_name(&self, device: &DeviceId) -> Option<&Arc<Profile>> {
         self.iter().find(|profile| {
             let rule = profile.certificate.as_ref();
-            rule.is_some_and(|rule| rule.shared.is_empty()) && profile.naming.is_canonical(device)
+            rule.is_some_and(|rule| rule.shared_names.is_empty())
+                && profile.naming.is_canonical(device)
         })
     }
 }
@@ -97,7 +98,7 @@ impl Profile {
     pub fn is_shared(&self) -> bool {
         self.certificate
             .as_ref()
-            .is_some_and(|rule| !rule.shared.is_empty())
+            .is_some_and(|rule| !rule.shared_names.is_empty())
     }
 
     /// Returns whether [secondary clients](Role::Secondary) are accepted.
@@ -111,7 +112,7 @@ impl Profile {
     pub fn shared_names(&self) -> impl Iterator<Item = &str> {
         self.certificate
             .iter()
-            .flat_map(|rule| &rule.shared)
+            .flat_map(|rule| &rule.shared_names)
             .map(String::as_str)
     }
 
@@ -121,7 +122,7 @@ impl Profile {
 
     fn forms(&self, name: &str) -> String {
         let forms = self.client_ids();
-        let forms = forms.map(|form| format!("`{}{name}{}`", form.before, form.after));
+        let forms = forms.map(|form| format!("`{}{name}{}`", form.prefix, form.suffix));
         forms.collect::<Vec<_>>().join(" or ")
     }
 
@@ -199,8 +200,8 @@ fn levels(pattern: &TopicPattern, spelling: usize) -> Vec<String> {
 
     let levels = pattern.levels().map(|(level, capture)| match capture {
         Some(capture) => {
-            let before = escape(&capture.before);
-            let after = escape(&capture.after);
+            let before = escape(&capture.prefix);
+            let after = escape(&capture.suffix);
             format!("{before}${{{}}}{after}", variable(spelling))
         },
         None if level == "+" => format!("${{{LEVEL}}}"),

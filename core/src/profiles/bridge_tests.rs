@@ -18,7 +18,8 @@ fn command(profile: &Profile, id: &str, name: &str) -> super::Published {
     profile
         .render(
             rule,
-            (&device(id), &Attributes::default()),
+            &device(id),
+            &Attributes::default(),
             &parameters,
             "r",
             NOW,
@@ -63,7 +64,8 @@ fn a_needless_escape_does_not_address_another_device() {
     let parameters = object(&json!({}));
     let published = profile.render(
         rule,
-        (&device("zb-:61"), &Attributes::default()),
+        &device("zb-:61"),
+        &Attributes::default(),
         &parameters,
         "r",
         NOW,
@@ -113,7 +115,7 @@ fn tasmota_gives_presence_readings_and_command_responses() {
     let published = command(&profile, "tas-p", "power");
     assert_eq!(published.topic, "cmnd/p/POWER");
     let response = dry_run(&profile, "stat/p/RESULT", r#"{"POWER":"ON"}"#);
-    assert_eq!(response["answers"], json!([published.answer]));
+    assert_eq!(response["answers"], json!([published.response_key]));
 }
 
 #[test]

@@ -40,7 +40,7 @@ pub struct CommandRule {
     pub(crate) body: Body,
     pub(crate) parameters: Vec<Parameter>,
     pub(crate) desired: Option<Desired>,
-    pub(crate) answer: Option<TextTemplate>,
+    pub(crate) response_key: Option<TextTemplate>,
     /// Both the message expiry and the response timeout.
     pub(crate) timeout: Duration,
     pub(crate) qos: Qos,
@@ -54,7 +54,7 @@ pub struct Published {
     pub topic: String,
     pub payload: String,
     /// The key of the expected `CommandResponse`, if any.
-    pub answer: Option<String>,
+    pub response_key: Option<String>,
 }
 
 impl CommandRule {
@@ -186,7 +186,8 @@ impl Profile {
     pub fn render(
         &self,
         rule: &CommandRule,
-        (device, attributes): (&DeviceId, &Attributes),
+        device: &DeviceId,
+        attributes: &Attributes,
         parameters: &JsonObject,
         request_id: &str,
         now: Timestamp,
@@ -228,7 +229,7 @@ impl Profile {
         Ok(Published {
             topic,
             payload,
-            answer: rule.answer.as_ref().and_then(|key| key.text(scope)),
+            response_key: rule.response_key.as_ref().and_then(|key| key.text(scope)),
         })
     }
 }

@@ -19,8 +19,8 @@ use crate::{
 pub struct DownlinkTopics {
     source: Catalog,
     by_policy: BTreeMap<Name, Vec<String>>,
-    of_policies: Vec<TopicPattern>,
-    of_profiles: Vec<(TopicPattern, Arc<Profile>)>,
+    policy_patterns: Vec<TopicPattern>,
+    profile_patterns: Vec<(TopicPattern, Arc<Profile>)>,
 }
 
 impl DownlinkTopics {
@@ -51,9 +51,9 @@ impl DownlinkTopics {
 
         Some(Self {
             source: catalog.clone(),
-            of_policies: patterns(by_policy.values().flatten().cloned().collect()),
-            of_profiles: if has_same_profiles {
-                self.of_profiles.clone()
+            policy_patterns: patterns(by_policy.values().flatten().cloned().collect()),
+            profile_patterns: if has_same_profiles {
+                self.profile_patterns.clone()
             } else {
                 profile_patterns(catalog)
             },
@@ -63,13 +63,13 @@ impl DownlinkTopics {
 
     /// Lists the devices that a topic addresses, each with the index of its level.
     pub(crate) fn devices_of(&self, topic: &str) -> impl Iterator<Item = (usize, DeviceId)> {
-        let by_policies = self.of_policies.iter().filter_map(move |pattern| {
+        let by_policies = self.policy_patterns.iter().filter_map(move |pattern| {
             let (level, name) = capture(pattern, topic)?;
             Some((level, DeviceId::parse(name).ok()?))
         });
 
         by_policies.chain(
-            self.of_profiles
+            self.profile_patterns
                 .iter()
                 .filter_map(move |(pattern, profile)| {
                     let (level, name) = capture(pattern, topic)?;

@@ -83,7 +83,7 @@ pub(crate) struct MessageRule {
     pub(crate) metrics: Option<Decoder>,
     pub(crate) metric_prefix: Option<TextTemplate>,
     pub(crate) event: Option<EventRule>,
-    pub(crate) answers: Vec<TextTemplate>,
+    pub(crate) response_keys: Vec<TextTemplate>,
     pub(crate) failure: Option<TextTemplate>,
     pub(crate) restore: Vec<Name>,
 }
@@ -112,7 +112,7 @@ pub struct Interpretation {
     pub registration: JsonObject,
     pub event: Option<EventPart>,
     /// A response to a command.
-    pub answer: Option<CommandResponse>,
+    pub response: Option<CommandResponse>,
     /// The commands whose desired state is sent again.
     pub restore: Vec<Name>,
 }
@@ -122,7 +122,7 @@ impl Interpretation {
     pub fn is_durable(&self) -> bool {
         self.presence.is_some()
             || self.event.is_some()
-            || self.answer.is_some()
+            || self.response.is_some()
             || !(self.shadow.is_empty() && self.registration.is_empty() && self.restore.is_empty())
     }
 
@@ -164,7 +164,7 @@ impl Profile {
                 message,
                 payload,
                 names: self.names(&captures),
-                meant: Interpretation::default(),
+                interpretation: Interpretation::default(),
             };
 
             if rule
@@ -179,7 +179,7 @@ impl Profile {
                     .as_deref()
                     .filter(|_| rule.payload == PayloadKind::Json);
                 mapping.run(author, parse_error);
-                return Some(mapping.meant);
+                return Some(mapping.interpretation);
             }
         }
         None
@@ -266,7 +266,7 @@ struct Mapping<'a> {
     message: &'a Message,
     payload: &'a Json,
     names: JsonObject,
-    meant: Interpretation,
+    interpretation: Interpretation,
 }
 
 impl Mapping<'_> {
@@ -286,13 +286,13 @@ impl Mapping<'_> {
             Ok(device) => device,
             Err(reason) => {
                 return self
-                    .meant
+                    .interpretation
                     .record_error(|| parse_error.map_or(reason, str::to_owned));
             },
         };
-        self.meant.decoded.device = Some(device.clone());
+        self.interpretation.decoded.device = Some(device.clone());
         if let Some(parse_error) = parse_error {
-            return self.meant.record_error(|| parse_error.to_owned());
+            return self.interpretation.record_error(|| parse_error.to_owned());
         }
 
         // A will's payload dates from the connect, so use the arrival time.
@@ -308,22 +308,23 @@ impl Mapping<'_> {
         self.names.insert("seconds", at.seconds().into());
 
         let rule = self.rule;
-        self.meant.presence = rule
+        self.interpretation.presence = rule
             .presence
             .as_ref()
             .and_then(|presence| presence.evaluate(self.scope()));
-        self.meant.shadow = Template::render_object(rule.shadow.as_ref(), self.scope());
-        self.meant.registration = Template::render_object(rule.registration.as_ref(), self.scope());
-        self.meant.answer = self.command_response();
-        if self.meant.presence != Some(false) && !matches!(author, Author::Unverified) {
-            self.meant.restore.clone_from(&rule.restore);
+        self.interpretation.shadow = Template::render_object(rule.shadow.as_ref(), self.scope());
+        self.interpretation.registration =
+            Template::render_object(rule.registration.as_ref(), self.scope());
+        self.interpretation.response = self.command_response();
+        if self.interpretation.presence != Some(false) && !matches!(author, Author::Unverified) {
+            self.interpretation.restore.clone_from(&rule.restore);
         }
 
         if let Some(event) = &rule.event {
             match self.event(event, at) {
-                Ok(event) => self.meant.event = Some(event),
+                Ok(event) => self.interpretation.event = Some(event),
                 Err(reason) => self
-                    .meant
+                    .interpretation
                     .record_error(|| format!("the event is ignored: {reason}")),
             }
         }
@@ -367,7 +368,7 @@ impl Mapping<'_> {
             return arrival;
         };
         let at = parse_time(text.trim(), &self.rule.zone, arrival).unwrap_or_else(|| {
-            self.meant.record_error(|| {
+            self.interpretation.record_error(|| {
                 format!(
                     "`{}` is not a time in seconds, milliseconds or ISO 8601: the time of arrival is used",
                     truncate_for_display(&text)
@@ -388,7 +389,7 @@ impl Mapping<'_> {
         let failure = self.text(self.rule.failure.as_ref());
         let keys = self
             .rule
-            .answers
+            .response_keys
             .iter()
             .filter_map(|key| key.text(self.scope()));
         let keys: Vec<_> = keys.map(|key| truncate(&key)).collect();
@@ -483,8 +484,8 @@ impl Mapping<'_> {
         };
         let error = decoder.decode(payload, metric, now, &mut on_sample);
 
-        let decoded = &mut self.meant.decoded;
-        decoded.error = decoded.error.take().or(error).or(prefix_error);
-        decoded.reports = reports;
+        let output = &mut self.interpretation.decoded;
+        output.error = output.error.take().or(error).or(prefix_error);
+        output.reports = reports;
     }
 }

@@ -18,7 +18,7 @@ pub(crate) enum ValueType {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Parameter {
     pub(crate) name: String,
-    pub(crate) of_type: ValueType,
+    pub(crate) value_type: ValueType,
     /// The allowed values. An empty list allows any.
     pub(crate) values: Vec<Json>,
     /// Alternative names for values.
@@ -28,7 +28,7 @@ pub(crate) struct Parameter {
     pub(crate) default: Option<Json>,
     /// The parameter is required if the others have these values. Empty means always, and `None`
     /// never.
-    pub(crate) needed_if: Option<JsonObject>,
+    pub(crate) required_if: Option<JsonObject>,
 }
 
 impl Parameter {
@@ -49,7 +49,7 @@ impl Parameter {
         };
         let alias = self.aliases.iter().find(|(word, _)| matches_text(word));
         let value = self
-            .of_type
+            .value_type
             .read(alias.map_or(argument, |(_, value)| value))?;
 
         if let Json::Number(number) = &value {
@@ -76,7 +76,7 @@ impl Parameter {
             return format!("one of {}", words.collect::<Vec<_>>().join(", "));
         }
 
-        let type_name = match self.of_type {
+        let type_name = match self.value_type {
             ValueType::Text => "a string",
             ValueType::Integer => "a whole number",
             ValueType::Number => "a number",
@@ -99,7 +99,7 @@ impl Parameter {
                 .iter()
                 .all(|(name, value)| others.get(name) == Some(value))
         };
-        self.needed_if.as_ref().is_some_and(is_met)
+        self.required_if.as_ref().is_some_and(is_met)
     }
 }
 

@@ -11,9 +11,9 @@ pub(super) const MULTI_LEVEL_DEVICE: &str = "{device+}";
 /// A pattern with one capture, such as `f2-{device}`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Affixes {
-    pub(crate) before: String,
+    pub(crate) prefix: String,
     pub(crate) name: String,
-    pub(crate) after: String,
+    pub(crate) suffix: String,
 }
 
 impl Affixes {
@@ -31,9 +31,9 @@ impl Affixes {
                 if is_name(name) && is_plain(prefix) && is_plain(suffix) =>
             {
                 Ok(Some(Self {
-                    before: prefix.to_owned(),
+                    prefix: prefix.to_owned(),
                     name: name.to_owned(),
-                    after: suffix.to_owned(),
+                    suffix: suffix.to_owned(),
                 }))
             },
             Some(_) | None => Err(format!(
@@ -45,7 +45,9 @@ impl Affixes {
 
     /// Returns the captured part of a matching text.
     pub(crate) fn capture<'a>(&self, text: &'a str) -> Option<&'a str> {
-        let part = text.strip_prefix(&self.before)?.strip_suffix(&self.after)?;
+        let part = text
+            .strip_prefix(&self.prefix)?
+            .strip_suffix(&self.suffix)?;
         (!part.is_empty()).then_some(part)
     }
 }
@@ -65,7 +67,7 @@ pub(crate) struct TopicPattern {
     /// The literal prefix, which rejects most other topics with one comparison.
     prefix: String,
     /// The captures by level index.
-    named: Vec<(usize, Affixes)>,
+    captures: Vec<(usize, Affixes)>,
     /// The index of the level [`MULTI_LEVEL_DEVICE`].
     pub(super) multi_level: Option<usize>,
 }
@@ -112,20 +114,22 @@ impl TopicPattern {
             text: text.to_owned(),
             prefix: literal.trim_end_matches('/').to_owned(),
             filter,
-            named: captures,
+            captures,
             multi_level,
         })
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.named.iter().map(|(_, affixes)| affixes.name.as_str())
+        self.captures
+            .iter()
+            .map(|(_, affixes)| affixes.name.as_str())
     }
 
     /// Returns the levels with their captures.
     pub(super) fn levels(&self) -> impl Iterator<Item = (&str, Option<&Affixes>)> {
         self.text.split('/').enumerate().map(|(index, level)| {
             let capture = self
-                .named
+                .captures
                 .iter()
                 .find(|(capture_index, _)| *capture_index == index);
             (level, capture.map(|(_, affixes)| affixes))
@@ -135,7 +139,7 @@ impl TopicPattern {
     /// Extracts the first capture from a filter with the same prefix.
     pub(super) fn first_capture<'a>(&self, filter: &'a str) -> Option<&'a str> {
         let (index, affixes) = self
-            .named
+            .captures
             .first()
             .filter(|_| filter.starts_with(&self.prefix))?;
         affixes.capture(filter.split('/').nth(*index)?)
@@ -161,7 +165,7 @@ impl TopicPattern {
             return None;
         }
 
-        let captures = self.named.iter().map(|(index, affixes)| {
+        let captures = self.captures.iter().map(|(index, affixes)| {
             let part = affixes.capture(self.level(topic, *index)?)?;
             Some((affixes.name.as_str(), part))
         });

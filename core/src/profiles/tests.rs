@@ -70,7 +70,8 @@ fn rendered(
     let all = rule.complete(&rule.check(&object(given))?, &object(desired))?;
     profile.render(
         rule,
-        (&device(MAC), &crate::device::Attributes::default()),
+        &device(MAC),
+        &crate::device::Attributes::default(),
         &all,
         "r-1",
         NOW,
@@ -237,7 +238,7 @@ fn an_error_of_zero_is_no_failure() {
     let failure = |error: &str| {
         let message = message_from("d", "d", &format!(r#"{{"error":{error}}}"#));
         let meant = profile.interpret(&message, Author::Trusted).unwrap();
-        meant.answer.unwrap().failure
+        meant.response.unwrap().failure
     };
     for error in ["0", "0.0", r#""0""#, "false", r#""""#, "null"] {
         assert_eq!(failure(error), None, "{error}");

@@ -111,7 +111,7 @@ impl From<Interpretation> for DryRun {
             shadow: object(interpretation.shadow).map(|reported| json!({ "reported": reported })),
             registration: object(interpretation.registration),
             answers: interpretation
-                .answer
+                .response
                 .map(|response| response.keys)
                 .unwrap_or_default(),
             restore: interpretation.restore,

@@ -70,7 +70,7 @@ impl Template {
         values: &BTreeMap<String, String>,
     ) -> Result<ResolvedTemplate, TemplateEvalError> {
         let context = EvalContext {
-            names: &self.parameters,
+            defaults: &self.parameters,
             values,
             mappings: &self.mappings,
         };

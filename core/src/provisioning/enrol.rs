@@ -46,9 +46,9 @@ pub struct EnrollmentContext<'a> {
     pub record: Option<&'a DeviceRecord>,
     pub admission: Admission,
     /// A certificate was just issued for the device and is not recorded yet.
-    pub is_fresh: bool,
+    pub is_just_issued: bool,
     /// The certificate already belongs to the device, so this request is a retry.
-    pub is_its_own: bool,
+    pub owns_certificate: bool,
 }
 
 /// The reason why an enrollment is rejected.
@@ -78,9 +78,9 @@ pub fn authorize_enrollment(
         EnrollmentCredential::Own(owner) if owner != device => {
             return Err(ProvisioningDeniedError::Foreign(owner.clone()));
         },
-        EnrollmentCredential::Claim if !context.is_its_own => {
+        EnrollmentCredential::Claim if !context.owns_certificate => {
             check_enrollment(context.record, context.admission)?;
-            if context.is_fresh {
+            if context.is_just_issued {
                 return Err(EnrollmentDeniedError::Taken.into());
             }
         },

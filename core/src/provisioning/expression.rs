@@ -358,7 +358,7 @@ fn joined(
 /// The inputs for evaluating expressions.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EvalContext<'a> {
-    pub(super) names: &'a BTreeMap<Arc<str>, Option<Arc<str>>>,
+    pub(super) defaults: &'a BTreeMap<Arc<str>, Option<Arc<str>>>,
     pub(super) values: &'a BTreeMap<String, String>,
     pub(super) mappings: &'a JsonObject,
 }
@@ -366,7 +366,7 @@ pub(super) struct EvalContext<'a> {
 impl EvalContext<'_> {
     fn value(&self, name: &str, budget: &mut Budget) -> Result<Arc<str>, TemplateEvalError> {
         let supplied = self.values.get(name).map(String::as_str);
-        let value = supplied.or_else(|| self.names.get(name)?.as_deref());
+        let value = supplied.or_else(|| self.defaults.get(name)?.as_deref());
         budget.text(value.ok_or_else(|| TemplateEvalError::Missing(name.to_owned()))?)
     }
 
@@ -445,7 +445,7 @@ mod tests {
     fn an_expansion_stops_at_its_budget() {
         let values = BTreeMap::from([("S".to_owned(), "x,".repeat(4_000))]);
         let with = EvalContext {
-            names: &BTreeMap::new(),
+            defaults: &BTreeMap::new(),
             values: &values,
             mappings: &JsonObject::default(),
         };

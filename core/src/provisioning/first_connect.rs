@@ -50,9 +50,9 @@ pub enum JitTemplate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JitSettings {
     /// The handling of unregistered certificates.
-    pub newcomers: UnregisteredPolicy,
+    pub unregistered: UnregisteredPolicy,
     /// The provisioning template. Without one, each certificate must be activated explicitly.
-    pub recipe: Option<JitTemplate>,
+    pub template: Option<JitTemplate>,
     /// Maximum registrations per minute on each node.
     pub per_minute: u64,
     /// Disables new registrations. Registered devices are unaffected.
@@ -62,8 +62,8 @@ pub struct JitSettings {
 impl Default for JitSettings {
     fn default() -> Self {
         Self {
-            newcomers: UnregisteredPolicy::default(),
-            recipe: None,
+            unregistered: UnregisteredPolicy::default(),
+            template: None,
             per_minute: DEFAULT_PER_MINUTE,
             is_inactive: false,
         }
@@ -73,12 +73,12 @@ impl Default for JitSettings {
 impl JitSettings {
     /// Returns whether a certificate must be registered to be valid.
     pub fn requires_registration(&self) -> bool {
-        self.newcomers != UnregisteredPolicy::Admit
+        self.unregistered != UnregisteredPolicy::Admit
     }
 
     /// Returns whether the first connection registers a certificate.
     pub fn registers(&self) -> bool {
-        self.newcomers == UnregisteredPolicy::Register && !self.is_inactive
+        self.unregistered == UnregisteredPolicy::Register && !self.is_inactive
     }
 }
 
@@ -94,8 +94,8 @@ pub(crate) fn read(spec: &Spec<'_>) -> Result<JitSettings, InvalidField> {
     };
 
     let settings = JitSettings {
-        newcomers: unregistered,
-        recipe: parse_template(spec)?,
+        unregistered,
+        template: parse_template(spec)?,
         per_minute: per_minute(spec)?,
         is_inactive: spec.flag("inactive")?,
     };
@@ -107,7 +107,7 @@ pub(crate) fn read(spec: &Spec<'_>) -> Result<JitSettings, InvalidField> {
     if !settings.requires_registration() {
         let detail = "requires `newcomers: register`";
         for (field, is_set) in [
-            ("template", settings.recipe.is_some()),
+            ("template", settings.template.is_some()),
             ("inactive", settings.is_inactive),
         ] {
             if is_set {
@@ -126,7 +126,7 @@ pub(crate) fn dependencies(spec: &Spec<'_>, settings: &JitSettings) -> Vec<Resou
         pointer: spec.pointer("template"),
     };
 
-    let text = match &settings.recipe {
+    let text = match &settings.template {
         None => return Vec::new(),
         Some(JitTemplate::Named(name)) => return vec![reference(Kind::Template, name.clone())],
         Some(JitTemplate::Document(text)) => text,
@@ -207,7 +207,7 @@ mod tests {
         assert!(registers.requires_registration() && registers.registers());
         assert_eq!(registers.per_minute, 5);
         let lamps = Name::parse("lamps").unwrap();
-        assert_eq!(registers.recipe, Some(JitTemplate::Named(lamps)));
+        assert_eq!(registers.template, Some(JitTemplate::Named(lamps)));
         for nobody in [
             r#"{"newcomers":"refuse"}"#,
             r#"{"newcomers":"register","inactive":true}"#,
@@ -225,7 +225,7 @@ mod tests {
             let members = json::members(&spec).unwrap();
             let spec = Spec::new(&members);
             let first = read(&spec).unwrap();
-            assert!(matches!(&first.recipe, Some(JitTemplate::Document(_))));
+            assert!(matches!(&first.template, Some(JitTemplate::Document(_))));
             let uses = dependencies(&spec, &first);
             let names: Vec<_> = uses.iter().map(|one| one.name.as_str()).collect();
             assert_eq!(names, ["lamps"]);

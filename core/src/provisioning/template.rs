@@ -456,7 +456,7 @@ fn read_policy(
             let expression = Expression::read(&document, declarations)?;
             if expression.is_constant() {
                 let constant = expression.resolve(&EvalContext {
-                    names: declarations.parameters,
+                    defaults: declarations.parameters,
                     values: &BTreeMap::new(),
                     mappings: declarations.mappings,
                 });

@@ -24,7 +24,7 @@ pub struct Version {
     /// Starts at 1.
     pub number: u64,
     /// The creation time, if recorded.
-    pub made_at: Option<Timestamp>,
+    pub created_at: Option<Timestamp>,
     document: Json,
 }
 
@@ -38,9 +38,9 @@ impl Version {
 /// All versions of a template.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Versions {
-    all: Vec<Version>,
-    holding: u64,
-    next: u64,
+    versions: Vec<Version>,
+    default_number: u64,
+    next_number: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -57,13 +57,13 @@ impl Versions {
     /// Creates the initial version of a new template.
     pub fn first(document: &str, now: Timestamp) -> Self {
         Self {
-            all: vec![Version {
+            versions: vec![Version {
                 number: 1,
-                made_at: Some(now),
+                created_at: Some(now),
                 document: Json::Text(document.into()),
             }],
-            holding: 1,
-            next: 2,
+            default_number: 1,
+            next_number: 2,
         }
     }
 
@@ -81,13 +81,13 @@ impl Versions {
             let next_number = next_number.unwrap_or(2).max(2);
             let version = Version {
                 number: next_number - 1,
-                made_at: None,
+                created_at: None,
                 document: own_document,
             };
             return Ok(Self {
-                holding: version.number,
-                all: vec![version],
-                next: next_number,
+                default_number: version.number,
+                versions: vec![version],
+                next_number,
             });
         }
 
@@ -108,7 +108,7 @@ impl Versions {
             }
             versions.push(Version {
                 number,
-                made_at: entry.timestamp("made_at")?,
+                created_at: entry.timestamp("made_at")?,
                 document: document.unwrap_or_else(|| own_document.clone()),
             });
         }
@@ -127,53 +127,56 @@ impl Versions {
             return Err(spec.error("next_version", detail));
         }
         Ok(Self {
-            all: versions,
-            holding: default_number,
-            next: next_number,
+            versions,
+            default_number,
+            next_number,
         })
     }
 
     /// Returns the versions in ascending order.
     pub fn all(&self) -> &[Version] {
-        &self.all
+        &self.versions
     }
 
     /// Returns the number of the version used for provisioning.
     pub const fn default_number(&self) -> u64 {
-        self.holding
+        self.default_number
     }
 
     pub fn get(&self, number: u64) -> Result<&Version, VersionError> {
-        let version = self.all.iter().find(|version| version.number == number);
+        let version = self
+            .versions
+            .iter()
+            .find(|version| version.number == number);
         version.ok_or(VersionError::Unknown(number))
     }
 
     /// Adds an inactive version and returns its number.
     pub fn add(&mut self, document: &str, now: Timestamp) -> Result<u64, VersionError> {
-        if self.all.len() >= VERSIONS_MAX {
+        if self.versions.len() >= VERSIONS_MAX {
             return Err(VersionError::Full);
         }
-        let number = self.next;
-        self.next = number.saturating_add(1);
-        self.all.push(Version {
+        let number = self.next_number;
+        self.next_number = number.saturating_add(1);
+        self.versions.push(Version {
             number,
-            made_at: Some(now),
+            created_at: Some(now),
             document: Json::Text(document.into()),
         });
         Ok(number)
     }
 
     pub fn set_default(&mut self, number: u64) -> Result<(), VersionError> {
-        self.holding = self.get(number)?.number;
+        self.default_number = self.get(number)?.number;
         Ok(())
     }
 
     pub fn remove(&mut self, number: u64) -> Result<(), VersionError> {
         self.get(number)?;
-        if number == self.holding {
+        if number == self.default_number {
             return Err(VersionError::IsDefault(number));
         }
-        self.all.retain(|version| version.number != number);
+        self.versions.retain(|version| version.number != number);
         Ok(())
     }
 
@@ -182,10 +185,10 @@ impl Versions {
         let entry = |version: &Version| {
             let mut entry = JsonObject::default();
             entry.insert("number", version.number.into());
-            if let Some(at) = version.made_at {
+            if let Some(at) = version.created_at {
                 entry.insert("made_at", Json::Text(at.rfc3339().into()));
             }
-            if version.number != self.holding {
+            if version.number != self.default_number {
                 entry.insert("document", version.document.clone());
             }
             Json::Object(entry)
@@ -193,10 +196,10 @@ impl Versions {
 
         spec.insert(
             "versions",
-            Json::Array(self.all.iter().map(entry).collect()),
+            Json::Array(self.versions.iter().map(entry).collect()),
         );
-        spec.insert("next_version", self.next.into());
-        if let Ok(default_version) = self.get(self.holding) {
+        spec.insert("next_version", self.next_number.into());
+        if let Ok(default_version) = self.get(self.default_number) {
             spec.insert("document", default_version.document.clone());
         }
     }

@@ -391,8 +391,8 @@ fn facts(record: Option<&DeviceRecord>) -> EnrollmentContext<'_> {
     EnrollmentContext {
         record,
         admission: Admission::Open,
-        is_fresh: false,
-        is_its_own: false,
+        is_just_issued: false,
+        owns_certificate: false,
     }
 }
 
@@ -419,13 +419,13 @@ fn a_claim_enrolls_an_id_once_and_can_be_retried() {
     assert_eq!(claim(facts(Some(&record))), taken);
 
     let retry = EnrollmentContext {
-        is_its_own: true,
-        is_fresh: true,
+        owns_certificate: true,
+        is_just_issued: true,
         ..facts(Some(&record))
     };
     assert!(claim(retry).is_ok());
     let fresh = EnrollmentContext {
-        is_fresh: true,
+        is_just_issued: true,
         ..facts(None)
     };
     assert_eq!(claim(fresh), taken);

@@ -26,8 +26,8 @@ impl Query {
         let mut expander = GroupExpander::default();
         let mut position = 0;
         while let Some(token) = tokens.get(position) {
-            if expander.values == ScanState::Outside && is_group_term(&tokens, position) {
-                expander.values = ScanState::Next;
+            if expander.state == ScanState::Outside && is_group_term(&tokens, position) {
+                expander.state = ScanState::Next;
                 position += 2;
             } else {
                 expander.add(*token, &groups);
@@ -68,13 +68,13 @@ enum ScanState {
 #[derive(Default)]
 struct GroupExpander {
     texts: Vec<String>,
-    values: ScanState,
+    state: ScanState,
     has_changed: bool,
 }
 
 impl GroupExpander {
     fn add(&mut self, token: Token<'_>, groups: &[(Name, Query)]) {
-        let next = match (self.values, token) {
+        let next = match (self.state, token) {
             (ScanState::Next, Token::Sign("(")) => ScanState::Within(1),
             (ScanState::Within(depth), Token::Sign("(")) => ScanState::Within(depth + 1),
             (ScanState::Within(depth), Token::Sign(")")) if depth > 1 => {
@@ -82,15 +82,15 @@ impl GroupExpander {
             },
             (ScanState::Within(_), Token::Sign(")"))
             | (ScanState::Next | ScanState::Outside, _) => ScanState::Outside,
-            (ScanState::Within(_), _) => self.values,
+            (ScanState::Within(_), _) => self.state,
         };
 
         let is_value = !matches!(token, Token::Sign(_) | Token::Word("AND" | "OR" | "NOT"));
-        let text = if self.values == ScanState::Outside {
+        let text = if self.state == ScanState::Outside {
             token_text(token)
         } else if is_value {
             self.value(token, groups)
-        } else if (self.values, next) == (ScanState::Next, ScanState::Outside) {
+        } else if (self.state, next) == (ScanState::Next, ScanState::Outside) {
             // A range matches only static groups.
             format!("group:{}", token_text(token))
         } else {
@@ -98,7 +98,7 @@ impl GroupExpander {
         };
 
         self.texts.push(text);
-        self.values = next;
+        self.state = next;
     }
 
     /// Expands a group value with the queries of all dynamic groups that it matches.

@@ -66,7 +66,7 @@ struct Limits {
     /// Maximum nesting of parentheses.
     depth: usize,
     /// Allows fields that only a later release knows. No record has them yet.
-    later_fields: bool,
+    allows_unknown_fields: bool,
 }
 
 /// The limits for a query that a user writes.
@@ -74,7 +74,7 @@ const USER_LIMITS: Limits = Limits {
     bytes: Query::BYTES_MAX,
     terms: 12,
     depth: 8,
-    later_fields: false,
+    allows_unknown_fields: false,
 };
 
 /// The limits for a query built with [`Query::or`] and [`Query::and`] and sent to another node.
@@ -82,7 +82,7 @@ const COMPOSED_LIMITS: Limits = Limits {
     bytes: 512 << 10,
     terms: 10_000,
     depth: 32,
-    later_fields: true,
+    allows_unknown_fields: true,
 };
 
 /// A parsed device query. Cheap to clone.

@@ -22,38 +22,38 @@ pub(super) fn parse(text: &str, limits: &Limits) -> Result<(Node, Option<QueryEr
 
     let mut parser = QueryParser {
         tokens: tokens(text)?,
-        at: 0,
+        position: 0,
         terms: 0,
-        end: text.chars().count() + 1,
+        end_column: text.chars().count() + 1,
         limits,
-        not_kept: None,
+        unsupported: None,
     };
 
     let tree = parser.query(0, None)?;
     match parser.peek() {
-        None => Ok((tree, parser.not_kept)),
+        None => Ok((tree, parser.unsupported)),
         Some(_) => Err(parser.error("this parenthesis was never opened")),
     }
 }
 
 struct QueryParser<'a> {
     tokens: Vec<(usize, Token<'a>)>,
-    at: usize,
+    position: usize,
     terms: usize,
-    end: usize,
+    end_column: usize,
     limits: &'a Limits,
-    not_kept: Option<QueryError>,
+    unsupported: Option<QueryError>,
 }
 
 impl<'a> QueryParser<'a> {
     fn peek(&self) -> Option<Token<'a>> {
-        self.tokens.get(self.at).map(|(_, token)| *token)
+        self.tokens.get(self.position).map(|(_, token)| *token)
     }
 
     fn error(&self, cause: impl Into<String>) -> QueryError {
-        let column = self.tokens.get(self.at);
+        let column = self.tokens.get(self.position);
         QueryError {
-            column: column.map_or(self.end, |(column, _)| *column),
+            column: column.map_or(self.end_column, |(column, _)| *column),
             cause: cause.into(),
         }
     }
@@ -61,7 +61,7 @@ impl<'a> QueryParser<'a> {
     fn eat_sign(&mut self, signs: &[&str]) -> Option<&'static str> {
         match self.peek() {
             Some(Token::Sign(sign)) if signs.contains(&sign) => {
-                self.at += 1;
+                self.position += 1;
                 Some(sign)
             },
             Some(_) | None => None,
@@ -70,7 +70,7 @@ impl<'a> QueryParser<'a> {
 
     fn eat_word(&mut self, word: &str) -> bool {
         let is_match = self.peek() == Some(Token::Word(word));
-        self.at += usize::from(is_match);
+        self.position += usize::from(is_match);
         is_match
     }
 
@@ -125,10 +125,13 @@ impl<'a> QueryParser<'a> {
     }
 
     fn term(&mut self, depth: usize, outer_field: Option<&Field>) -> Result<Node, QueryError> {
-        let is_field = matches!(self.tokens.get(self.at + 1), Some((_, Token::Sign(":"))));
+        let is_field = matches!(
+            self.tokens.get(self.position + 1),
+            Some((_, Token::Sign(":")))
+        );
         if !is_field {
             self.check_operator(outer_field)?;
-            let start = self.at;
+            let start = self.position;
             let predicate = self.value()?;
             let field = outer_field.cloned().unwrap_or(Field::Any);
             self.check_versions(&field, start)?;
@@ -147,12 +150,12 @@ impl<'a> QueryParser<'a> {
             return Ok(Node::Term((field, self.geofence()?).into()));
         }
 
-        self.at += 2;
+        self.position += 2;
         if self.eat_sign(&["("]).is_some() {
             return self.rest_of_parentheses(depth, Some(&field));
         }
 
-        let start = self.at;
+        let start = self.position;
         let predicate = match self.eat_sign(&["[", "{", "<=", ">=", "<", ">"]) {
             Some(sign @ ("[" | "{")) => self.rest_of_range(sign, &field)?,
             Some(sign) => {
@@ -179,7 +182,7 @@ impl<'a> QueryParser<'a> {
     /// Rejects a misspelled version in the tokens since `from`. It would be compared as a number or
     /// a string and select the wrong devices.
     fn check_versions(&self, field: &Field, start: usize) -> Result<(), QueryError> {
-        for (column, token) in self.tokens.get(start..self.at).unwrap_or_default() {
+        for (column, token) in self.tokens.get(start..self.position).unwrap_or_default() {
             let (Token::Word(word) | Token::Phrase(word)) = token else {
                 continue;
             };
@@ -213,7 +216,7 @@ impl<'a> QueryParser<'a> {
     fn geofence(&mut self) -> Result<Predicate, QueryError> {
         let is_circle = self.peek() == Some(Token::Word("near"));
         let is_polygon = self.peek() == Some(Token::Word("polygon"));
-        self.at += 2;
+        self.position += 2;
 
         let predicate = match self.word()? {
             "*" => Ok(Predicate::Exists),
@@ -223,7 +226,7 @@ impl<'a> QueryParser<'a> {
         };
         self.count_term()?;
         predicate.map_err(|cause| {
-            self.at -= 1;
+            self.position -= 1;
             self.error(cause)
         })
     }
@@ -271,7 +274,7 @@ impl<'a> QueryParser<'a> {
             return Ok(());
         }
 
-        self.at -= 1;
+        self.position -= 1;
         let hint = match nearest(value, states.iter().copied()) {
             Some(word) => format!("did you mean `{word}`?"),
             None => format!("expected one of {}", states.join(", ")),
@@ -312,15 +315,15 @@ impl<'a> QueryParser<'a> {
 
         let name = unescape(name);
         let field = match Field::parse(&name) {
-            Err(_) if self.limits.later_fields => Field::Unsupported(name.into()),
+            Err(_) if self.limits.allows_unknown_fields => Field::Unsupported(name.into()),
             parsed => parsed.map_err(|cause| self.error(cause))?,
         };
 
         if let Field::Unsupported(name) = &field
-            && self.not_kept.is_none()
+            && self.unsupported.is_none()
         {
             let cause = format!("devices cannot be queried by `{name}` yet");
-            self.not_kept = Some(self.error(cause));
+            self.unsupported = Some(self.error(cause));
         }
         Ok(field)
     }
@@ -340,11 +343,11 @@ impl<'a> QueryParser<'a> {
         let is_keyword = |word: &str| ["AND", "OR", "NOT", "TO"].contains(&word);
         match self.peek() {
             Some(Token::Phrase(text)) => {
-                self.at += 1;
+                self.position += 1;
                 Ok(text)
             },
             Some(Token::Word(word)) if !is_keyword(word) => {
-                self.at += 1;
+                self.position += 1;
                 Ok(word)
             },
             Some(Token::Word(_) | Token::Sign(_)) | None => {
@@ -356,7 +359,7 @@ impl<'a> QueryParser<'a> {
     fn count_term(&mut self) -> Result<(), QueryError> {
         self.terms += 1;
         if self.terms > self.limits.terms {
-            self.at -= 1;
+            self.position -= 1;
             return Err(self.error(format!(
                 "a query can have at most {} terms",
                 self.limits.terms

@@ -34,8 +34,8 @@ pub(super) fn rewrite(text: &str, now: Option<Timestamp>) -> Result<Rewritten, Q
     let mut writer = Writer {
         source: text.chars().collect(),
         tokens: tokens(text)?,
-        at: 0,
-        copied: 1,
+        position: 0,
+        next_column: 1,
         now,
         out: Rewritten {
             text: String::new(),
@@ -55,12 +55,12 @@ pub(super) fn rewrite(text: &str, now: Option<Timestamp>) -> Result<Rewritten, Q
                 writer.check_foreign_operator()?;
                 writer.values(&Field::Any)?;
             },
-            _ => writer.at += 1,
+            _ => writer.position += 1,
         }
     }
 
     let end = writer.source.len() + 1;
-    writer.replace((end, end), "");
+    writer.replace(end, end, "");
     writer.out.columns.push(end);
     Ok(writer.out)
 }
@@ -76,16 +76,18 @@ struct Writer<'a> {
     source: Vec<char>,
     tokens: Vec<(usize, Token<'a>)>,
     /// The index of the next token.
-    at: usize,
+    position: usize,
     /// The first column that is not in the output yet.
-    copied: usize,
+    next_column: usize,
     now: Option<Timestamp>,
     out: Rewritten,
 }
 
 impl<'a> Writer<'a> {
     fn token(&self, offset: usize) -> Option<Token<'a>> {
-        self.tokens.get(self.at + offset).map(|(_, token)| *token)
+        self.tokens
+            .get(self.position + offset)
+            .map(|(_, token)| *token)
     }
 
     /// The first column of a token, and the column after it.
@@ -102,16 +104,16 @@ impl<'a> Writer<'a> {
             })
     }
 
-    fn replace(&mut self, (from, to): (usize, usize), text: &str) {
+    fn replace(&mut self, from: usize, to: usize, text: &str) {
         let unchanged = self
             .source
-            .get(self.copied - 1..from - 1)
+            .get(self.next_column - 1..from - 1)
             .unwrap_or_default();
         self.out.text.extend(unchanged);
-        self.out.columns.extend(self.copied..from);
+        self.out.columns.extend(self.next_column..from);
         self.out.text.push_str(text);
         self.out.columns.extend(text.chars().map(|_| from));
-        self.copied = to;
+        self.next_column = to;
     }
 
     /// Rejects `site IN (hq, plant)` and `site NOT LIKE hq`.
@@ -125,7 +127,7 @@ impl<'a> Writer<'a> {
             && Field::parse(name).is_ok()
         {
             return Err(QueryError {
-                column: self.span(self.at + offset).0,
+                column: self.span(self.position + offset).0,
                 cause: format!(
                     "`{word}` is not an operator: write `field:value`, `field:(a OR b)` or `field>5`"
                 ),
@@ -136,7 +138,7 @@ impl<'a> Writer<'a> {
 
     /// A field and its value, comparison, range or parentheses.
     fn term(&mut self, name: &str, sign: &str) -> Result<(), QueryError> {
-        let (column, end) = self.span(self.at);
+        let (column, end) = self.span(self.position);
         if sign != ":" && name.ends_with(['=', '!']) {
             let cause = "a comparison is one of `<`, `<=`, `>` and `>=`".to_owned();
             return Err(QueryError {
@@ -146,17 +148,17 @@ impl<'a> Writer<'a> {
         }
 
         let field = Field::parse(&unescape(name)).map_err(|cause| QueryError { column, cause })?;
-        self.at += 1;
+        self.position += 1;
         if sign == ":" {
-            self.at += 1;
+            self.position += 1;
         } else {
-            self.replace((end, end), ":");
+            self.replace(end, end, ":");
         }
 
         let Some(Token::Sign(sign)) = self.token(0) else {
             return self.values(&field);
         };
-        self.at += 1;
+        self.position += 1;
         match sign {
             "(" => self.parentheses(&field),
             "[" | "{" => self.range(&field),
@@ -166,13 +168,13 @@ impl<'a> Writer<'a> {
 
     /// Both ends of a range.
     fn range(&mut self, field: &Field) -> Result<(), QueryError> {
-        let column = self.span(self.at).0;
+        let column = self.span(self.position).0;
         let from = self.bound(field)?;
         if self.token(0) != Some(Token::Word("TO")) {
             return Ok(());
         }
 
-        self.at += 1;
+        self.position += 1;
         if from
             .zip(self.bound(field)?)
             .is_some_and(|(from, to)| from > to)
@@ -193,7 +195,7 @@ impl<'a> Writer<'a> {
                 continue;
             }
             depth += i32::from(token == Token::Sign("(")) - i32::from(token == Token::Sign(")"));
-            self.at += 1;
+            self.position += 1;
         }
         Ok(())
     }
@@ -221,7 +223,7 @@ impl<'a> Writer<'a> {
             "a device has only one value in this field: put `OR` or a comma between the values"
                 .to_owned();
         Err(QueryError {
-            column: self.span(self.at).0,
+            column: self.span(self.position).0,
             cause,
         })
     }
@@ -230,13 +232,13 @@ impl<'a> Writer<'a> {
         let is_number = |word: &str| word.split(SEPARATORS).next().and_then(number).is_some();
         self.token(0) == Some(Token::Sign("-"))
             && matches!(self.token(1), Some(Token::Word(word)) if is_number(word))
-            && self.span(self.at).1 == self.span(self.at + 1).0
+            && self.span(self.position).1 == self.span(self.position + 1).0
     }
 
     /// One value, or a list of them.
     fn values(&mut self, field: &Field) -> Result<(), QueryError> {
-        let first = self.at;
-        let (column, _) = self.span(self.at);
+        let first = self.position;
+        let (column, _) = self.span(self.position);
         let invalid = |cause| QueryError { column, cause };
         let bare_word = match self.token(0) {
             // The parser reports a missing value, and the operators of other languages.
@@ -252,7 +254,7 @@ impl<'a> Writer<'a> {
             || is_operator && *field == Field::Any
             || is_decimal && is_version
         {
-            self.at += 1;
+            self.position += 1;
             return Ok(());
         }
         if is_decimal && Type::of_field(field) == Type::Number {
@@ -273,7 +275,7 @@ impl<'a> Writer<'a> {
 
         // Text can contain the separator itself.
         let unsplit =
-            bare_word.filter(|_| self.at == first + 1 && Type::of_field(field) == Type::Text);
+            bare_word.filter(|_| self.position == first + 1 && Type::of_field(field) == Type::Text);
         items.extend(unsplit.map(escape_separators));
         self.out.added_terms += items.len() - 1;
         if self.out.added_terms > LISTED_MAX {
@@ -284,7 +286,8 @@ impl<'a> Writer<'a> {
 
         let items: Vec<_> = items.iter().map(|item| literal(item)).collect();
         self.replace(
-            (column, self.span(self.at - 1).1),
+            column,
+            self.span(self.position - 1).1,
             &format!("({})", items.join(" OR ")),
         );
         Ok(())
@@ -295,7 +298,7 @@ impl<'a> Writer<'a> {
         let mut items = Vec::new();
         loop {
             let sign = if self.is_negative_number() { "-" } else { "" };
-            self.at += sign.len();
+            self.position += sign.len();
             let is_field = !items.is_empty()
                 && matches!(
                     self.token(1),
@@ -315,13 +318,13 @@ impl<'a> Writer<'a> {
                         "a value is missing after the separator: join terms with `AND` or `OR`"
                             .to_owned();
                     return Err(QueryError {
-                        column: self.span(self.at).0,
+                        column: self.span(self.position).0,
                         cause,
                     });
                 },
             }
 
-            self.at += 1;
+            self.position += 1;
             if !ends_with_separator
                 && !matches!(self.token(0), Some(Token::Word(next)) if next.starts_with(','))
             {
@@ -338,8 +341,8 @@ impl<'a> Writer<'a> {
             Some(Token::Word(_) | Token::Sign(_)) | None => return Ok(None),
         };
 
-        let column = self.span(self.at).0;
-        self.at += 1;
+        let column = self.span(self.position).0;
+        self.position += 1;
         let invalid = |cause| QueryError { column, cause };
         if Type::of_field(field) != Type::Time {
             check_bound(field, &text, is_quoted).map_err(invalid)?;
@@ -350,7 +353,7 @@ impl<'a> Writer<'a> {
         while let (Some(Token::Sign(":")), Some(Token::Word(rest))) = (self.token(0), self.token(1))
         {
             text = format!("{text}:{rest}");
-            self.at += 2;
+            self.position += 2;
         }
         if text == "now" && self.is_offset_next() {
             return Err(invalid(
@@ -362,7 +365,8 @@ impl<'a> Writer<'a> {
             return Ok(text.parse().ok());
         };
         self.replace(
-            (column, self.span(self.at - 1).1),
+            column,
+            self.span(self.position - 1).1,
             &timestamp.millis().to_string(),
         );
         Ok(Some(timestamp.millis().into()))

@@ -45,7 +45,7 @@ pub(crate) struct ResourceRef {
 
 /// An object within a spec, and its JSON pointer.
 pub(crate) struct Spec<'a> {
-    members: &'a JsonObject,
+    fields: &'a JsonObject,
     pointer: String,
 }
 
@@ -53,7 +53,7 @@ impl<'a> Spec<'a> {
     /// Starts at the root of a spec.
     pub(crate) fn new(fields: &'a JsonObject) -> Self {
         Self {
-            members: fields,
+            fields,
             pointer: "/spec".to_owned(),
         }
     }
@@ -61,13 +61,13 @@ impl<'a> Spec<'a> {
     /// Reads other fields at the same pointer.
     pub(crate) fn with<'b>(&self, fields: &'b JsonObject) -> Spec<'b> {
         Spec {
-            members: fields,
+            fields,
             pointer: self.pointer.clone(),
         }
     }
 
     pub(crate) fn fields(&self) -> &'a JsonObject {
-        self.members
+        self.fields
     }
 
     /// Returns the JSON pointer of a field.
@@ -83,7 +83,7 @@ impl<'a> Spec<'a> {
 
     /// Rejects unknown fields, which may be typos.
     pub(crate) fn deny_unknown_fields(&self, allowed: &[&str]) -> Result<(), InvalidField> {
-        let mut names = self.members.iter().map(|(name, _)| name.as_ref());
+        let mut names = self.fields.iter().map(|(name, _)| name.as_ref());
         let Some(unknown) = names.find(|name| !allowed.contains(name)) else {
             return Ok(());
         };
@@ -106,7 +106,7 @@ impl<'a> Spec<'a> {
         field: &str,
         max: usize,
     ) -> Result<Option<&'a str>, InvalidField> {
-        let Some(value) = self.members.get(field) else {
+        let Some(value) = self.fields.get(field) else {
             return Ok(None);
         };
 
@@ -127,7 +127,7 @@ impl<'a> Spec<'a> {
 
     /// Reads a boolean. Default: `false`.
     pub(crate) fn flag(&self, field: &str) -> Result<bool, InvalidField> {
-        match self.members.get(field) {
+        match self.fields.get(field) {
             None => Ok(false),
             Some(Json::Bool(flag)) => Ok(*flag),
             Some(_) => Err(self.error(field, "must be true or false")),
@@ -162,10 +162,10 @@ impl<'a> Spec<'a> {
 
     /// Reads an optional object.
     pub(crate) fn object(&self, field: &str) -> Result<Option<Self>, InvalidField> {
-        match self.members.get(field) {
+        match self.fields.get(field) {
             None => Ok(None),
             Some(Json::Object(fields)) => Ok(Some(Self {
-                members: fields,
+                fields,
                 pointer: self.pointer(field),
             })),
             Some(_) => Err(self.error(field, "must be an object")),
@@ -178,7 +178,7 @@ impl<'a> Spec<'a> {
         field: &str,
         range: RangeInclusive<T>,
     ) -> Result<Option<T>, InvalidField> {
-        let number = match self.members.get(field) {
+        let number = match self.fields.get(field) {
             None => return Ok(None),
             Some(Json::Number(number)) => number.as_u64().and_then(|number| number.try_into().ok()),
             Some(_) => None,
@@ -192,7 +192,7 @@ impl<'a> Spec<'a> {
 
     /// Reads an optional nonzero duration.
     pub(crate) fn duration(&self, field: &str) -> Result<Option<Duration>, InvalidField> {
-        let parsed = self.members.get(field).map(|value| {
+        let parsed = self.fields.get(field).map(|value| {
             let span = value
                 .as_str()
                 .and_then(parse_span)
@@ -208,7 +208,7 @@ impl<'a> Spec<'a> {
         field: &str,
         choices: &[(&str, T)],
     ) -> Result<Option<T>, InvalidField> {
-        let parsed = self.members.get(field).map(|value| {
+        let parsed = self.fields.get(field).map(|value| {
             let entry = choices
                 .iter()
                 .find(|(keyword, _)| value.as_str() == Some(*keyword));
@@ -244,7 +244,7 @@ impl<'a> Spec<'a> {
 
     /// Reads a list. Default: empty.
     pub(crate) fn list(&self, field: &str, max: usize) -> Result<&'a [Json], InvalidField> {
-        match self.members.get(field) {
+        match self.fields.get(field) {
             None => Ok(&[]),
             Some(Json::Array(items)) if items.len() <= max => Ok(items),
             Some(Json::Array(_)) => Err(self.error(field, format!("has more than {max} items"))),
@@ -259,10 +259,7 @@ impl<'a> Spec<'a> {
             .map(|(index, item)| {
                 let pointer = format!("{}/{index}", self.pointer(field));
                 match item.as_object() {
-                    Some(fields) => Ok(Self {
-                        members: fields,
-                        pointer,
-                    }),
+                    Some(fields) => Ok(Self { fields, pointer }),
                     None => Err(InvalidField::new(pointer, "must be an object")),
                 }
             })

@@ -57,12 +57,12 @@ pub struct Catalog {
     /// Pairs of a parent group, which may be missing, and its child. `None` is never stored: it is where a lookup starts.
     pub(crate) children: SharedMap<(Name, Option<Name>), ()>,
     /// The type and the site of each configuration.
-    pub(crate) reaches: SharedMap<Name, ConfigurationScope>,
-    pub(crate) resources: usize,
+    pub(crate) configuration_scopes: SharedMap<Name, ConfigurationScope>,
+    pub(crate) resource_count: usize,
     /// Counted, because every change of a device asks whether there are any.
     pub(crate) groups_with_policies: usize,
     /// The policies and templates for which `catalog::may_attach` holds.
-    pub(crate) attaching: usize,
+    pub(crate) may_attach_count: usize,
     pub(crate) bytes: usize,
 }
 
@@ -104,11 +104,11 @@ impl Catalog {
     }
 
     pub fn len(&self) -> usize {
-        self.resources
+        self.resource_count
     }
 
     pub fn is_empty(&self) -> bool {
-        self.resources == 0
+        self.resource_count == 0
     }
 
     /// Bytes of all names and specs.

@@ -52,7 +52,7 @@ pub enum EffectOutcome {
 /// The progress of an action on one device.
 struct ActionProgress {
     /// The write that is still outstanding.
-    missing: Option<Effect>,
+    pending_write: Option<Effect>,
     /// `Ok(true)` once the device has confirmed the change, or the reason why it never will.
     confirmed: Result<bool, String>,
     /// Whether the record is written, but the shadow that carries the configuration is not yet.
@@ -62,7 +62,7 @@ struct ActionProgress {
 impl ActionProgress {
     fn failed(reason: impl Into<String>) -> Self {
         Self {
-            missing: None,
+            pending_write: None,
             confirmed: Err(reason.into()),
             is_shadow_behind: false,
         }
@@ -234,7 +234,7 @@ impl Batch<'_> {
         }
         Ok(self
             .action_progress(action, device, record)?
-            .missing
+            .pending_write
             .is_none())
     }
 
@@ -243,7 +243,8 @@ impl Batch<'_> {
         &mut self,
         execution: &mut Execution,
         record: &DeviceRecord,
-        (action, undo): (&Action, &Action),
+        action: &Action,
+        undo: &Action,
     ) -> ReadResult {
         if !self.stop_delivery(execution, record)? {
             return Ok(());
@@ -298,10 +299,10 @@ impl Batch<'_> {
         {
             // Rewrite even a stored value: an owner may have crashed between the update and its
             // delta.
-            progress.missing = Some(desired_update(kind, patch));
+            progress.pending_write = Some(desired_update(kind, patch));
         }
 
-        match (progress.missing, progress.confirmed) {
+        match (progress.pending_write, progress.confirmed) {
             (Some(effect), _) if is_unwritten => {
                 self.tracker.applying.insert(key.clone(), execution.status);
                 self.changes.effects.push((key, effect));
@@ -312,7 +313,7 @@ impl Batch<'_> {
                 }
             },
             (_, Ok(true)) if is_reverting => {
-                self.end_rollback(execution, record, (forward_action, action))?;
+                self.end_rollback(execution, record, forward_action, action)?;
             },
             (_, Ok(true)) => self.set_status(execution, Status::Succeeded),
             (_, Err(reason)) => self.fail(execution, reason),
@@ -407,7 +408,7 @@ impl Batch<'_> {
                 let values = apply_merge_patch(&JsonObject::default(), patch);
 
                 ActionProgress {
-                    missing: (!is_patch_applied(&shadow.desired, patch))
+                    pending_write: (!is_patch_applied(&shadow.desired, patch))
                         .then(|| desired_update(kind, patch)),
                     confirmed: Ok(is_patch_applied(&shadow.reported, &values)),
                     is_shadow_behind: false,
@@ -416,7 +417,7 @@ impl Batch<'_> {
             Action::Edit(patch) => match record.attributes.patched(&bytes(patch)) {
                 Err(error) => ActionProgress::failed(error.to_string()),
                 Ok(patched) => ActionProgress {
-                    missing: (patched != record.attributes)
+                    pending_write: (patched != record.attributes)
                         .then(|| Effect::Edit(bytes(patch), record.revision)),
                     confirmed: Ok(true),
                     is_shadow_behind: false,
@@ -451,7 +452,7 @@ impl Batch<'_> {
         if staged::version(attributes, name, configuration) != version {
             let patch = json!({ "attributes": { staged::STAGED_ATTRIBUTE: staged::attribute_with(attributes, name, configuration, version) } });
             return Ok(ActionProgress {
-                missing: Some(Effect::Edit(patch.to_string().into(), record.revision)),
+                pending_write: Some(Effect::Edit(patch.to_string().into(), record.revision)),
                 confirmed: Ok(false),
                 is_shadow_behind: false,
             });
@@ -483,7 +484,7 @@ impl Batch<'_> {
         };
 
         Ok(ActionProgress {
-            missing: None,
+            pending_write: None,
             confirmed,
             is_shadow_behind,
         })

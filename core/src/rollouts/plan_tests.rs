@@ -115,7 +115,6 @@ fn counts(with: &[(Is, i64)]) -> Counts {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "table of test cases")]
 fn spec_errors_point_to_the_invalid_field() {
     let gate = |gate: Value| json!({"stages": [{"size": "100%", "gate": gate}]});
     for (more, place) in [

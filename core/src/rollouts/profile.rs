@@ -48,7 +48,7 @@ impl Execution {
         Some(Published {
             topic: self.details.get(TOPIC)?.clone(),
             payload: self.before.clone().filter(|_| self.is_command())?,
-            answer: self.details.get(AWAITS).cloned(),
+            response_key: self.details.get(AWAITS).cloned(),
         })
     }
 }
@@ -106,7 +106,8 @@ impl Batch<'_> {
                     patch: rule.patch(&arguments),
                     published: profile.render(
                         rule,
-                        (&device, &record.attributes),
+                        &device,
+                        &record.attributes,
                         &all_arguments,
                         &id,
                         now,
@@ -181,7 +182,7 @@ impl Batch<'_> {
             // An unsolicited message after a reconnect would be mistaken for the response.
             Ok(RenderedCommand {
                 rule, published, ..
-            }) if published.answer.is_some()
+            }) if published.response_key.is_some()
                 && rule.desired.is_none()
                 && is_known_offline(record) =>
             {
@@ -219,7 +220,7 @@ impl Batch<'_> {
         let Published {
             topic,
             payload,
-            answer: response_key,
+            response_key,
         } = rendered.published;
         let now = self.context.now;
 

@@ -25,9 +25,9 @@ impl Batch<'_> {
         let rollouts = self.context.rollouts;
         let now = self.context.now;
         self.tracker.set_hold(rollouts.hold(), now);
-        let mut changed = rollouts.changed_since(&self.tracker.followed);
+        let mut changed = rollouts.changed_since(&self.tracker.last_rollouts);
         if !changed.is_empty() {
-            self.tracker.followed = rollouts.clone();
+            self.tracker.last_rollouts = rollouts.clone();
             self.tracker.set_blocked(rollouts, &changed, now);
         }
 
@@ -53,13 +53,13 @@ impl Batch<'_> {
         for rollout in changed.into_iter().filter_map(|id| rollouts.get(id)) {
             let id = rollout.id();
             let state = rollout.status.state;
-            let active = self.tracker.obeyed.get(&id);
+            let active = self.tracker.active.get(&id);
             if state.has_ended() || !state.has_started() {
-                self.tracker.obeyed.remove(&id);
+                self.tracker.active.remove(&id);
             } else if !active.is_some_and(|active| Arc::ptr_eq(active, rollout)) {
                 let backlog = self.backlog(rollout)?;
                 self.tracker.backlog.insert(id, backlog);
-                self.tracker.obeyed.insert(id, Arc::clone(rollout));
+                self.tracker.active.insert(id, Arc::clone(rollout));
                 self.update_progress(id, |progress| progress.seen = rollout.revision);
                 self.tracker.revision = self.tracker.revision.max(rollout.revision);
             }
@@ -70,7 +70,7 @@ impl Batch<'_> {
     fn purge(&mut self, id: u64) {
         self.tracker.waiting.remove(&id);
         self.tracker.backlog.remove(&id);
-        self.tracker.obeyed.remove(&id);
+        self.tracker.active.remove(&id);
 
         for device in self.tracker.unfinished(id) {
             let key = Key::for_rollout(id, device);
@@ -100,7 +100,7 @@ impl Batch<'_> {
 
         let mut devices = Vec::new();
         // The device types of an artifact can change.
-        let active = self.tracker.obeyed.get(&rollout.id());
+        let active = self.tracker.active.get(&rollout.id());
         let has_new_files = active.is_some_and(|active| active.files != rollout.files);
         if state == State::Aborting || rollout.is_continuous() || has_new_files {
             devices = self.tracker.unfinished(rollout.id());
@@ -249,7 +249,7 @@ impl Batch<'_> {
         if activity >= Activity::Record {
             let continuous = self
                 .tracker
-                .obeyed
+                .active
                 .values()
                 .filter(|entry| entry.is_continuous());
             keys.extend(continuous.map(|rollout| Key::for_rollout(rollout.id(), device.clone())));

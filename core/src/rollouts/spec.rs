@@ -148,9 +148,11 @@ pub(crate) fn preserve_action(kind: Kind, submitted: &JsonObject, desired: &mut 
 /// Returns the status to store with a spec: a new one, or the current one if the change is allowed.
 pub(crate) fn status(
     catalog: &Catalog,
-    (name, author): (&Name, &str),
+    name: &Name,
+    author: &str,
     desired: &JsonObject,
-    (revision, now): (u64, Timestamp),
+    revision: u64,
+    now: Timestamp,
 ) -> Result<Json, ChangeError> {
     let definition = read(catalog, &Spec::new(desired)).map_err(ChangeError::Invalid)?;
     let stored = catalog.get(Kind::Rollout, name);
@@ -252,7 +254,8 @@ fn check_start(
 /// Applies a control command and returns the spec to store.
 pub(crate) fn apply_control(
     catalog: &Catalog,
-    (kind, name): (Kind, &Name),
+    kind: Kind,
+    name: &Name,
     author: &str,
     control: &RolloutControl,
     now: Timestamp,

@@ -60,9 +60,9 @@ pub struct Tracker {
     /// The waiting devices of each rollout, in release order.
     pub(super) waiting: BTreeMap<u64, BTreeSet<Rank>>,
     /// Each active rollout, as of when its backlog was built.
-    pub(super) obeyed: BTreeMap<u64, Arc<Rollout>>,
+    pub(super) active: BTreeMap<u64, Arc<Rollout>>,
     /// The rollouts of the last batch, so that the next one visits only those that changed.
-    pub(super) followed: Rollouts,
+    pub(super) last_rollouts: Rollouts,
     /// The time of the last retention check of all rollouts.
     pub(super) swept_at: Option<Timestamp>,
     /// The highest [`Progress::seen`].
@@ -190,7 +190,7 @@ impl Tracker {
     }
 
     fn has_continuous(&self) -> bool {
-        self.obeyed.values().any(|rollout| rollout.is_continuous())
+        self.active.values().any(|rollout| rollout.is_continuous())
     }
 
     pub fn on_activity(&mut self, device: &ClientId, activity: Activity, now: Timestamp) {

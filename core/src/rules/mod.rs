@@ -54,7 +54,7 @@ const SQL_BYTES_MAX: usize = 16 << 10;
 pub struct Rule {
     select: Select,
     /// The fields that the statement and the topics of `actions` read.
-    wanted: WantedFields,
+    wanted_fields: WantedFields,
     /// `None` if only basic ingest triggers the rule.
     pub filter: Option<Filter>,
     pub actions: Vec<Action>,
@@ -154,7 +154,7 @@ impl Rule {
         let topics = actions.iter().filter_map(|action| action.topic.as_ref());
 
         Ok(Self {
-            wanted: WantedFields::of_select(&select)
+            wanted_fields: WantedFields::of_select(&select)
                 | WantedFields::of_all(topics.flat_map(|topic| &topic.0)),
             select,
             filter,
@@ -222,7 +222,9 @@ impl Input<'_> {
     /// Parses the payload faster, but is then valid only for these rules and their `actions`.
     #[must_use]
     pub fn only_for<'r>(mut self, rules: impl Iterator<Item = &'r Rule>) -> Self {
-        self.wanted = rules.fold(WantedFields::NONE, |wanted, rule| wanted | rule.wanted);
+        self.wanted = rules.fold(WantedFields::NONE, |wanted, rule| {
+            wanted | rule.wanted_fields
+        });
         self
     }
 }

@@ -32,7 +32,7 @@ pub type Shadows = BTreeMap<ShadowKey, Option<Bytes>>;
 
 #[derive(Default)]
 pub(super) struct ShadowReads<'a> {
-    known: Option<&'a Shadows>,
+    loaded: Option<&'a Shadows>,
     missing: RefCell<Option<ShadowKey>>,
     chosen_by_payload: RefCell<BTreeSet<ShadowKey>>,
 }
@@ -40,7 +40,7 @@ pub(super) struct ShadowReads<'a> {
 impl<'a> Input<'a> {
     #[must_use]
     pub fn with_shadows(mut self, shadows: &'a Shadows) -> Self {
-        self.shadows.known = Some(shadows);
+        self.shadows.loaded = Some(shadows);
         self
     }
 
@@ -78,7 +78,7 @@ impl<'a> Input<'a> {
             },
         };
 
-        let loaded = self.shadows.known;
+        let loaded = self.shadows.loaded;
         let Some(document) = loaded.and_then(|shadows| shadows.get(&key)) else {
             if loaded.is_some_and(|shadows| shadows.len() >= SHADOWS_MAX) {
                 return self.budget.fail(Exceeded::Shadows);

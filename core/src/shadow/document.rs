@@ -117,7 +117,7 @@ pub struct Shadow {
     document: Option<Document>,
     /// Versions up to this one may have been used by an earlier document. The first update gets a
     /// higher one.
-    counts_from: u64,
+    version_floor: u64,
 }
 
 impl Shadow {
@@ -125,7 +125,7 @@ impl Shadow {
     /// may have seen versions up to that one.
     pub fn with_version_floor(version_floor: u64) -> Self {
         Self {
-            counts_from: version_floor,
+            version_floor,
             ..Self::default()
         }
     }
@@ -195,12 +195,12 @@ impl Shadow {
             return Err(ShadowError::too_large());
         }
 
-        let version = current_version.max(self.counts_from).saturating_add(1);
+        let version = current_version.max(self.version_floor).saturating_add(1);
         Ok(Self {
             version,
             updated_at: now,
             document: Some(document),
-            counts_from: 0,
+            version_floor: 0,
         })
     }
 
@@ -212,7 +212,7 @@ impl Shadow {
         version: u64,
         now: Timestamp,
     ) -> Result<Self, StoredShadowError> {
-        let next = self.version.max(self.counts_from).saturating_add(1);
+        let next = self.version.max(self.version_floor).saturating_add(1);
         Self::from_stored(&StoredShadow {
             version: next.max(version),
             updated_at: now,
@@ -226,7 +226,7 @@ impl Shadow {
             version: self.version.saturating_add(1),
             updated_at: now,
             document: None,
-            counts_from: 0,
+            version_floor: 0,
         }
     }
 
@@ -270,7 +270,7 @@ impl Shadow {
             version: stored.version,
             updated_at: stored.updated_at,
             document,
-            counts_from: 0,
+            version_floor: 0,
         })
     }
 }

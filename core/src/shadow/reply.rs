@@ -169,7 +169,7 @@ fn write_patch_metadata(out: &mut String, fields: &JsonObject, timestamp: u64) {
 fn write_value_metadata(out: &mut String, value: &Json, timestamp: u64) {
     match value {
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) => {
-            write_timestamp(out, timestamp)
+            write_timestamp(out, timestamp);
         },
         Json::Array(items) => {
             write_list(out, items.iter(), |out, item| {

@@ -72,7 +72,8 @@ pub fn handle_retry(
     device: &DeviceId,
     current: &Shadow,
     request: &Request,
-    (version, applied_at): (u64, Timestamp),
+    version: u64,
+    applied_at: Timestamp,
     limits: &Limits,
 ) -> Outcome {
     let context = RequestContext {

@@ -87,7 +87,7 @@ impl Cluster {
             let there = self.members.values().filter(|member| member.place == place);
             let connected = there.clone().filter(|member| member.connected).count();
             (there.count() > 0).then_some(MemberPlacement {
-                at: place,
+                location: place,
                 connected: u32::try_from(connected).unwrap_or(u32::MAX),
             })
         };
@@ -287,15 +287,15 @@ proptest! {
 fn messages_are_spread_evenly_over_connected_members() {
     let places = [
         MemberPlacement {
-            at: 'a',
+            location: 'a',
             connected: 1,
         },
         MemberPlacement {
-            at: 'b',
+            location: 'b',
             connected: 3,
         },
         MemberPlacement {
-            at: 'c',
+            location: 'c',
             connected: 0,
         },
     ];
@@ -315,11 +315,11 @@ fn messages_are_spread_evenly_over_connected_members() {
 fn a_member_with_a_full_window_is_tried_last() {
     let placements = [
         MemberPlacement {
-            at: 'a',
+            location: 'a',
             connected: 1,
         },
         MemberPlacement {
-            at: 'b',
+            location: 'b',
             connected: 1,
         },
     ];
@@ -343,7 +343,13 @@ fn a_member_with_a_full_window_is_tried_last() {
 #[test]
 fn an_unknown_result_ends_the_search() {
     let mut search = MemberSearch::default();
-    search.begin(&[1, 2].map(|at| MemberPlacement { at, connected: 1 }), 0);
+    search.begin(
+        &[1, 2].map(|at| MemberPlacement {
+            location: at,
+            connected: 1,
+        }),
+        0,
+    );
     search.record_result(Free, OfferResult::Unavailable);
     search.record_result(Free, OfferResult::Unknown);
     assert_eq!(search.next_step(), None);

@@ -42,7 +42,7 @@ impl Mapping {
 mod tests {
     use super::*;
 
-    fn mapped(filter: &str, (strip, prefix): (&str, &str), topic: &str) -> Option<String> {
+    fn mapped(filter: &str, strip: &str, prefix: &str, topic: &str) -> Option<String> {
         let mapping = Mapping {
             filter: Filter::parse(filter, &Limits::default()).unwrap(),
             strip: strip.to_owned(),
@@ -53,19 +53,19 @@ mod tests {
 
     #[test]
     fn the_prefix_is_replaced() {
-        let renamed = |topic| mapped("a/#", ("a/", "site/"), topic);
+        let renamed = |topic| mapped("a/#", "a/", "site/", topic);
         assert_eq!(renamed("a/b/c").as_deref(), Some("site/b/c"));
         assert_eq!(renamed("b/c"), None);
         assert_eq!(renamed("a"), None);
-        assert_eq!(mapped("a/#", ("a/", ""), "a/"), None);
+        assert_eq!(mapped("a/#", "a/", "", "a/"), None);
     }
 
     #[test]
     fn a_wildcard_cannot_produce_a_reserved_topic() {
         let update = "$aws/things/d/shadow/update";
         let from = format!("hub/{update}");
-        assert_eq!(mapped("hub/#", ("hub/", ""), &from), None);
-        let spelt = mapped("hub/$aws/things/#", ("hub/", ""), &from);
+        assert_eq!(mapped("hub/#", "hub/", "", &from), None);
+        let spelt = mapped("hub/$aws/things/#", "hub/", "", &from);
         assert_eq!(spelt.as_deref(), Some(update));
     }
 }

@@ -14,12 +14,12 @@ use crate::{json::write_string, time::Timestamp};
 /// The local side's constraints on a merge result.
 pub struct MergeConstraints<'a> {
     /// The local side.
-    pub end: SyncSide,
+    pub side: SyncSide,
     pub now: Timestamp,
     /// Whether the peer may set a field to this value, or remove it if the value is `None`.
-    pub admits: &'a dyn Fn(&str, Option<&str>) -> bool,
+    pub may_write: &'a dyn Fn(&str, Option<&str>) -> bool,
     /// Whether the combined fields are valid and within the limits.
-    pub fits: &'a dyn Fn(&Content) -> bool,
+    pub is_valid: &'a dyn Fn(&Content) -> bool,
 }
 
 /// The result of merging the peer's replica.
@@ -28,7 +28,7 @@ pub struct ReconcileResult {
     /// The new local replica. Must be sent to the peer unless it equals the received one.
     pub replica: Replica,
     /// Conflicts that discarded a write.
-    pub clashes: Vec<FieldConflict>,
+    pub conflicts: Vec<FieldConflict>,
 }
 
 /// Merges the peer's replica of an item into the local one.
@@ -52,29 +52,31 @@ pub fn reconcile(
         let removed = before.keys().filter(|path| !content.contains_key(*path));
         let rejected: Vec<_> = rejected
             .chain(removed.map(|path| (path.clone(), None)))
-            .filter(|(path, text)| !(constraints.admits)(path, text.as_deref()))
+            .filter(|(path, text)| !(constraints.may_write)(path, text.as_deref()))
             .map(|(path, _)| path)
             .collect();
         merged.revert(
             &mut content,
             &before,
             rejected,
-            (constraints, ConflictReason::Refused),
+            constraints,
+            ConflictReason::Refused,
         );
 
-        let excess = excess_fields(&before, &content, constraints.fits).into_iter();
+        let excess = excess_fields(&before, &content, constraints.is_valid).into_iter();
         let excess = excess.map(|(path, _)| path);
         merged.revert(
             &mut content,
             &before,
             excess,
-            (constraints, ConflictReason::TooLarge),
+            constraints,
+            ConflictReason::TooLarge,
         );
 
-        let content = Some(&content).filter(|content| (constraints.fits)(content));
+        let content = Some(&content).filter(|content| (constraints.is_valid)(content));
         merged
             .replica
-            .observe(content, constraints.end, constraints.now);
+            .observe(content, constraints.side, constraints.now);
     }
 
     merged
@@ -91,10 +93,7 @@ pub fn reconcile_moved(local: &Replica, remote: &Replica, now: Timestamp) -> Rec
     let conflicts =
         whole_item_conflict(&replica, remote, ConflictReason::Moved).filter(|_| is_lost);
     let conflicts = conflicts.into_iter().collect();
-    ReconcileResult {
-        replica,
-        clashes: conflicts,
-    }
+    ReconcileResult { replica, conflicts }
 }
 
 /// Merges replicas of which one is deleted. The later of the deletion and the other's last write
@@ -119,7 +118,7 @@ fn merge_whole(local: &Replica, remote: &Replica) -> ReconcileResult {
             seen: local.seen.join(remote.seen),
             ..winner.clone()
         },
-        clashes: conflicts.into_iter().collect(),
+        conflicts: conflicts.into_iter().collect(),
     }
 }
 
@@ -179,10 +178,7 @@ fn merge_fields(local: &Replica, remote: &Replica) -> ReconcileResult {
         members: fields,
     };
     replica.prune();
-    ReconcileResult {
-        replica,
-        clashes: conflicts,
-    }
+    ReconcileResult { replica, conflicts }
 }
 
 fn field_conflict(
@@ -272,13 +268,13 @@ impl ReconcileResult {
                 content.remove(path);
                 let conflict =
                     field_conflict(path, ConflictReason::Shape, latest.to_write(), parent);
-                self.clashes.push(conflict);
+                self.conflicts.push(conflict);
             } else {
                 for (path, child) in children {
                     content.remove(path);
                     let conflict =
                         field_conflict(path, ConflictReason::Shape, parent.to_write(), child);
-                    self.clashes.push(conflict);
+                    self.conflicts.push(conflict);
                 }
             }
         }
@@ -290,30 +286,31 @@ impl ReconcileResult {
         content: &mut Content,
         before: &Content,
         paths: impl IntoIterator<Item = String>,
-        (constraints, reason): (&MergeConstraints<'_>, ConflictReason),
+        constraints: &MergeConstraints<'_>,
+        reason: ConflictReason,
     ) {
         for path in paths {
             restore_field(content, before, &path);
             let winner = ConflictingWrite {
-                end: constraints.end,
+                end: constraints.side,
                 at: constraints.now,
                 value: before.get(&path).map(|old| old.text.clone()),
             };
 
             // The local value is restored, so it no longer counts as lost.
-            self.clashes.retain(|conflict| conflict.member != path);
+            self.conflicts.retain(|conflict| conflict.member != path);
 
             // A removal older than the horizon has no tombstone.
             let removal = StampedValue {
                 value: None,
                 stamp: Stamp {
                     at: self.replica.horizon,
-                    end: constraints.end.other(),
+                    end: constraints.side.other(),
                     counter: 0,
                 },
             };
             let loser = self.replica.members.get(&path).unwrap_or(&removal);
-            self.clashes
+            self.conflicts
                 .push(field_conflict(&path, reason, winner, loser));
         }
     }

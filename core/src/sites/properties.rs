@@ -51,13 +51,13 @@ fn histories() -> impl Strategy<Value = Vec<(bool, Step)>> {
 }
 
 pub(super) struct Cluster {
-    end: SyncSide,
+    side: SyncSide,
     pub(super) now: u64,
     pub(super) shadow: Shadow,
     pub(super) replica: Replica,
     is_queued: bool,
     sent: Vec<Replica>,
-    pub(super) log: Vec<FieldConflict>,
+    pub(super) conflicts: Vec<FieldConflict>,
     /// Values that were visible on this side when a local write replaced or deleted them.
     overwritten: BTreeSet<String>,
 }
@@ -70,13 +70,13 @@ fn values(shadow: &Shadow) -> BTreeSet<String> {
 impl Cluster {
     pub(super) fn new(side: SyncSide) -> Self {
         Self {
-            end: side,
+            side,
             now: 50_000,
             shadow: Shadow::default(),
             replica: Replica::default(),
             is_queued: false,
             sent: Vec::new(),
-            log: Vec::new(),
+            conflicts: Vec::new(),
             overwritten: BTreeSet::new(),
         }
     }
@@ -109,23 +109,23 @@ impl Cluster {
             .extend(&values(&self.shadow) - &values(&next));
         self.shadow = next;
         let content = shadow_content::encode_shadow(&self.shadow);
-        self.is_queued |= self.replica.observe(content.as_ref(), self.end, now);
+        self.is_queued |= self.replica.observe(content.as_ref(), self.side, now);
         true
     }
 
     fn receive(&mut self, remote: &Replica) {
         let now = self.tick();
         let current = shadow_content::encode_shadow(&self.shadow);
-        let is_stale = self.replica.observe(current.as_ref(), self.end, now);
+        let is_stale = self.replica.observe(current.as_ref(), self.side, now);
         assert!(!is_stale, "the replica must match the shadow");
 
         let constraints = MergeConstraints {
-            end: self.end,
+            side: self.side,
             now,
-            admits: &|path, text| {
+            may_write: &|path, text| {
                 text.is_none_or(|text| shadow_content::is_valid_shadow_field(path, text))
             },
-            fits: &|content: &Content| {
+            is_valid: &|content: &Content| {
                 shadow_content::shadow_bytes(content).is_some_and(|size| size <= BYTES_MAX)
             },
         };
@@ -133,7 +133,7 @@ impl Cluster {
 
         self.replica = reconciled.replica;
         self.is_queued = self.replica != *remote;
-        self.log.extend(reconciled.clashes);
+        self.conflicts.extend(reconciled.conflicts);
         self.shadow = self
             .replica
             .content()
@@ -211,7 +211,7 @@ proptest! {
         let (site, cloud, acknowledged) = run_history(history);
         prop_assert_eq!(site.state(), cloud.state());
         prop_assert_eq!(&site.replica, &cloud.replica);
-        let log = site.log.iter().chain(&cloud.log);
+        let log = site.conflicts.iter().chain(&cloud.conflicts);
         let lost: String = log.filter_map(|clash| clash.lost.value.as_deref()).collect();
         for value in acknowledged {
             let is_replaced = site.overwritten.contains(&value) || cloud.overwritten.contains(&value);
@@ -223,11 +223,11 @@ proptest! {
     #[test]
     fn received_changes_are_not_echoed_and_do_not_conflict(history in histories(), clock in 1_000..100_000_u64) {
         let (mut site, mut cloud, _) = run_history(history);
-        let logged = site.log.len() + cloud.log.len();
+        let logged = site.conflicts.len() + cloud.conflicts.len();
         site.now = clock;
         site.request(Verb::Update, r#"{"reported":null,"desired":{"a":1,"b":null,"c":null}}"#);
         prop_assert!(converge(&mut site, &mut cloud) <= 1);
         prop_assert_eq!(cloud.state(), Some([Some(r#"{"a":1}"#), None]));
-        prop_assert_eq!(site.log.len() + cloud.log.len(), logged);
+        prop_assert_eq!(site.conflicts.len() + cloud.conflicts.len(), logged);
     }
 }

@@ -25,10 +25,10 @@ fn synced_pair(state: &str) -> (Cluster, Cluster) {
 
 fn merged(mine: &Replica, theirs: &Replica) -> ReconcileResult {
     let terms = MergeConstraints {
-        end: SyncSide::Cloud,
+        side: SyncSide::Cloud,
         now: at(1),
-        admits: &|_, _| true,
-        fits: &|_| true,
+        may_write: &|_, _| true,
+        is_valid: &|_| true,
     };
     reconcile(mine, theirs, &terms)
 }
@@ -50,8 +50,8 @@ fn the_last_write_wins_per_field() {
         cloud.state(),
         Some([Some(r#"{"a":1,"b":2,"mode":"night"}"#), None])
     );
-    let [clash] = cloud.log.as_slice() else {
-        panic!("{:?}", cloud.log)
+    let [clash] = cloud.conflicts.as_slice() else {
+        panic!("{:?}", cloud.conflicts)
     };
     assert_eq!(
         (clash.member.as_str(), clash.kept.end),
@@ -83,7 +83,7 @@ fn the_later_of_write_and_deletion_wins_for_the_whole_item() {
         converge(&mut site, &mut cloud);
         let whole = [Some(r#"{"a":1}"#), Some(r#"{"b":2}"#)];
         assert_eq!(site.state(), is_there.then_some(whole));
-        assert_eq!(cloud.log.len(), 1);
+        assert_eq!(cloud.conflicts.len(), 1);
     }
 }
 
@@ -118,10 +118,10 @@ fn tombstones_are_bounded_and_removed_fields_stay_removed() {
 #[test]
 fn a_rejected_removal_is_reverted_and_logged() {
     let terms = MergeConstraints {
-        end: SyncSide::Cloud,
+        side: SyncSide::Cloud,
         now: at(5_000),
-        admits: &|_, text| text.is_some(),
-        fits: &|_| true,
+        may_write: &|_, text| text.is_some(),
+        is_valid: &|_| true,
     };
     for is_made_anew in [false, true] {
         let cloud = replica_with(&content::encode_value(&true, None), SyncSide::Cloud, 1_000);
@@ -130,7 +130,10 @@ fn a_rejected_removal_is_reverted_and_logged() {
             site.observe(None, SyncSide::Site, at(2_000));
         }
         site.observe(Some(&Content::new()), SyncSide::Site, at(3_000));
-        let ReconcileResult { replica, clashes } = reconcile(&cloud, &site, &terms);
+        let ReconcileResult {
+            replica,
+            conflicts: clashes,
+        } = reconcile(&cloud, &site, &terms);
         assert_eq!(
             content::decode_value::<bool>(&replica.content().unwrap()),
             Some(true)
@@ -219,7 +222,7 @@ fn a_revocation_wins_against_later_writes() {
 
     let ReconcileResult {
         replica,
-        clashes: mut conflicts,
+        mut conflicts,
     } = merged(&active, &revoked);
     let content = replica.content().unwrap();
     assert_eq!(
@@ -238,7 +241,7 @@ fn list_entries_are_redacted_in_the_conflict_log() {
     let [one, other] = [("c2VjcmV0", SyncSide::Site), ("b3RoZXI=", SyncSide::Cloud)]
         .map(|(face, end)| replica_with(&content::encode_value(&face, None), end, 1_000));
     let item = SyncItem::Entry("faces".to_owned(), "ada".to_owned());
-    let conflict = Conflict::new(&item, merged(&one, &other).clashes.remove(0), at(9));
+    let conflict = Conflict::new(&item, merged(&one, &other).conflicts.remove(0), at(9));
     let all = format!("{conflict:?}");
     assert!(all.contains("fingerprint") && !all.contains("c2VjcmV0") && !all.contains("b3RoZXI"));
 }

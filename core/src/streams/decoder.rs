@@ -84,7 +84,7 @@ impl Decoder {
                 first_error.check(name, sample.readings.push(name, value));
             },
             Format::Frame(None, fields) => {
-                frame::read(fields, payload, &mut sample.readings, first_error)
+                frame::read(fields, payload, &mut sample.readings, first_error);
             },
             Format::Frame(Some(encoding), fields) => {
                 let bytes = encoding.decode(trim_payload(&text(payload)?))?;

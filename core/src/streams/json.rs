@@ -42,7 +42,7 @@ pub(crate) enum EventKind {
 pub(crate) struct PointerTree {
     /// The last segment of the pointer.
     key: String,
-    below: Vec<PointerTree>,
+    children: Vec<PointerTree>,
     /// The metric name for the number at this pointer, or the name prefix for the numbers below it.
     /// May be empty.
     metric: Option<(String, Scale)>,
@@ -92,15 +92,15 @@ impl PointerTree {
     }
 
     fn child(&mut self, key: String) -> &mut Self {
-        let index = self.below.iter().position(|child| child.key == key);
+        let index = self.children.iter().position(|child| child.key == key);
         let index = index.unwrap_or_else(|| {
-            self.below.push(Self {
+            self.children.push(Self {
                 key,
                 ..Self::default()
             });
-            self.below.len() - 1
+            self.children.len() - 1
         });
-        self.below
+        self.children
             .get_mut(index)
             .expect("the child was just found or inserted")
     }
@@ -108,7 +108,7 @@ impl PointerTree {
     /// Whether a pointer indexes into a top-level array. Otherwise such an array is a batch of
     /// reports.
     pub(super) fn indexes_root(&self) -> bool {
-        self.below
+        self.children
             .iter()
             .any(|child| child.key.parse::<usize>().is_ok())
     }
@@ -117,7 +117,7 @@ impl PointerTree {
     /// refers to these fields.
     pub(super) fn unwraps_timed_values(&self) -> bool {
         let is_other_key = |child: &Self| child.key != "ts" && child.key != "values";
-        self.metric.is_some() && self.below.iter().all(is_other_key)
+        self.metric.is_some() && self.children.iter().all(is_other_key)
     }
 
     /// Extracts readings and captures from one JSON value.
@@ -127,15 +127,15 @@ impl PointerTree {
         first_error: &mut FirstError,
     ) -> Result<Extracted<'a>, DecodeError> {
         let mut extractor = Extractor {
-            found: Extracted {
+            extracted: Extracted {
                 readings: Readings::for_text(text.len()),
                 captured: Vec::new(),
             },
             path: String::with_capacity(64),
-            flaw: first_error,
+            first_error,
         };
         extractor.visit(text, Some(self), None, 0)?;
-        Ok(extractor.found)
+        Ok(extractor.extracted)
     }
 }
 
@@ -148,10 +148,10 @@ struct MetricScope {
 }
 
 struct Extractor<'a, 'f> {
-    found: Extracted<'a>,
+    extracted: Extracted<'a>,
     /// The dot-separated keys of the current value.
     path: String,
-    flaw: &'f mut FirstError,
+    first_error: &'f mut FirstError,
 }
 
 impl<'a> Extractor<'a, '_> {
@@ -164,7 +164,7 @@ impl<'a> Extractor<'a, '_> {
     ) -> Result<(), DecodeError> {
         let path_len = self.path.len();
         for capture in selection.iter().flat_map(|node| &node.captures) {
-            self.found.captured.push((*capture, value));
+            self.extracted.captured.push((*capture, value));
             if *capture != Capture::EventData {
                 scope = None;
             }
@@ -182,12 +182,12 @@ impl<'a> Extractor<'a, '_> {
             });
         }
 
-        let children = selection.map_or(&[][..], |node| &node.below);
+        let children = selection.map_or(&[][..], |node| &node.children);
         match (value.as_bytes().first(), scope) {
             // The top level is always traversed, which validates the JSON.
             (Some(b'{' | b'['), None) if children.is_empty() && depth > 0 => {},
             (Some(b'{' | b'['), _) if depth >= DEPTH_MAX => {
-                self.flaw.record(|| DecodeError::TooDeep);
+                self.first_error.record(|| DecodeError::TooDeep);
             },
             (Some(b'{' | b'['), _) => for_each_entry(value, &mut |key, entry| {
                 let selection = children.iter().find(|child| child.key == key);
@@ -244,8 +244,8 @@ impl<'a> Extractor<'a, '_> {
         let number = number.map(|number| scope.scale.apply(number));
 
         let result = number.ok_or(ReadingError::NotFinite);
-        let result = result.and_then(|number| self.found.readings.push(name, number));
-        self.flaw.check(name, result);
+        let result = result.and_then(|number| self.extracted.readings.push(name, number));
+        self.first_error.check(name, result);
     }
 }
 
@@ -356,8 +356,8 @@ pub(super) fn for_each_entry<'a>(
     let mut reader = serde_json::Deserializer::from_str(container);
     let mut callback_error = None;
     let result = reader.deserialize_any(EntryVisitor {
-        tell: on_entry,
-        stopped: &mut callback_error,
+        on_entry,
+        callback_error: &mut callback_error,
     });
     let result = result.and_then(|()| reader.end());
     result.map_err(|cause| callback_error.unwrap_or_else(|| DecodeError::malformed("JSON", cause)))
@@ -372,14 +372,14 @@ pub(super) fn check(text: &str) -> Result<(), DecodeError> {
 }
 
 struct EntryVisitor<'a, 'f, 's> {
-    tell: OnEntry<'a, 'f>,
-    stopped: &'s mut Option<DecodeError>,
+    on_entry: OnEntry<'a, 'f>,
+    callback_error: &'s mut Option<DecodeError>,
 }
 
 impl<'a> EntryVisitor<'a, '_, '_> {
     fn emit<E: serde::de::Error>(&mut self, key: &str, value: &'a RawValue) -> Result<(), E> {
-        (self.tell)(key, value.get()).map_err(|error| {
-            *self.stopped = Some(error);
+        (self.on_entry)(key, value.get()).map_err(|error| {
+            *self.callback_error = Some(error);
             E::custom("stopped")
         })
     }

@@ -28,23 +28,23 @@ pub struct Latest {
 /// Interned lists of metric names, shared between devices.
 #[derive(Debug, Default)]
 pub struct Layouts {
-    known: BTreeSet<Arc<str>>,
+    interned: BTreeSet<Arc<str>>,
     /// The size at which unused layouts are removed.
     sweep_at: usize,
 }
 
 impl Layouts {
     fn intern(&mut self, layout: &str) -> Arc<str> {
-        if let Some(interned) = self.known.get(layout) {
+        if let Some(interned) = self.interned.get(layout) {
             return Arc::clone(interned);
         }
-        if self.known.len() >= self.sweep_at {
-            self.known
+        if self.interned.len() >= self.sweep_at {
+            self.interned
                 .retain(|interned| Arc::strong_count(interned) > 1);
-            self.sweep_at = 2 * self.known.len() + 16;
+            self.sweep_at = 2 * self.interned.len() + 16;
         }
         let new = Arc::from(layout);
-        self.known.insert(Arc::clone(&new));
+        self.interned.insert(Arc::clone(&new));
         new
     }
 }

@@ -414,7 +414,6 @@ fn basic_ingest_reaches_the_named_stream_if_enabled() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a table of cases")]
 fn spec_errors_point_to_the_invalid_field() {
     let frame = |metric: Value| json!({"format": "bytes", "metrics": [metric]});
     for (mut spec, fault) in [

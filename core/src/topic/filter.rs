@@ -15,8 +15,8 @@ const GROUP_CHARACTERS_MAX: usize = 128;
 pub struct Filter {
     text: Arc<str>,
     /// Offset of the pattern: 0, or the end of `$share/{group}/`.
-    pattern_at: u16,
-    wildcards: bool,
+    pattern_offset: u16,
+    has_wildcards: bool,
 }
 
 impl Filter {
@@ -30,8 +30,8 @@ impl Filter {
         }
         Ok(Self {
             text: Arc::from(text),
-            pattern_at: pattern_offset,
-            wildcards: has_wildcards,
+            pattern_offset,
+            has_wildcards,
         })
     }
 
@@ -43,19 +43,19 @@ impl Filter {
     /// The filter without `$share/{group}/`. Used for matching and authorization.
     pub fn pattern(&self) -> &str {
         self.text
-            .get(usize::from(self.pattern_at)..)
+            .get(usize::from(self.pattern_offset)..)
             .unwrap_or_default()
     }
 
     /// The group of a shared subscription.
     pub fn group(&self) -> Option<&str> {
-        let end = usize::from(self.pattern_at).checked_sub(1)?;
+        let end = usize::from(self.pattern_offset).checked_sub(1)?;
         self.text.get(SHARE.len() + 1..end)
     }
 
     /// Whether more than one topic can match.
     pub const fn has_wildcards(&self) -> bool {
-        self.wildcards
+        self.has_wildcards
     }
 
     /// Returns the pattern with `+` in place of one level, counted from 0.
@@ -67,14 +67,14 @@ impl Filter {
         }
         Self {
             text: levels.join("/").into(),
-            pattern_at: 0,
-            wildcards: true,
+            pattern_offset: 0,
+            has_wildcards: true,
         }
     }
 
     /// Whether a topic name matches.
     pub fn matches(&self, topic: &str) -> bool {
-        if self.wildcards {
+        if self.has_wildcards {
             matches(self.pattern(), topic)
         } else {
             self.pattern() == topic

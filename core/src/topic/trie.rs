@@ -44,9 +44,9 @@ struct Node<K, V> {
     children: Children<Node<K, V>>,
     plus: Option<Box<Node<K, V>>>,
     /// Subscribers of the filter that ends here.
-    here: Entries<K, V>,
+    exact: Entries<K, V>,
     /// Subscribers of that filter followed by `/#`.
-    below: Entries<K, V>,
+    multi_level: Entries<K, V>,
 }
 
 impl<K: Ord, V> Default for Trie<K, V> {
@@ -153,8 +153,8 @@ impl<K: Ord, V> Node<K, V> {
             tail,
             children: Children::default(),
             plus: None,
-            here: None,
-            below: None,
+            exact: None,
+            multi_level: None,
         }
     }
 
@@ -164,19 +164,19 @@ impl<K: Ord, V> Node<K, V> {
 
     /// Whether the node has no subscribers and no `+` child.
     fn is_bare(&self) -> bool {
-        self.here.is_none() && self.below.is_none() && self.plus.is_none()
+        self.exact.is_none() && self.multi_level.is_none() && self.plus.is_none()
     }
 
     /// Returns the subscribers of a filter, creating nodes as needed. `rest` is the remainder of
     /// the filter after this node, or `None` if it ends here.
     fn entries_or_new(&mut self, rest: Option<&str>) -> &mut Entries<K, V> {
         let Some(rest) = rest else {
-            return &mut self.here;
+            return &mut self.exact;
         };
 
         let (level, after) = split_level(rest);
         match level {
-            "#" => &mut self.below,
+            "#" => &mut self.multi_level,
             "+" => self
                 .plus
                 .get_or_insert_with(|| Box::new(Self::new(Box::default())))
@@ -219,12 +219,12 @@ impl<K: Ord, V> Node<K, V> {
 
     fn entries(&self, rest: Option<&str>) -> Option<&Subscribers<K, V>> {
         let Some(rest) = rest else {
-            return self.here.as_deref();
+            return self.exact.as_deref();
         };
 
         let (level, after) = split_level(rest);
         match level {
-            "#" => self.below.as_deref(),
+            "#" => self.multi_level.as_deref(),
             "+" => self.plus.as_ref()?.entries(strip_separator(after)),
             _ => {
                 let child = self.children.get(level)?;
@@ -235,12 +235,12 @@ impl<K: Ord, V> Node<K, V> {
 
     fn entries_mut(&mut self, rest: Option<&str>) -> Option<&mut Subscribers<K, V>> {
         let Some(rest) = rest else {
-            return self.here.as_deref_mut();
+            return self.exact.as_deref_mut();
         };
 
         let (level, after) = split_level(rest);
         match level {
-            "#" => self.below.as_deref_mut(),
+            "#" => self.multi_level.as_deref_mut(),
             "+" => self.plus.as_mut()?.entries_mut(strip_separator(after)),
             _ => {
                 let child = self.children.get_mut(level)?;
@@ -253,12 +253,12 @@ impl<K: Ord, V> Node<K, V> {
     /// The value removed, and whether it was the last of its filter and group.
     fn remove(&mut self, rest: Option<&str>, group: Option<&str>, key: &K) -> Option<(V, bool)> {
         let Some(rest) = rest else {
-            return remove_from(&mut self.here, group, key);
+            return remove_from(&mut self.exact, group, key);
         };
 
         let (level, after) = split_level(rest);
         match level {
-            "#" => remove_from(&mut self.below, group, key),
+            "#" => remove_from(&mut self.multi_level, group, key),
             "+" => {
                 let plus = self.plus.as_mut()?;
                 let removed = plus.remove(strip_separator(after), group, key)?;
@@ -295,8 +295,8 @@ impl<K: Ord, V> Node<K, V> {
                 return false;
             }
             *budget -= 1;
-            retain_in(&mut self.here, keep, removed);
-            retain_in(&mut self.below, keep, removed);
+            retain_in(&mut self.exact, keep, removed);
+            retain_in(&mut self.multi_level, keep, removed);
         }
 
         let resume = resume.flatten();
@@ -349,11 +349,11 @@ impl<K: Ord, V> Node<K, V> {
 
     /// `rest` is the remainder of the topic after this node, or `None` if it ends here.
     fn walk<'a>(&'a self, rest: Option<&str>, visit: &mut impl FnMut(Match<'a, K, V>)) {
-        if let Some(multi_level) = &self.below {
+        if let Some(multi_level) = &self.multi_level {
             multi_level.visit(visit); // also matches if the topic ends here: `a/#` matches `a`
         }
         let Some(rest) = rest else {
-            if let Some(exact) = &self.here {
+            if let Some(exact) = &self.exact {
                 exact.visit(visit);
             }
             return;

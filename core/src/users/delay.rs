@@ -47,9 +47,9 @@ impl LoginKey {
 
 #[derive(Clone, Copy, Debug)]
 struct Record {
-    wrong: u32,
-    last: Tick,
-    until: Tick,
+    failures: u32,
+    last_failure_at: Tick,
+    blocked_until: Tick,
 }
 
 /// Recent login failures.
@@ -59,7 +59,7 @@ pub struct LoginThrottle(BTreeMap<LoginKey, Record>);
 impl LoginThrottle {
     /// Returns the time to wait before the next password is checked.
     pub fn remaining_delay(&self, key: &LoginKey, now: Tick) -> Duration {
-        let blocked_until = self.0.get(key).map(|record| record.until);
+        let blocked_until = self.0.get(key).map(|record| record.blocked_until);
         blocked_until.map_or(Duration::ZERO, |blocked_until| blocked_until - now)
     }
 
@@ -70,18 +70,18 @@ impl LoginThrottle {
         }
 
         let record = self.0.entry(key).or_insert(Record {
-            wrong: 0,
-            last: now,
-            until: now,
+            failures: 0,
+            last_failure_at: now,
+            blocked_until: now,
         });
-        if now - record.last >= FAILURE_RETENTION {
-            record.wrong = 0;
+        if now - record.last_failure_at >= FAILURE_RETENTION {
+            record.failures = 0;
         }
-        record.wrong = record.wrong.saturating_add(1);
+        record.failures = record.failures.saturating_add(1);
 
-        let delay = delay(record.wrong);
-        record.last = now;
-        record.until = now + delay;
+        let delay = delay(record.failures);
+        record.last_failure_at = now;
+        record.blocked_until = now + delay;
         delay
     }
 
@@ -93,11 +93,14 @@ impl LoginThrottle {
     /// Evicts expired entries, or else the least recently used one.
     fn evict(&mut self, now: Tick) {
         self.0
-            .retain(|_, record| now - record.last < FAILURE_RETENTION);
+            .retain(|_, record| now - record.last_failure_at < FAILURE_RETENTION);
         if self.0.len() < ENTRIES_MAX {
             return;
         }
-        let oldest = self.0.iter().min_by_key(|(_, record)| record.last);
+        let oldest = self
+            .0
+            .iter()
+            .min_by_key(|(_, record)| record.last_failure_at);
         if let Some(oldest) = oldest.map(|(key, _)| *key) {
             self.0.remove(&oldest);
         }

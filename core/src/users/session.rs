@@ -36,9 +36,9 @@ pub struct Session {
     pub address: Option<IpAddr>,
     /// The client's user agent.
     pub agent: Option<String>,
-    pub made_at: Timestamp,
+    pub created_at: Timestamp,
     /// The expiry time. Activity extends it.
-    pub ends_at: Timestamp,
+    pub expires_at: Timestamp,
 }
 
 impl Session {
@@ -57,8 +57,8 @@ impl Session {
             ("previous", self.previous.clone()),
             ("address", self.address.map(|address| address.to_string())),
             ("agent", self.agent.clone()),
-            ("made_at", Some(self.made_at.rfc3339())),
-            ("ends_at", Some(self.ends_at.rfc3339())),
+            ("made_at", Some(self.created_at.rfc3339())),
+            ("ends_at", Some(self.expires_at.rfc3339())),
         ] {
             if let Some(value) = value {
                 fields.insert(name, text(&value));
@@ -98,10 +98,10 @@ fn read(spec: &Spec<'_>) -> Result<Session, InvalidField> {
             .to_owned(),
         address: address.map_err(|_error| spec.error("address", "must be an IP address"))?,
         agent: spec.text("agent")?.map(str::to_owned),
-        made_at: spec
+        created_at: spec
             .timestamp("made_at")?
             .ok_or_else(|| missing("made_at"))?,
-        ends_at: spec
+        expires_at: spec
             .timestamp("ends_at")?
             .ok_or_else(|| missing("ends_at"))?,
     })

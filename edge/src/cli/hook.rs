@@ -29,22 +29,22 @@ const POLL_MAX: Duration = Duration::from_millis(100);
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Hook {
-    line: String,
+    command_line: String,
     folder: Folder,
     timeout: Duration,
 }
 
 struct HookResult {
     status: ExitStatus,
-    output: String,
-    complaint: String,
+    stdout: String,
+    stderr: String,
 }
 
 impl Hook {
     /// Returns `None` for an empty command line, which a settings file can contain.
     pub(super) fn new(command_line: &str, folder: &Folder, timeout: Duration) -> Option<Self> {
         (!command_line.trim().is_empty()).then(|| Self {
-            line: command_line.to_owned(),
+            command_line: command_line.to_owned(),
             folder: folder.clone(),
             timeout,
         })
@@ -63,7 +63,7 @@ impl Hook {
 
     pub(super) fn output(&self) -> Result<String, String> {
         let result = self.run(&[], Vec::new())?;
-        result.success().map(|()| result.output)
+        result.success().map(|()| result.stdout)
     }
 
     pub(super) fn install(&self, firmware: &crate::Firmware) -> Result<(), String> {
@@ -98,7 +98,7 @@ impl Hook {
             Err(reason) if result.status.code() == Some(REJECTED) => Outcome::rejected(reason),
             Err(reason) => Outcome::failed(reason),
         };
-        outcome.with("output", result.output)
+        outcome.with("output", result.stdout)
     }
 
     pub(super) fn notify_delta(&self, delta: &Value) {
@@ -111,7 +111,7 @@ impl Hook {
     fn run(&self, variables: &[(&str, &str)], input: Vec<u8>) -> Result<HookResult, String> {
         let run_error = |error: io::Error| format!("the hook cannot be run: {error}");
         let mut child = Command::new("/bin/sh")
-            .args(["-c", &self.line])
+            .args(["-c", &self.command_line])
             .envs(variables.iter().copied())
             .env("UMBEL_EDGE_DIR", self.folder.path())
             .env("UMBEL_CONFIG_FILE", self.folder.file(folder::CONFIGURATION))
@@ -136,8 +136,8 @@ impl Hook {
         Ok(HookResult {
             status: status
                 .ok_or_else(|| format!("the hook was killed after {:?}", self.timeout))?,
-            output: stdout.text(),
-            complaint: stderr.text(),
+            stdout: stdout.text(),
+            stderr: stderr.text(),
         })
     }
 
@@ -163,10 +163,10 @@ impl HookResult {
             return Ok(());
         }
         let last_line = self
-            .complaint
+            .stderr
             .lines()
             .last()
-            .or_else(|| self.output.lines().last());
+            .or_else(|| self.stdout.lines().last());
         Err(last_line.map_or_else(
             || format!("the hook ended with {}", self.status),
             str::to_owned,

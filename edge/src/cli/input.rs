@@ -94,8 +94,8 @@ fn next(
             .take(READ_MAX)
             .read_until(b'\n', &mut text)
             .map_err(unreadable)?;
-        *line = *line + 1;
-        *bytes = *bytes + count;
+        *line += 1;
+        *bytes += count;
         if text.is_empty() {
             return Ok(None);
         }

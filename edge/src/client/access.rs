@@ -23,16 +23,16 @@ use crate::{
 
 pub(super) struct Access {
     pub(super) device: String,
-    pub(super) home: ConnectionSettings,
+    pub(super) settings: ConnectionSettings,
     pub(super) server: Option<Server>,
     pub(super) broker: Option<Broker>,
     pub(super) clock: Arc<Clock>,
     /// The certificate file and its private key.
-    shown: Option<(PathBuf, Key)>,
+    identity: Option<(PathBuf, Key)>,
     /// Whether the certificate is the one in the device directory, which the client renews.
-    is_own: bool,
+    is_own_certificate: bool,
     token: Option<Zeroizing<String>>,
-    authorities: CaSource,
+    ca_source: CaSource,
     timeout: Duration,
     /// The cached HTTP client and the certificate that it presents.
     http: Mutex<Option<(Option<Chain>, Http)>>,
@@ -92,8 +92,8 @@ impl Access {
 
         let has_system_cas = settings.broker_ca.as_deref() == Some(folder::SYSTEM);
         let access = Self {
-            authorities: match overrides.ca {
-                _ if overrides.is_blind => CaSource::Any,
+            ca_source: match overrides.ca {
+                _ if overrides.skips_verification => CaSource::Any,
                 Some(file) => CaSource::Named(file),
                 None => CaSource::Own(folder.file(folder::CA_CHAIN), has_system_cas),
             },
@@ -101,11 +101,11 @@ impl Access {
             token: overrides.token,
             http: Mutex::default(),
             device,
-            home: settings,
+            settings,
             server,
             broker,
-            shown: identity,
-            is_own: is_own_certificate,
+            identity,
+            is_own_certificate,
             timeout,
         };
 
@@ -119,7 +119,7 @@ impl Access {
 
     /// Reads the device's current certificate.
     pub(super) fn chain(&self) -> Result<Option<Chain>> {
-        let Some((path, _)) = &self.shown else {
+        let Some((path, _)) = &self.identity else {
             return Ok(None);
         };
         let chain = Chain::read(path)?;
@@ -129,27 +129,27 @@ impl Access {
 
     /// Returns the private key if the client renews its certificate.
     pub(super) fn own_key(&self) -> Option<&Key> {
-        let identity = self.shown.as_ref().filter(|_| self.is_own);
+        let identity = self.identity.as_ref().filter(|_| self.is_own_certificate);
         identity.map(|(_, key)| key)
     }
 
     pub(super) fn tls(&self, chain: Option<&Chain>) -> Result<Arc<ClientConfig>> {
         let mut trust = Trust::default();
-        match &self.authorities {
-            CaSource::Any => trust.is_blind = true,
+        match &self.ca_source {
+            CaSource::Any => trust.skips_verification = true,
             CaSource::Own(file, _) if !files::exists(file)? => {
                 // A directory that was provisioned with its own CAs never falls back to the
                 // system's.
-                trust.has_system = self.home.broker_ca.as_deref() != Some(folder::CA_CHAIN);
+                trust.has_system_cas = self.settings.broker_ca.as_deref() != Some(folder::CA_CHAIN);
             },
             CaSource::Own(file, has_system_cas) => {
-                trust.authorities = certificate::read(file)?;
-                trust.has_system = *has_system_cas;
+                trust.cas = certificate::read(file)?;
+                trust.has_system_cas = *has_system_cas;
             },
-            CaSource::Named(file) => trust.authorities = certificate::read(file)?,
+            CaSource::Named(file) => trust.cas = certificate::read(file)?,
         }
 
-        let key = self.shown.as_ref().map(|(_, key)| key);
+        let key = self.identity.as_ref().map(|(_, key)| key);
         trust.config(&self.clock, chain.zip(key))
     }
 

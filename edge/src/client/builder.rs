@@ -65,7 +65,7 @@ pub(super) struct Overrides {
     pub(super) mqtt: Option<String>,
     pub(super) is_without_mqtt: bool,
     pub(super) ca: Option<PathBuf>,
-    pub(super) is_blind: bool,
+    pub(super) skips_verification: bool,
     pub(super) token: Option<Zeroizing<String>>,
     pub(super) certificate: Option<(PathBuf, PathBuf)>,
     pub(super) secret: Option<Secret>,
@@ -74,7 +74,7 @@ pub(super) struct Overrides {
 pub(super) struct Settings {
     pub(super) timeout: Duration,
     pub(super) backoff: Backoff,
-    pub(super) batch: usize,
+    pub(super) batch_size: usize,
     pub(super) linger: Duration,
     pub(super) confirm_within: Duration,
     pub(super) healthy_for: Duration,
@@ -105,7 +105,7 @@ impl ClientBuilder {
             settings: Settings {
                 timeout: Duration::from_secs(30),
                 backoff: Backoff::new(Duration::from_secs(1), Duration::from_mins(2)),
-                batch: 100,
+                batch_size: 100,
                 linger: Duration::ZERO,
                 confirm_within: Duration::from_mins(2),
                 healthy_for: Duration::from_secs(10),
@@ -153,7 +153,7 @@ impl ClientBuilder {
 
     /// Disables verification of the server's certificate. Use this only for experiments, never in production.
     pub fn danger_accept_any_server(mut self, accept: bool) -> Self {
-        self.wishes.is_blind = accept;
+        self.wishes.skips_verification = accept;
         self
     }
 
@@ -194,7 +194,7 @@ impl ClientBuilder {
     /// Sends up to `size` events per request (default: 100, maximum: 1,000). A smaller batch waits up to `linger` for more events
     /// (default: zero).
     pub fn event_batch(mut self, size: usize, linger: Duration) -> Self {
-        self.settings.batch = size.clamp(1, BATCH_MAX);
+        self.settings.batch_size = size.clamp(1, BATCH_MAX);
         self.settings.linger = linger;
         self
     }
@@ -305,27 +305,21 @@ impl ClientBuilder {
         let access = Access::new(&folder, self.wishes, settings.timeout)?;
         folder.create()?;
         let lock = folder.lock_client()?;
-        Trials::restore(&folder, &access.home)?;
+        Trials::restore(&folder, &access.settings)?;
 
         let queue = Queue::open(folder.file(folder::QUEUE))?;
         if let Some(limits) = &self.limits {
             queue.set_limits(limits)?;
         }
 
-        if let Err(error) = folder.back_up_settings(&access.home) {
+        if let Err(error) = folder.back_up_settings(&access.settings) {
             tracing::warn!(%error, "cannot save a backup copy of the server address");
         }
         if let Ok(Some(floor)) = files::read_json(&folder.file(folder::CLOCK)) {
             access.clock.set_floor(floor);
         }
 
-        Client::start(Shared::new(
-            (folder, lock),
-            queue,
-            access,
-            settings,
-            handlers,
-        ))
+        Client::start(Shared::new(folder, lock, queue, access, settings, handlers))
     }
 }
 

@@ -136,14 +136,14 @@ impl Trials {
             ..
         } = Self::read(folder);
         let version_of = |desired: &Object| version(desired).map(str::to_owned);
-        let version_if = |predicate: fn(&Candidate) -> bool| {
+        let find_version = |predicate: fn(&Candidate) -> bool| {
             version_of(&candidate.as_ref().filter(|trial| predicate(trial))?.desired)
         };
 
         ConfigurationStatus {
             confirmed: confirmed.as_ref().and_then(version_of),
-            on_trial: version_if(|trial| trial.is_on_trial),
-            failed: version_if(|trial| trial.failure.is_some()),
+            on_trial: find_version(|trial| trial.is_on_trial),
+            failed: find_version(|trial| trial.failure.is_some()),
             failure: candidate.and_then(|trial| trial.failure),
         }
     }
@@ -422,7 +422,7 @@ impl ConfigurationSync<'_> {
 
     fn write(&self, name: &str, desired: &Object) -> Result<()> {
         let folder = &self.shared.folder;
-        let file = self.shared.access.home.file_with(desired);
+        let file = self.shared.access.settings.file_with(desired);
         folder
             .reserve()
             .retry_on_disk_full(|| files::write_json(&folder.file(name), &file))

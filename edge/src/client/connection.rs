@@ -41,13 +41,13 @@ pub(super) fn run(shared: &Arc<Shared>) {
         let error = error.to_string();
         let has_changed = |previous: Option<&String>| previous != Some(&error);
         if shared.state.with(|state| {
-            !state.is_redial_wanted && has_changed(state.live.connection_error.as_ref())
+            !state.should_reconnect && has_changed(state.status.connection_error.as_ref())
         }) {
             tracing::warn!("{error}");
         }
         shared.update_status(|status| status.set_connection(Err(error)));
 
-        let should_reconnect = |state: &mut State| std::mem::take(&mut state.is_redial_wanted);
+        let should_reconnect = |state: &mut State| std::mem::take(&mut state.should_reconnect);
         if !shared.wait_until(backoff.next_delay(None), should_reconnect) {
             return;
         }
@@ -85,7 +85,8 @@ fn open(
     let on_message =
         Box::new(move |topic: &str, payload: &[u8]| receive(&handler_shared, topic, payload));
     let connection = MqttConnection::dial(
-        (broker, access.tls(chain)?),
+        broker,
+        access.tls(chain)?,
         &access.clock,
         &access.device,
         shared.settings.timeout,
@@ -96,7 +97,7 @@ fn open(
     let (previous, is_stopping) = shared.state.with(|state| {
         let current = (!state.is_stopping).then(|| Arc::clone(&connection));
         (
-            std::mem::replace(&mut state.dialed, current),
+            std::mem::replace(&mut state.connection, current),
             state.is_stopping,
         )
     });
@@ -122,9 +123,9 @@ fn serve(shared: &Shared, connection: Arc<MqttConnection>) -> Error {
 
     tracing::info!(device = shared.access.device, "connected");
     shared.state.update(|state| {
-        state.link = Some(Arc::clone(&connection));
+        state.ready_connection = Some(Arc::clone(&connection));
         state.connects += 1;
-        state.due.extend([
+        state.pending_fetches.extend([
             PendingFetch::Configuration,
             PendingFetch::Jobs,
             PendingFetch::Deltas,
@@ -133,7 +134,10 @@ fn serve(shared: &Shared, connection: Arc<MqttConnection>) -> Error {
     shared.update_status(|status| status.set_connection(Ok(())));
 
     let error = connection.wait_closed();
-    drop((shared.state.update(|state| state.link.take()), connection));
+    drop((
+        shared.state.update(|state| state.ready_connection.take()),
+        connection,
+    ));
     error
 }
 
@@ -147,6 +151,8 @@ fn receive(shared: &Shared, topic: &str, payload: &[u8]) {
         due.push(PendingFetch::Jobs);
     }
     if !due.is_empty() {
-        shared.state.update(|state| state.due.extend(due));
+        shared
+            .state
+            .update(|state| state.pending_fetches.extend(due));
     }
 }

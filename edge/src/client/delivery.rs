@@ -38,24 +38,24 @@ struct Delivery<'a> {
     shared: &'a Shared,
     lane: Lane,
     /// Number of items to send individually, because the server rejected their batch as a whole.
-    suspects: usize,
+    single_sends: usize,
     /// Number of rejections since the last accepted item.
-    refusals: usize,
+    rejections: usize,
     /// When the batch started to wait for more items. `flushes` is the number of earlier calls of `flush`.
-    lingering: Option<Instant>,
+    lingering_since: Option<Instant>,
     flushes: u64,
-    has_asked_time: bool,
+    has_fetched_time: bool,
 }
 
 pub(super) fn run(shared: &Shared, lane: Lane) {
     let mut delivery = Delivery {
         shared,
         lane,
-        suspects: 0,
-        refusals: 0,
-        lingering: None,
+        single_sends: 0,
+        rejections: 0,
+        lingering_since: None,
         flushes: 0,
-        has_asked_time: false,
+        has_fetched_time: false,
     };
     let mut backoff = shared.settings.backoff;
 
@@ -88,13 +88,13 @@ impl Delivery<'_> {
     fn step(&mut self) -> Result<bool> {
         let shared = self.shared;
         let (count, bytes) = match self.lane {
-            Lane::Https => (shared.settings.batch, EVENT_BYTES),
+            Lane::Https => (shared.settings.batch_size, EVENT_BYTES),
             Lane::Mqtt if shared.access.broker.is_some() && shared.link().is_err() => {
                 return Ok(false);
             },
             Lane::Mqtt => TELEMETRY,
         };
-        let sends_singly = self.suspects > 0 || self.refusals >= REJECTION_BACKOFF_THRESHOLD;
+        let sends_singly = self.single_sends > 0 || self.rejections >= REJECTION_BACKOFF_THRESHOLD;
         let count = if sends_singly { 1 } else { count };
 
         let now = shared.access.clock.now();
@@ -108,14 +108,16 @@ impl Delivery<'_> {
         }
 
         let result = match self.lane {
-            Lane::Https if !self.has_asked_time => return self.fetch_server_time().map(|()| true),
+            Lane::Https if !self.has_fetched_time => {
+                return self.fetch_server_time().map(|()| true);
+            },
             Lane::Https => self.post(&entries),
             Lane::Mqtt => {
                 let telemetry = entries
                     .iter()
                     .take_while(|entry| entry.kind == Kind::Telemetry);
                 entries.truncate(telemetry.count().max(1));
-                self.publish(&entries).inspect(|()| self.refusals = 0)
+                self.publish(&entries).inspect(|()| self.rejections = 0)
             },
         };
 
@@ -124,14 +126,14 @@ impl Delivery<'_> {
             (Err(error), [first, ..]) if !is_final(first.kind, &error) => return Err(error),
             (Err(error), [entry]) => self.reject(entry, &error.to_string())?,
             (Err(_), _) => {
-                self.suspects = entries.len();
+                self.single_sends = entries.len();
                 return Ok(true);
             },
         }
 
-        self.suspects = self.suspects.saturating_sub(1);
-        self.lingering = None;
-        if self.refusals >= REJECTION_BACKOFF_THRESHOLD {
+        self.single_sends = self.single_sends.saturating_sub(1);
+        self.lingering_since = None;
+        if self.rejections >= REJECTION_BACKOFF_THRESHOLD {
             return Err(Error::protocol(
                 "it rejects many items in a row; see the dead letters for the reasons",
             ));
@@ -143,7 +145,7 @@ impl Delivery<'_> {
         let bytes: usize = entries.iter().map(|entry| entry.payload.len()).sum();
         let is_full = entries.len() >= batch_size || bytes >= EVENT_BYTES / 2;
         let is_flushed = self.shared.state.with(|state| state.flushes) != self.flushes;
-        let since = self.lingering.get_or_insert_with(Instant::now);
+        let since = self.lingering_since.get_or_insert_with(Instant::now);
         !is_full && !is_flushed && since.elapsed() < self.shared.settings.linger
     }
 
@@ -154,7 +156,7 @@ impl Delivery<'_> {
             let path = format!("/api/v1/devices/{}", access.device);
             access.http()?.send("GET", &path, None)?;
         }
-        self.has_asked_time = true;
+        self.has_fetched_time = true;
         Ok(())
     }
 
@@ -203,7 +205,7 @@ impl Delivery<'_> {
             self.reject(entry, &rejection.error)?;
         }
         if receipt.accepted > 0 {
-            self.refusals = 0;
+            self.rejections = 0;
         }
         Ok(())
     }
@@ -239,7 +241,7 @@ impl Delivery<'_> {
             reason,
             "item permanently rejected; kept as a dead letter"
         );
-        self.refusals += 1;
+        self.rejections += 1;
         self.shared.queue.reject(entry, reason)
     }
 
@@ -247,7 +249,7 @@ impl Delivery<'_> {
         let error = result.err().map(ToString::to_string);
         let is_only_transport = self.lane == Lane::Https && self.shared.access.broker.is_none();
         let last_error =
-            |state: &mut super::shared::State| state.live.delivery_error(self.lane).clone();
+            |state: &mut super::shared::State| state.status.delivery_error(self.lane).clone();
         let has_changed = self.shared.state.with(last_error) != error;
 
         if let Some(error) = error.as_ref().filter(|_| has_changed) {

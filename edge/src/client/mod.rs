@@ -173,7 +173,7 @@ impl Client {
     pub fn status(&self) -> Result<Status> {
         let shared = &self.shared;
         let live_status =
-            |state: &mut shared::State| (!state.is_stopping).then(|| state.live.clone());
+            |state: &mut shared::State| (!state.is_stopping).then(|| state.status.clone());
         let chain = shared.access.chain()?;
         let identity = chain.map(|chain| chain.identity(self.device_id()));
         let device = (Some(self.device_id().to_owned()), identity);

@@ -60,7 +60,7 @@ fn renew_if_due(shared: &Shared, clock_saved_at: &mut i64) -> Result<Duration> {
 
     if access.broker.is_none() {
         // A concurrent renewal by the application installs its own certificate.
-        let _guard = shared.renewing.lock();
+        let _guard = shared.renewal_lock.lock();
         if let Some(renewed) = pending_certificate(shared)
             .filter(|renewed| try_over_https(shared, Some(renewed)).is_ok())
         {
@@ -98,7 +98,7 @@ pub(super) fn renew(shared: &Shared) -> Result<Identity> {
     };
     let key = shared.access.own_key().ok_or_else(not_renewable)?;
 
-    let _guard = shared.renewing.lock();
+    let _guard = shared.renewal_lock.lock();
     let grant = request_certificate(shared, key)?;
     if !shared.sleep(Duration::ZERO) {
         return Err(Error::timeout("a renewal before the client stopped"));
@@ -139,7 +139,7 @@ pub(super) fn install_certificate(shared: &Shared, chain: &Chain) -> Result<()> 
 fn request_certificate(shared: &Shared, key: &Key) -> Result<Grant> {
     let access = &shared.access;
 
-    match &access.home.broker_door {
+    match &access.settings.broker_door {
         Some(RenewalMethod::Est) => {
             est::request_certificate(&access.http()?, est::RENEW, &access.device, key)
         },
@@ -150,7 +150,7 @@ fn request_certificate(shared: &Shared, key: &Key) -> Result<Grant> {
             let connection = &*shared.link()?;
             let device = Some(access.device.as_str());
             Claim {
-                link: connection,
+                connection,
                 template,
                 parameters,
                 device,
@@ -172,20 +172,20 @@ fn store(shared: &Shared, grant: &Grant) -> Result<()> {
     // a CA that the response omits.
     let file = shared.folder.file(folder::CA_CHAIN);
     let trusted = certificate::read(&file).unwrap_or_default();
-    if grant.authorities.iter().any(|ca| !trusted.contains(ca)) {
-        certificate::write(&file, &[grant.authorities.clone(), trusted].concat())?;
+    if grant.cas.iter().any(|ca| !trusted.contains(ca)) {
+        certificate::write(&file, &[grant.cas.clone(), trusted].concat())?;
     }
     certificate::write(
         &shared.folder.file(folder::NEXT_CERTIFICATE),
-        &grant.chain.all,
+        &grant.chain.certificates,
     )
 }
 
 /// Forces a reconnect, which tries the new certificate first.
 fn try_over_mqtt(shared: &Shared, chain: &Chain) -> Result<()> {
     let (connection, connects_before) = shared.state.update(|state| {
-        state.is_redial_wanted = true;
-        (state.dialed.take(), state.connects)
+        state.should_reconnect = true;
+        (state.connection.take(), state.connects)
     });
     if let Some(connection) = connection {
         connection.close();
@@ -198,7 +198,9 @@ fn try_over_mqtt(shared: &Shared, chain: &Chain) -> Result<()> {
         return Ok(());
     }
 
-    let error = shared.state.with(|state| state.live.renewal_error.clone());
+    let error = shared
+        .state
+        .with(|state| state.status.renewal_error.clone());
     Err(match error.filter(|_| started_at.elapsed() < timeout) {
         Some(reason) => Error::Protocol { reason },
         None => Error::timeout("a connection with the new certificate"),

@@ -26,7 +26,7 @@ pub(super) struct Shared {
     pub(super) handlers: Handlers,
     pub(super) state: Monitor<State>,
     /// Held during a renewal.
-    pub(super) renewing: Mutex<()>,
+    pub(super) renewal_lock: Mutex<()>,
     /// The lock on the device directory, held while this file is open.
     lock: Mutex<Option<File>>,
 }
@@ -35,19 +35,19 @@ pub(super) struct Shared {
 pub(super) struct State {
     pub(super) is_stopping: bool,
     /// The connection that is open or being opened.
-    pub(super) dialed: Option<Arc<MqttConnection>>,
+    pub(super) connection: Option<Arc<MqttConnection>>,
     /// The same connection, after it has subscribed.
-    pub(super) link: Option<Arc<MqttConnection>>,
+    pub(super) ready_connection: Option<Arc<MqttConnection>>,
     /// A renewal closed the connection and waits for the next one.
-    pub(super) is_redial_wanted: bool,
+    pub(super) should_reconnect: bool,
     /// Counters. A thread waits for one to differ from the value that it last saw.
     pub(super) connects: u64,
     pub(super) pushes: u64,
     pub(super) flushes: u64,
     /// Data to fetch from the server.
-    pub(super) due: BTreeSet<PendingFetch>,
+    pub(super) pending_fetches: BTreeSet<PendingFetch>,
     pub(super) commands: VecDeque<Execution>,
-    pub(super) live: LiveStatus,
+    pub(super) status: LiveStatus,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,7 +59,8 @@ pub(super) enum PendingFetch {
 
 impl Shared {
     pub(super) fn new(
-        (folder, lock): (Folder, File),
+        folder: Folder,
+        lock: File,
         queue: Queue,
         access: Access,
         settings: Settings,
@@ -72,7 +73,7 @@ impl Shared {
             settings,
             handlers,
             state: Monitor::default(),
-            renewing: Mutex::default(),
+            renewal_lock: Mutex::default(),
             lock: Mutex::new(Some(lock)),
         };
 
@@ -99,10 +100,12 @@ impl Shared {
             let stopped = state
                 .is_stopping
                 .then(|| Err(not_connected("the client has stopped")));
-            stopped.or_else(|| state.link.clone().map(Ok))
+            stopped.or_else(|| state.ready_connection.clone().map(Ok))
         });
         result.unwrap_or_else(|| {
-            let error = self.state.with(|state| state.live.connection_error.clone());
+            let error = self
+                .state
+                .with(|state| state.status.connection_error.clone());
             Err(not_connected(
                 error.as_deref().unwrap_or("it is connecting"),
             ))
@@ -156,17 +159,17 @@ impl Shared {
 
     /// Waits until work is due. Returns false if the client stops.
     pub(super) fn wait_for(&self, fetch: &PendingFetch) -> bool {
-        self.wait_until(POLL_INTERVAL, |state| state.due.remove(fetch))
+        self.wait_until(POLL_INTERVAL, |state| state.pending_fetches.remove(fetch))
     }
 
     /// Updates the status, which other processes can also read.
     pub(super) fn update_status(&self, change: impl FnOnce(&mut LiveStatus)) {
         let lock = self.lock.lock();
         let changed = self.state.update(|state| {
-            let before = state.live.clone();
-            change(&mut state.live);
-            state.live.set_booted_at(self.access.clock.booted_at());
-            (state.live != before).then(|| state.live.clone())
+            let before = state.status.clone();
+            change(&mut state.status);
+            state.status.set_booted_at(self.access.clock.booted_at());
+            (state.status != before).then(|| state.status.clone())
         });
         if let (Some(file), Some(status)) = (&*lock, changed) {
             status.write(file);
@@ -176,7 +179,7 @@ impl Shared {
     pub(super) fn stop(&self) {
         let link = self.state.update(|state| {
             state.is_stopping = true;
-            state.dialed.take()
+            state.connection.take()
         });
         if let Some(link) = link {
             link.close();

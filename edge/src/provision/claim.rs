@@ -23,7 +23,7 @@ const TICKETS_MAX: usize = 8;
 
 /// A fleet provisioning request.
 pub(crate) struct Claim<'a> {
-    pub(crate) link: &'a MqttConnection,
+    pub(crate) connection: &'a MqttConnection,
     pub(crate) template: &'a str,
     pub(crate) parameters: &'a BTreeMap<String, String>,
     /// The expected device ID, if known.
@@ -91,14 +91,14 @@ impl Claim<'_> {
     fn subscribe(&self) -> Result<()> {
         let response_topics =
             |topic: &str| ["accepted", "rejected"].map(|outcome| format!("{topic}/{outcome}"));
-        self.link
+        self.connection
             .subscribe(&[response_topics(CREATE), response_topics(&self.topic())].concat())
     }
 
     fn create(&self) -> Result<Ticket> {
         let csr = self.key.csr_pem(self.device.unwrap_or("device"))?;
         let response = self
-            .link
+            .connection
             .request(CREATE, &json!({ "certificateSigningRequest": csr }))?;
         serde_json::from_value(response)
             .map_err(|_error| Error::protocol("it has no certificate and token"))
@@ -107,7 +107,7 @@ impl Claim<'_> {
     fn redeem(&self, ticket: &Ticket) -> Result<Grant> {
         let token = &ticket.certificate_ownership_token;
         let body = json!({ "certificateOwnershipToken": token, "parameters": self.parameters });
-        let response = self.link.request(&self.topic(), &body)?;
+        let response = self.connection.request(&self.topic(), &body)?;
         let name = response.get("thingName").and_then(Value::as_str);
         let name = name.ok_or_else(|| Error::protocol("it has no thingName"))?;
         let configuration = response

@@ -32,7 +32,7 @@ pub(crate) fn request_certificate(
             .is_some_and(|certificate| key.matches(&certificate))
     });
     Ok(Grant {
-        authorities: cas,
+        cas,
         ..Grant::new(device, key, chain)?
     })
 }

@@ -46,7 +46,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(20);
 pub(crate) struct Grant {
     pub(crate) device: String,
     pub(crate) chain: Chain,
-    pub(crate) authorities: Vec<Der>,
+    pub(crate) cas: Vec<Der>,
     pub(crate) configuration: Object,
     pub(crate) endpoints: Object,
 }
@@ -59,7 +59,7 @@ impl Grant {
         Ok(Self {
             device: device.to_owned(),
             chain: chain.ok_or_else(key_mismatch)?,
-            authorities: Vec::new(),
+            cas: Vec::new(),
             configuration: Object::new(),
             endpoints: Object::new(),
         })
@@ -109,7 +109,8 @@ impl Route {
     fn connect(&self, identity: (&Chain, &Key), client_id: &str) -> Result<MqttConnection> {
         let tls = self.trust.config(&self.clock, Some(identity))?;
         let connection = MqttConnection::dial(
-            (&self.broker, tls),
+            &self.broker,
+            tls,
             &self.clock,
             client_id,
             TIMEOUT,
@@ -234,9 +235,9 @@ impl Provisioning {
             server,
             broker: broker.ok_or_else(|| missing("the server"))?,
             trust: Trust {
-                has_system: cas.is_none(),
-                authorities: cas.unwrap_or_default(),
-                is_blind: false,
+                has_system_cas: cas.is_none(),
+                cas: cas.unwrap_or_default(),
+                skips_verification: false,
             },
             clock: Arc::default(),
         })
@@ -298,7 +299,7 @@ impl Provisioning {
                 let client_id = format!("claim-{:016x}", rand::random::<u64>());
                 let connection = &route.connect((&chain, &claim_key), &client_id)?;
                 let claim = Claim {
-                    link: connection,
+                    connection,
                     template,
                     parameters,
                     device,
@@ -316,7 +317,7 @@ impl Provisioning {
                 let device = device.ok_or_else(|| missing("the device id"))?;
                 check_name("the device id", device)?;
                 key.write(&key_file, secret)?;
-                Grant::new(device, &key, chain.all.clone())
+                Grant::new(device, &key, chain.certificates.clone())
             },
         }
     }
@@ -344,7 +345,7 @@ impl Provisioning {
             grant.endpoints.insert("mqtt".to_owned(), broker);
         }
 
-        let ca = if route.trust.has_system {
+        let ca = if route.trust.has_system_cas {
             folder::SYSTEM
         } else {
             folder::CA_CHAIN
@@ -377,14 +378,14 @@ impl Provisioning {
             existing
         };
 
-        grant.authorities.extend(route.trust.authorities.clone());
-        if !grant.authorities.is_empty() {
-            certificate::write(&file(folder::CA_CHAIN), &grant.authorities)?;
+        grant.cas.extend(route.trust.cas.clone());
+        if !grant.cas.is_empty() {
+            certificate::write(&file(folder::CA_CHAIN), &grant.cas)?;
         }
         files::write_json(&file(folder::CONFIGURATION), &settings.file_with(&desired))?;
         self.folder.back_up_settings(&settings)?;
         files::remove(&file(folder::NEXT_CERTIFICATE))?;
-        certificate::write(&file(folder::CERTIFICATE), &grant.chain.all)?;
+        certificate::write(&file(folder::CERTIFICATE), &grant.chain.certificates)?;
         files::remove(&file(folder::CLAIMS))
     }
 }

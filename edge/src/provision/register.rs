@@ -35,7 +35,7 @@ pub(crate) fn request_certificate(
     };
     let object = |name| response.get(name).and_then(Value::as_object).cloned();
     Ok(Grant {
-        authorities: certificates("/certificate/ca_chain"),
+        cas: certificates("/certificate/ca_chain"),
         configuration: object("config").unwrap_or_default(),
         endpoints: object("broker_endpoints").unwrap_or_default(),
         ..Grant::new(device, key, certificates("/certificate/device_cert"))?

@@ -162,8 +162,8 @@ impl Ledger {
         if inserted > 0 {
             self.last_position = self.last_position.max(row.position);
             let (count, bytes) = self.totals(row);
-            *count = *count + 1;
-            *bytes = *bytes + row.bytes();
+            *count += 1;
+            *bytes += row.bytes();
         }
         Ok(())
     }

@@ -191,10 +191,11 @@ async fn latencies(mqtt: SocketAddr, duration: Duration) -> Result<Latencies> {
         Box::pin(probe(
             mqtt,
             "listener",
-            ("probe/echo", "probe/echo"),
+            "probe/echo",
+            "probe/echo",
             duration
         )),
-        Box::pin(probe(mqtt, "probe", (shadow, &accepted), duration)),
+        Box::pin(probe(mqtt, "probe", shadow, &accepted, duration)),
     )?;
     Ok(Latencies {
         message_ms,
@@ -206,7 +207,8 @@ async fn latencies(mqtt: SocketAddr, duration: Duration) -> Result<Latencies> {
 async fn probe(
     address: SocketAddr,
     id: &str,
-    (request_topic, response_topic): (&str, &str),
+    request_topic: &str,
+    response_topic: &str,
     duration: Duration,
 ) -> Result<[f64; 2]> {
     let target = Target { address, tls: None };

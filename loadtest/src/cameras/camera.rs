@@ -44,10 +44,10 @@ pub(super) struct Fleet {
     https: Https,
     footage: Footage,
     pub(super) cameras: usize,
-    every: Duration,
+    activity_interval: Duration,
     /// Print each step.
-    is_told: bool,
-    starting: Semaphore,
+    is_verbose: bool,
+    start_permits: Semaphore,
     /// The cameras generate activity events.
     pub(super) is_active: AtomicBool,
     pub(super) connects: AtomicUsize,
@@ -67,9 +67,9 @@ impl Fleet {
             https,
             footage,
             cameras,
-            every: activity_interval,
-            is_told: cameras <= 12,
-            starting: Semaphore::new(STARTING_MAX),
+            activity_interval,
+            is_verbose: cameras <= 12,
+            start_permits: Semaphore::new(STARTING_MAX),
             is_active: AtomicBool::new(true),
             connects: AtomicUsize::new(0),
             recordings: AtomicUsize::new(0),
@@ -125,7 +125,7 @@ struct Session {
 struct Activity {
     id: String,
     /// Sequence number, starting at the camera's number.
-    turn: usize,
+    sequence: usize,
     ended_at: u64,
 }
 
@@ -159,7 +159,7 @@ impl Camera {
     async fn start(&self) -> Result<Session> {
         let fleet = &self.fleet;
         let id = &self.id;
-        let _permit = fleet.starting.acquire().await;
+        let _permit = fleet.start_permits.acquire().await;
         let configuration = fleet.configuration(self.number).await?;
         let url = format!(
             "{}/hivecam/cert/{id}",
@@ -198,9 +198,9 @@ impl Camera {
         let fleet = &self.fleet;
         let started_at = Instant::now();
         let initial_delay = fleet
-            .every
+            .activity_interval
             .mul_f64(self.number as f64 / fleet.cameras as f64);
-        let mut activities = interval_at(started_at + initial_delay, fleet.every);
+        let mut activities = interval_at(started_at + initial_delay, fleet.activity_interval);
         activities.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut status_ticks = interval(STATUS_INTERVAL);
         let mut uploads = JoinSet::new();
@@ -251,7 +251,7 @@ impl Camera {
 
     fn thumbnail(&self, activity: &Activity) -> (&'static str, &[u8]) {
         let thumbnails = &self.fleet.footage.thumbnails;
-        let thumbnail = thumbnails.get(activity.turn % thumbnails.len());
+        let thumbnail = thumbnails.get(activity.sequence % thumbnails.len());
         thumbnail.map_or(("MOTION", &[]), |(kind, zip)| (kind, zip))
     }
 
@@ -272,12 +272,13 @@ impl Camera {
             if activity.has_late_picture() {
                 sleep(LATE_PICTURE_DELAY).await;
             }
-            self.upload(&configuration, &activity, ("thumbnail", 1), thumbnail)
+            self.upload(&configuration, &activity, "thumbnail", 1, thumbnail)
                 .await?;
             self.upload(
                 &configuration,
                 &activity,
-                ("activity", 0),
+                "activity",
+                0,
                 &self.fleet.footage.recording,
             )
             .await
@@ -297,7 +298,8 @@ impl Camera {
         &self,
         configuration: &Value,
         activity: &Activity,
-        (category, part): (&str, u8),
+        category: &str,
+        part: u8,
         file: &[u8],
     ) -> Result<()> {
         let metadata = [
@@ -327,14 +329,14 @@ impl Camera {
     }
 
     fn log(&self, message: &str) {
-        if self.fleet.is_told {
+        if self.fleet.is_verbose {
             println!("camera {} {message}", self.number + 1);
         }
     }
 
     fn failed(&self, error: &anyhow::Error) {
         let earlier_failures = self.fleet.failures.fetch_add(1, Relaxed);
-        if self.fleet.is_told || earlier_failures < 10 {
+        if self.fleet.is_verbose || earlier_failures < 10 {
             eprintln!("camera {}: {error:#}", self.number + 1);
         }
     }
@@ -379,18 +381,18 @@ impl Activity {
         let ended_at = now();
         Self {
             id,
-            turn: sequence,
+            sequence,
             ended_at,
         }
     }
 
     /// Simulates files that arrive before their event message.
     const fn is_reported_after_upload(&self) -> bool {
-        self.turn % 5 == 3
+        self.sequence % 5 == 3
     }
 
     /// Simulates a picture that arrives after the notification.
     const fn has_late_picture(&self) -> bool {
-        self.turn % 5 == 4
+        self.sequence % 5 == 4
     }
 }

@@ -240,7 +240,7 @@ async fn time_with_heartbeats(
     let started_at = Instant::now();
     tokio::select! {
         done = work => done?,
-        failed = send_heartbeats((client, &mqtt), (api, &http)) => failed?,
+        failed = send_heartbeats(client, &mqtt, api, &http) => failed?,
     }
     let mqtt = mqtt.summary();
     let http = http.summary();
@@ -252,8 +252,10 @@ async fn time_with_heartbeats(
 }
 
 async fn send_heartbeats(
-    (mut client, mqtt): (Client, &Latencies),
-    (mut api, http): (Api, &Latencies),
+    mut client: Client,
+    mqtt: &Latencies,
+    mut api: Api,
+    http: &Latencies,
 ) -> Result<()> {
     loop {
         let sent_at = Instant::now();

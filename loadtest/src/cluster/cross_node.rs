@@ -173,19 +173,19 @@ async fn connect(nodes: &Nodes, args: &CrossArgs, subscriber_node: usize) -> Res
 
 /// Totals of one measurement over all rounds.
 struct Tally {
-    offered: Option<u32>,
+    offered_rate: Option<u32>,
     latencies: Arc<Latencies>,
     cpu: Duration,
-    took: Duration,
+    elapsed: Duration,
 }
 
 impl Tally {
     fn new(offered_rate: Option<u32>) -> Self {
         Self {
-            offered: offered_rate,
+            offered_rate,
             latencies: Arc::new(Latencies::new()),
             cpu: Duration::ZERO,
-            took: Duration::ZERO,
+            elapsed: Duration::ZERO,
         }
     }
 
@@ -199,7 +199,7 @@ impl Tally {
     ) -> Result<()> {
         let count = pairs.len().max(1) as f64;
         let interval = self
-            .offered
+            .offered_rate
             .map(|rate| Duration::from_secs_f64(count / f64::from(rate.max(1))));
         let duration = Duration::from_secs(args.seconds);
 
@@ -223,7 +223,7 @@ impl Tally {
         while let Some(pair) = tasks.join_next().await {
             pairs.push(pair??);
         }
-        self.took += started_at.elapsed();
+        self.elapsed += started_at.elapsed();
         self.cpu += nodes.cpu()?.saturating_sub(cpu);
         Ok(())
     }
@@ -231,11 +231,11 @@ impl Tally {
     /// Summarizes the rounds. `idle` is the CPU seconds per second that all nodes use when idle.
     fn summarize(&self, subscriber: &'static str, idle_cores: f64) -> CrossResult {
         let latency = self.latencies.summary();
-        let seconds = self.took.as_secs_f64();
+        let seconds = self.elapsed.as_secs_f64();
         let messages = latency.count.max(1) as f64;
         CrossResult {
             subscriber,
-            offered: self.offered,
+            offered: self.offered_rate,
             messages_per_second: latency.count as f64 / seconds,
             latency,
             cpu_micros_per_message: (self.cpu.as_secs_f64() - idle_cores * seconds) * 1e6

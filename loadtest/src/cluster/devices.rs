@@ -92,7 +92,7 @@ struct Fleet {
     open: AtomicU64,
     lost: AtomicU64,
     mark: Mutex<Instant>,
-    back: Mutex<Vec<Instant>>,
+    reconnect_times: Mutex<Vec<Instant>>,
     failures: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -103,7 +103,7 @@ pub(super) async fn run(args: DevicesArgs) -> Result<()> {
         open: AtomicU64::new(0),
         lost: AtomicU64::new(0),
         mark: Mutex::new(Instant::now()),
-        back: Mutex::default(),
+        reconnect_times: Mutex::default(),
         failures: Mutex::default(),
     });
 
@@ -147,7 +147,10 @@ impl Fleet {
     fn report(&self) -> Report {
         let mark = *self.mark.lock().expect("the lock is not poisoned");
         let since_mark = |time: &Instant| time.saturating_duration_since(mark).as_millis();
-        let reconnect_times = self.back.lock().expect("the lock is not poisoned");
+        let reconnect_times = self
+            .reconnect_times
+            .lock()
+            .expect("the lock is not poisoned");
         let failures = self.failures.lock().expect("the lock is not poisoned");
         Report {
             back: reconnect_times
@@ -168,8 +171,10 @@ impl Fleet {
                 Ok(client) => {
                     backoff.succeeded();
                     if was_lost {
-                        let mut reconnect_times =
-                            self.back.lock().expect("the lock is not poisoned");
+                        let mut reconnect_times = self
+                            .reconnect_times
+                            .lock()
+                            .expect("the lock is not poisoned");
                         reconnect_times.push(Instant::now());
                     }
 

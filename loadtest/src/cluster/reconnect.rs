@@ -376,8 +376,8 @@ async fn listen(mut client: Client, events: Arc<Mutex<OfflineEvents>>) -> Result
 /// A child process that simulates one node's devices.
 pub(super) struct DeviceProcess {
     child: Child,
-    questions: ChildStdin,
-    answers: Lines<BufReader<ChildStdout>>,
+    stdin: ChildStdin,
+    stdout: Lines<BufReader<ChildStdout>>,
 }
 
 impl DeviceProcess {
@@ -417,15 +417,15 @@ impl DeviceProcess {
         let stdout = child.stdout.take().context("its output")?;
         Ok(Self {
             child,
-            questions: stdin,
-            answers: BufReader::new(stdout).lines(),
+            stdin,
+            stdout: BufReader::new(stdout).lines(),
         })
     }
 
     async fn query<T: DeserializeOwned>(&mut self, command: &str) -> Result<T> {
         let command = format!("{command}\n");
-        self.questions.write_all(command.as_bytes()).await?;
-        let response = timeout(RESPONSE_TIMEOUT, self.answers.next_line())
+        self.stdin.write_all(command.as_bytes()).await?;
+        let response = timeout(RESPONSE_TIMEOUT, self.stdout.next_line())
             .await
             .context("no answer from a process of devices")??;
         Ok(serde_json::from_str(&response.context("it has ended")?)?)
@@ -461,7 +461,7 @@ impl DeviceProcess {
     }
 
     async fn end(mut self) -> Result<()> {
-        drop(self.questions);
+        drop(self.stdin);
         timeout(RESPONSE_TIMEOUT, self.child.wait())
             .await
             .context("a process of devices does not end")??;

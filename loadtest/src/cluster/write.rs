@@ -238,10 +238,10 @@ async fn measure(
 
 /// One measurement phase.
 struct Workload {
-    span: Duration,
+    duration: Duration,
     /// Interval between a device's updates. `None` sends them back to back.
-    pause: Option<Duration>,
-    filling: String,
+    interval: Option<Duration>,
+    padding: String,
     latencies: Latencies,
     rejected: AtomicU64,
 }
@@ -250,9 +250,9 @@ impl Workload {
     fn new(args: &WriteArgs, offered_rate: Option<u32>, seconds: u64) -> Arc<Self> {
         let interval_secs = |rate: u32| args.devices as f64 / f64::from(rate.max(1));
         Arc::new(Self {
-            span: Duration::from_secs(seconds),
-            pause: offered_rate.map(|rate| Duration::from_secs_f64(interval_secs(rate))),
-            filling: "x".repeat(args.report_bytes),
+            duration: Duration::from_secs(seconds),
+            interval: offered_rate.map(|rate| Duration::from_secs_f64(interval_secs(rate))),
+            padding: "x".repeat(args.report_bytes),
             latencies: Latencies::new(),
             rejected: AtomicU64::new(0),
         })
@@ -282,8 +282,8 @@ impl Workload {
     /// Measures latency from the scheduled time, so that it includes waiting for the previous
     /// update.
     async fn run_device(&self, device: &mut Device, phase: f64) -> Result<()> {
-        let end = Instant::now() + self.span;
-        let mut due = Instant::now() + self.pause.unwrap_or_default().mul_f64(phase);
+        let end = Instant::now() + self.duration;
+        let mut due = Instant::now() + self.interval.unwrap_or_default().mul_f64(phase);
         while due < end {
             sleep_until(due.into()).await;
             if self.update(device).await? {
@@ -292,7 +292,7 @@ impl Workload {
                 self.rejected.fetch_add(1, Ordering::Relaxed);
             }
             due = self
-                .pause
+                .interval
                 .map_or_else(Instant::now, |interval| due + interval);
         }
         Ok(())
@@ -303,7 +303,7 @@ impl Workload {
         device.count += 1;
         let topic = format!("$aws/things/{}/shadow/update", device.id);
         let count = device.count;
-        let padding = &self.filling;
+        let padding = &self.padding;
         let body =
             format!(r#"{{"state":{{"reported":{{"count":{count},"filling":"{padding}"}}}}}}"#);
         let client = &mut device.client;

@@ -49,8 +49,8 @@ pub(super) async fn run_shape(
         },
         prefix: "load-".to_owned(),
         pids: broker.pids()?,
-        connect_within: None,
-        directed: None,
+        connect_timeout: None,
+        control: None,
     };
 
     let result = load_test.run(&mut None).await;

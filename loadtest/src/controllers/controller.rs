@@ -33,7 +33,7 @@ pub(super) struct Controller {
     name: String,
     fleet: Arc<Fleet>,
     /// Active strikes and sirens by `mode/connector/component`, with their switch-off time.
-    on: BTreeMap<String, Option<Instant>>,
+    active_outputs: BTreeMap<String, Option<Instant>>,
     /// In hundredths of a degree.
     temperature: i16,
     step: u32,
@@ -45,7 +45,7 @@ impl Controller {
             number,
             name: format!("f2-{}", super::mac(number).replace(':', "")),
             fleet,
-            on: BTreeMap::new(),
+            active_outputs: BTreeMap::new(),
             // The warehouse is cold.
             temperature: if number % 4 == 2 { -500 } else { 2150 },
             step: number,
@@ -59,10 +59,9 @@ impl Controller {
             .cycle()
             .skip(self.number as usize % targets.len())
         {
-            if let (Err(error), true) = (
-                Box::pin(self.session(target)).await,
-                self.fleet.is_talkative,
-            ) {
+            if let (Err(error), true) =
+                (Box::pin(self.session(target)).await, self.fleet.is_verbose)
+            {
                 eprintln!("{}: {error:#}; it connects again", self.name);
             }
             sleep(RECONNECT_DELAY).await;
@@ -92,11 +91,11 @@ impl Controller {
             self.publish_state(&mut client, &switch).await?;
         }
 
-        let mut steps = interval(self.fleet.every);
+        let mut steps = interval(self.fleet.interval);
         steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut pings = interval_at(Instant::now() + KEEP_ALIVE / 2, KEEP_ALIVE / 2);
         loop {
-            let next_switch_off = self.on.values().flatten().min().copied();
+            let next_switch_off = self.active_outputs.values().flatten().min().copied();
             tokio::select! {
                 packet = client.next() => if let Packet::Publish(command) = packet? {
                     self.handle_command(&mut client, &command).await?;
@@ -173,8 +172,8 @@ impl Controller {
 
         let component = command.topic.splitn(3, '/').nth(2).unwrap_or_default();
         let payload: Value = serde_json::from_slice(&command.payload).unwrap_or_default();
-        self.fleet.obeyed.fetch_add(1, Relaxed);
-        if self.fleet.is_talkative {
+        self.fleet.commands.fetch_add(1, Relaxed);
+        if self.fleet.is_verbose {
             let description = if command.payload.is_empty() {
                 "its state?".to_owned()
             } else {
@@ -190,10 +189,10 @@ impl Controller {
         let number = |field| payload.get(field).and_then(Value::as_u64);
         let period = Duration::from_secs(number("period").unwrap_or_default().min(255));
         match payload.as_u64().or_else(|| number("power-flag")) {
-            Some(0) => self.on.remove(component),
-            Some(1) => self.on.insert(component.to_owned(), None),
+            Some(0) => self.active_outputs.remove(component),
+            Some(1) => self.active_outputs.insert(component.to_owned(), None),
             Some(2) => self
-                .on
+                .active_outputs
                 .insert(component.to_owned(), Some(Instant::now() + period)),
             // An empty payload asks for the state.
             _ => None,
@@ -205,7 +204,7 @@ impl Controller {
     async fn release(&mut self, client: &mut Client) -> Result<()> {
         let now = Instant::now();
         let expired = self
-            .on
+            .active_outputs
             .extract_if(.., |_, off_at| off_at.is_some_and(|off_at| off_at <= now));
         for (component, _) in expired.collect::<Vec<_>>() {
             self.publish_state(client, &component).await?;
@@ -218,7 +217,7 @@ impl Controller {
             client,
             "stat",
             component,
-            json!({ "status": self.on.contains_key(component) }),
+            json!({ "status": self.active_outputs.contains_key(component) }),
         )
         .await
     }

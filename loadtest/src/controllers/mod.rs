@@ -97,17 +97,17 @@ struct CertificateResponse {
 
 /// State shared by all controllers.
 struct Fleet {
-    every: Duration,
-    is_talkative: bool,
+    interval: Duration,
+    is_verbose: bool,
     connects: AtomicU64,
     sent: AtomicU64,
-    obeyed: AtomicU64,
+    commands: AtomicU64,
 }
 
 impl Fleet {
     fn print_progress(&self) {
         let [connects, sent, commands] =
-            [&self.connects, &self.sent, &self.obeyed].map(|count| count.load(Relaxed));
+            [&self.connects, &self.sent, &self.commands].map(|count| count.load(Relaxed));
         println!("{connects} connects, {sent} messages sent, {commands} commands obeyed");
     }
 }
@@ -131,11 +131,11 @@ pub(crate) async fn run(args: ControllersArgs) -> Result<()> {
     }
 
     let fleet = Arc::new(Fleet {
-        every: args.every,
-        is_talkative: args.controllers <= VERBOSE_FLEET_MAX,
+        interval: args.every,
+        is_verbose: args.controllers <= VERBOSE_FLEET_MAX,
         connects: AtomicU64::new(0),
         sent: AtomicU64::new(0),
-        obeyed: AtomicU64::new(0),
+        commands: AtomicU64::new(0),
     });
     let mut brokers: Vec<_> = ports.nodes.iter().map(|node| node.mqtts).collect();
     if brokers.is_empty() {

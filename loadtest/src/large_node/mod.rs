@@ -75,8 +75,8 @@ pub(crate) async fn run(mut args: LargeNodeArgs) -> Result<ExitCode> {
         },
         prefix: PREFIX.to_owned(),
         pids: nodes.pids(),
-        connect_within: Some(args.time_limit()),
-        directed: Some(commands),
+        connect_timeout: Some(args.time_limit()),
+        control: Some(commands),
     };
 
     let monitor = CauseMonitor::new(&nodes.apis()?);

@@ -20,7 +20,7 @@ const GIB: f64 = 1_073_741_824.0;
 struct Figures<'a> {
     report: &'a Report,
     seconds: &'a [SecondStats],
-    seen: &'a Observations,
+    observations: &'a Observations,
     devices: u64,
 }
 
@@ -34,7 +34,7 @@ pub(super) fn all(
     let figures = Figures {
         report,
         seconds,
-        seen: observations,
+        observations,
         devices: plan.devices.into(),
     };
     let parts = [
@@ -141,7 +141,7 @@ impl Figures<'_> {
                 "devices of a killed gateway back",
                 format!("all {own}"),
                 format!("{} devices after {}", reconnects.count, times(&reconnects)),
-                self.seen.are_back,
+                self.observations.all_reconnected,
             ),
             Finding::with_target(
                 "connections of other gateways lost",
@@ -154,7 +154,7 @@ impl Figures<'_> {
 
     fn owner(&self) -> Vec<Finding> {
         let lost = self.count(OWNER, Count::ConnectionsLost);
-        let failover_time = self.seen.owned_after;
+        let failover_time = self.observations.owned_after;
         vec![
             Finding::with_target(
                 "shards of a killed owner have another",
@@ -164,11 +164,11 @@ impl Figures<'_> {
             ),
             Finding::informational(
                 "their devices are served again",
-                when(self.seen.answered_after),
+                when(self.observations.answered_after),
             ),
             Finding::informational(
                 "their shards are fully loaded",
-                when(self.seen.served_after),
+                when(self.observations.served_after),
             ),
             Finding::with_target("connections lost by it", "0", lost.to_string(), lost == 0),
         ]
@@ -178,8 +178,8 @@ impl Figures<'_> {
         let expected = self.devices / u64::from(ONE_IN);
         let wills = self.count(SILENCE, Count::DeclaredOffline);
         let lateness = self.latency(SILENCE, Latency::Offline);
-        let falsely_offline = self.seen.falsely_offline;
-        let offline = self.seen.offline;
+        let falsely_offline = self.observations.falsely_offline;
+        let offline = self.observations.offline;
 
         vec![
             Finding::with_target(
@@ -203,7 +203,7 @@ impl Figures<'_> {
             Finding::with_target(
                 "others declared offline",
                 "0",
-                match self.seen.offline_in_storm {
+                match self.observations.offline_in_storm {
                     0 => falsely_offline.to_string(),
                     storm => {
                         format!(
@@ -267,8 +267,8 @@ impl Figures<'_> {
             .phase(HOLD)
             .and_then(|phase| Some((phase.seconds, phase.server?)));
         let (seconds, server) = hold.unwrap_or_default();
-        let before = self.seen.idle_bytes;
-        let after = self.seen.held_bytes;
+        let before = self.observations.idle_bytes;
+        let after = self.observations.held_bytes;
         let devices = self.devices as f64;
         let connecting = self.report.server_connecting.unwrap_or_default();
 
@@ -299,7 +299,7 @@ impl Figures<'_> {
             ),
             Finding::informational(
                 "other processes of the machine meanwhile",
-                format!("{:.2} of a core", self.seen.others_cores),
+                format!("{:.2} of a core", self.observations.others_cores),
             ),
         ]
     }

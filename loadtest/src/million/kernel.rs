@@ -12,7 +12,7 @@ struct Setting {
     name: &'static str,
     needed: u64,
     /// The run cannot succeed with a lower value.
-    is_vital: bool,
+    is_required: bool,
 }
 
 /// Original values of the changed sysctls. Restored on drop.
@@ -34,7 +34,7 @@ impl SysctlGuard {
         this.set(&Setting {
             name: "net.ipv4.tcp_child_ehash_entries",
             needed: sockets,
-            is_vital: true,
+            is_required: true,
         })?;
         Ok(this)
     }
@@ -44,7 +44,7 @@ impl SysctlGuard {
         Setting {
             name,
             needed,
-            is_vital: is_required,
+            is_required,
         }: &Setting,
     ) -> Result<()> {
         // A sysctl that this kernel lacks imposes no limit.
@@ -98,18 +98,18 @@ fn needed(connections: u64) -> [Setting; 3] {
         Setting {
             name: "fs.file-max",
             needed: connections * 2 + 100_000,
-            is_vital: true,
+            is_required: true,
         },
         Setting {
             name: "net.netfilter.nf_conntrack_max",
             needed: tracked + connections * 5 / 4,
-            is_vital: tracked > 0,
+            is_required: tracked > 0,
         },
         // In pages: one per socket, in case all send at the same time.
         Setting {
             name: "net.ipv4.tcp_mem",
             needed: connections * 2,
-            is_vital: false,
+            is_required: false,
         },
     ]
 }

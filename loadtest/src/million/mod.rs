@@ -113,8 +113,8 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
         },
         prefix: plan::PREFIX.to_owned(),
         pids: nodes.pids(),
-        connect_within: Some(plan.connect_timeout(args.connect_rate)),
-        directed: Some(commands),
+        connect_timeout: Some(plan.connect_timeout(args.connect_rate)),
+        control: Some(commands),
         shape,
     };
 

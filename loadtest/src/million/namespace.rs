@@ -16,7 +16,7 @@ use super::kernel::{self, SysctlGuard};
 
 /// Keeps this thread and its child processes in a private network namespace until dropped.
 pub(super) struct Namespace {
-    before: File,
+    previous: File,
 }
 
 impl Namespace {
@@ -43,13 +43,13 @@ impl Namespace {
     fn enter(entries: u64) -> Result<Self> {
         let previous = File::open("/proc/thread-self/ns/net")?;
         move_to(&create(entries)?)?;
-        Ok(Self { before: previous })
+        Ok(Self { previous })
     }
 }
 
 impl Drop for Namespace {
     fn drop(&mut self) {
-        if let Err(error) = move_to(&self.before) {
+        if let Err(error) = move_to(&self.previous) {
             eprintln!("kernel: the network namespace could not be left: {error}");
         }
     }

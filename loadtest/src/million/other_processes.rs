@@ -14,7 +14,7 @@ use umbel_testbed::cpu_and_parent;
 
 /// A snapshot of the CPU time of all other processes.
 pub(super) struct Bystanders {
-    at: Instant,
+    sampled_at: Instant,
     cpu: BTreeMap<u32, Duration>,
 }
 
@@ -29,7 +29,7 @@ impl Bystanders {
             (pid != own_pid && parent != own_pid).then_some((pid, cpu))
         });
         Ok(Self {
-            at: Instant::now(),
+            sampled_at: Instant::now(),
             cpu: others.collect(),
         })
     }
@@ -42,7 +42,7 @@ impl Bystanders {
         let cpu_used: Duration = processes
             .map(|(pid, cpu)| cpu.saturating_sub(before(pid)))
             .sum();
-        Ok(cpu_used.div_duration_f64(later.at.duration_since(self.at)))
+        Ok(cpu_used.div_duration_f64(later.sampled_at.duration_since(self.sampled_at)))
     }
 }
 

@@ -130,7 +130,7 @@ impl Plan {
         let duration = hold.duration() + keep_alive.duration() * 3 + super::PHASE_TIMEOUT * 5;
         let never = Span::from_duration(duration * 2);
 
-        let shape = Shape {
+        let load_shape = Shape {
             about: "A million devices, or a part of it, while nodes of their cluster die."
                 .to_owned(),
             devices: self.devices,
@@ -158,8 +158,8 @@ impl Plan {
             ..Shape::default()
         };
 
-        shape.check()?;
-        Ok(shape)
+        load_shape.check()?;
+        Ok(load_shape)
     }
 
     /// Returns the timeout for connecting all devices. The cluster may not reach the requested

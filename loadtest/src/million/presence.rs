@@ -43,7 +43,7 @@ struct OfflineCounters {
 
 /// Counts the events until it is dropped.
 pub(super) struct PresenceMonitor {
-    heard: Arc<OfflineCounters>,
+    counters: Arc<OfflineCounters>,
     listener: JoinSet<Result<()>>,
 }
 
@@ -63,10 +63,7 @@ impl PresenceMonitor {
         let counters = Arc::<OfflineCounters>::default();
         let mut listener = JoinSet::new();
         listener.spawn(count(client, Arc::clone(&counters)));
-        Ok(Self {
-            heard: counters,
-            listener,
-        })
+        Ok(Self { counters, listener })
     }
 
     /// Returns the counts so far.
@@ -76,8 +73,8 @@ impl PresenceMonitor {
             result??;
         }
         Ok(Offline {
-            silent: self.heard.silent.load(Ordering::Relaxed),
-            others: self.heard.others.load(Ordering::Relaxed),
+            silent: self.counters.silent.load(Ordering::Relaxed),
+            others: self.counters.others.load(Ordering::Relaxed),
         })
     }
 }

@@ -44,7 +44,7 @@ pub(super) struct Scenario {
     nodes: Nodes,
     devices: u64,
     /// Memory that was available before the nodes started.
-    free: u64,
+    free_memory: u64,
     hold: Duration,
     heartbeat: Duration,
 }
@@ -59,7 +59,7 @@ pub(super) struct Observations {
     /// Cores that other processes of the machine took while devices were held.
     pub(super) others_cores: f64,
     /// All devices of the killed gateway reconnected in time.
-    pub(super) are_back: bool,
+    pub(super) all_reconnected: bool,
     /// Time until the killed node owned no shard.
     pub(super) owned_after: Option<Duration>,
     /// Time until requests for single devices succeeded.
@@ -86,14 +86,14 @@ impl Scenario {
         Self {
             nodes,
             devices: plan.devices.into(),
-            free: free_memory,
+            free_memory,
             hold: hold.duration(),
             heartbeat: heartbeat.duration(),
         }
     }
 
     fn used_memory(&self) -> Result<u64> {
-        Ok(self.free.saturating_sub(limits::available_memory()?))
+        Ok(self.free_memory.saturating_sub(limits::available_memory()?))
     }
 
     /// Runs all phases. The measurement ends when this returns.
@@ -185,7 +185,7 @@ impl Scenario {
 
         controller.phase(GATEWAY).await?;
         self.nodes.kill(OWNERS)?;
-        observations.are_back = controller
+        observations.all_reconnected = controller
             .wait_until(PHASE_TIMEOUT, |second| {
                 let lost = second.count(Count::ConnectionsLost) - lost_before;
                 lost as f64 >= on_gateway * LOST_SHARE_MIN

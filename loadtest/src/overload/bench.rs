@@ -129,8 +129,8 @@ impl<'a> Bench<'a> {
             },
             prefix: "load-".to_owned(),
             pids: Vec::new(),
-            connect_within: Some(shape.ramp().duration() + self.args.timeout.duration()),
-            directed: Some(receiver),
+            connect_timeout: Some(shape.ramp().duration() + self.args.timeout.duration()),
+            control: Some(receiver),
         };
 
         let file = File::create(plan.folder.join("seconds.jsonl"))?;

@@ -33,14 +33,14 @@ pub(super) type ControlMessage = (RunCommand, oneshot::Sender<Option<Phase>>);
 
 /// Controls a run. Dropping it ends the measurement.
 pub(crate) struct RunController {
-    directions: mpsc::Sender<ControlMessage>,
+    commands: mpsc::Sender<ControlMessage>,
     counts: watch::Receiver<BTreeMap<Count, u64>>,
     seconds: watch::Receiver<Option<SecondStats>>,
 }
 
 /// The run's end of the control channel.
 pub(crate) struct ControlReceiver {
-    directions: mpsc::Receiver<ControlMessage>,
+    commands: mpsc::Receiver<ControlMessage>,
     pub(super) counts: watch::Sender<BTreeMap<Count, u64>>,
     seconds: watch::Sender<Option<SecondStats>>,
 }
@@ -51,12 +51,12 @@ pub(crate) fn control_channel() -> (RunController, ControlReceiver) {
     let (counts_tx, counts) = watch::channel(BTreeMap::new());
 
     let controller = RunController {
-        directions: commands_tx,
+        commands: commands_tx,
         counts,
         seconds,
     };
     let receiver = ControlReceiver {
-        directions: commands,
+        commands,
         counts: counts_tx,
         seconds: seconds_tx,
     };
@@ -94,7 +94,7 @@ impl RunController {
 
     async fn send(&self, command: RunCommand) -> Result<Option<Phase>> {
         let (reply_tx, reply_rx) = oneshot::channel();
-        let send_result = self.directions.send((command, reply_tx)).await;
+        let send_result = self.commands.send((command, reply_tx)).await;
         send_result.ok().context("the run has ended")?;
         reply_rx.await.context("the run has ended")
     }
@@ -135,7 +135,7 @@ impl RunController {
 impl ControlReceiver {
     /// Receives the next command, or `None` once the controller is dropped.
     pub(super) async fn next(&mut self) -> Option<ControlMessage> {
-        self.directions.recv().await
+        self.commands.recv().await
     }
 
     /// Publishes the statistics of a second.

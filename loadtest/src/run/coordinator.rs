@@ -49,9 +49,9 @@ pub(crate) struct LoadTest {
     /// Server processes whose resource usage is measured.
     pub(crate) pids: Vec<u32>,
     /// Overrides the connect timeout that derives from the connect rate.
-    pub(crate) connect_within: Option<Duration>,
+    pub(crate) connect_timeout: Option<Duration>,
     /// Control channel for fault injection.
-    pub(crate) directed: Option<ControlReceiver>,
+    pub(crate) control: Option<ControlReceiver>,
 }
 
 /// Output for per-second JSON lines.
@@ -74,9 +74,9 @@ impl LoadTest {
         let workers = Workers::start(assignment).await?;
 
         let mut run = Run::new(self.shape, workers, limits.workers, &self.pids)?;
-        run.directed = self.directed;
-        if let Some(timeout) = self.connect_within {
-            run.connect_max = timeout;
+        run.control = self.control;
+        if let Some(timeout) = self.connect_timeout {
+            run.connect_timeout = timeout;
         }
 
         run.drive(lines).await?;
@@ -92,18 +92,18 @@ struct Run {
     totals: Totals,
     server: Processes,
     /// The server's resource usage before the run.
-    before: ServerUsage,
-    directed: Option<ControlReceiver>,
+    initial_usage: ServerUsage,
+    control: Option<ControlReceiver>,
     phases: Phases,
     started: Instant,
     /// Longest time to connect.
-    connect_max: Duration,
+    connect_timeout: Duration,
     stage: Stage,
     /// Deadline of the current stage.
-    until: Instant,
+    deadline: Instant,
     /// Start of the measurement. The following fields hold its length and final state.
     measured_from: Instant,
-    ends: Micros,
+    ends_at: Micros,
     measured: Duration,
     connected: u64,
     cost: Option<ServerUsage>,
@@ -121,20 +121,20 @@ impl Run {
             shape.ramp().duration() + shape.connection.delay.duration() * CONNECT_ROUND_TRIPS;
 
         Ok(Self {
-            before: server.cost().unwrap_or_default(),
-            connect_max: ramp + CONNECT_MAX,
-            until: started + ramp + CONNECT_STALL_TIMEOUT,
+            initial_usage: server.cost().unwrap_or_default(),
+            connect_timeout: ramp + CONNECT_MAX,
+            deadline: started + ramp + CONNECT_STALL_TIMEOUT,
             terminal: Terminal::new(&shape),
             shape,
             workers,
             totals: Totals::new(worker_count),
             server,
-            directed: None,
+            control: None,
             phases: Phases::default(),
             started,
             stage: Stage::Connecting,
             measured_from: started,
-            ends: Micros::MAX,
+            ends_at: Micros::MAX,
             measured: Duration::ZERO,
             connected: 0,
             cost: None,
@@ -157,9 +157,9 @@ impl Run {
                     Some((worker, sample)) => self.add_sample(worker, sample),
                     None => break,
                 },
-                () = sleep_until(self.until) => self.advance().await?,
+                () = sleep_until(self.deadline) => self.advance().await?,
                 _ = seconds.tick() => self.record_second(lines)?,
-                direction = next(&mut self.directed) => self.handle_command(direction).await?,
+                direction = next(&mut self.control) => self.handle_command(direction).await?,
                 _ = interrupted.recv() => self.finish_early().await?,
                 _ = terminated.recv() => self.finish_early().await?,
             }
@@ -176,7 +176,7 @@ impl Run {
 
     fn add_sample(&mut self, worker: usize, sample: Sample) {
         self.totals.add(worker, sample);
-        if let Some(control) = &self.directed {
+        if let Some(control) = &self.control {
             control.counts.send_replace(self.totals.counts());
         }
     }
@@ -184,7 +184,7 @@ impl Run {
     /// Handles a control command. `None` ends the measurement.
     async fn handle_command(&mut self, message: Option<ControlMessage>) -> Result<()> {
         let Some((command, reply_tx)) = message else {
-            self.directed = None;
+            self.control = None;
             if self.stage == Stage::Finishing {
                 return Ok(());
             }
@@ -224,14 +224,14 @@ impl Run {
         match self.stage {
             Stage::Connecting => {
                 let connected = self.totals.count(Count::Connected);
-                let is_late = self.started.elapsed() > self.connect_max;
+                let is_late = self.started.elapsed() > self.connect_timeout;
                 // Connects stall while shards change owners. A controlled run sets its own timeout
                 // for that.
                 let is_progressing =
-                    connected > self.connected || self.directed.is_some() && connected > 0;
+                    connected > self.connected || self.control.is_some() && connected > 0;
                 if is_progressing && !self.totals.is_ready() && !is_late {
                     self.connected = connected;
-                    self.until += CONNECT_STALL_TIMEOUT;
+                    self.deadline += CONNECT_STALL_TIMEOUT;
                     return Ok(());
                 }
 
@@ -255,14 +255,14 @@ impl Run {
     async fn begin(&mut self) -> Result<()> {
         let duration = self.shape.duration;
         let starts_at = now() + Span::from_duration(COMMAND_LEAD_TIME).micros();
-        self.ends = starts_at + duration.micros();
+        self.ends_at = starts_at + duration.micros();
         self.stage = Stage::Measuring;
         self.connecting_cost = self.spent();
         self.measured_from = Instant::now() + COMMAND_LEAD_TIME;
-        self.until = self.measured_from + duration.duration();
+        self.deadline = self.measured_from + duration.duration();
         self.totals.begin();
         self.workers
-            .broadcast(WorkerCommand::Begin(starts_at, self.ends))
+            .broadcast(WorkerCommand::Begin(starts_at, self.ends_at))
             .await
     }
 
@@ -281,12 +281,12 @@ impl Run {
         }
         self.stage = Stage::Finishing;
         let disconnect_time = DISCONNECT_TIME * self.shape.devices;
-        self.until =
+        self.deadline =
             Instant::now() + self.shape.drain.duration() + FINISH_TIMEOUT + disconnect_time;
         self.connected = self.totals.count(Count::Connected);
         self.cost = self.spent();
         self.workers
-            .broadcast(WorkerCommand::Finish(self.ends.min(now())))
+            .broadcast(WorkerCommand::Finish(self.ends_at.min(now())))
             .await
     }
 
@@ -310,7 +310,7 @@ impl Run {
             serde_json::to_writer(&mut *lines, &second)?;
             writeln!(lines)?;
         }
-        if let Some(control) = &self.directed {
+        if let Some(control) = &self.control {
             control.publish(&second);
         }
         self.seconds.push(second);
@@ -319,7 +319,7 @@ impl Run {
 
     /// Returns the server's resource usage since the start of the run.
     fn spent(&mut self) -> Option<ServerUsage> {
-        let before = self.before;
+        let before = self.initial_usage;
         self.server.cost().map(|current| ServerUsage {
             resident_bytes: current.resident_bytes.saturating_sub(before.resident_bytes),
             cpu_seconds: current.cpu_seconds - before.cpu_seconds,

@@ -41,8 +41,8 @@ pub(crate) async fn run(args: RunArgs) -> Result<ExitCode> {
         server: args.server(),
         prefix: args.prefix().to_owned(),
         pids: args.pid.clone(),
-        connect_within: None,
-        directed: None,
+        connect_timeout: None,
+        control: None,
     };
     let mut lines = args.outputs.lines()?;
     let monitor = CauseMonitor::new(&args.metrics);

@@ -36,13 +36,13 @@ impl Phase {
 /// The phases so far.
 #[derive(Default)]
 pub(super) struct Phases {
-    done: Vec<Phase>,
+    finished: Vec<Phase>,
     current: Option<ActivePhase>,
 }
 
 struct ActivePhase {
     name: &'static str,
-    at: Instant,
+    started: Instant,
     counts: BTreeMap<Count, u64>,
     lost_from: BTreeMap<u16, u64>,
     server: Option<ServerUsage>,
@@ -64,7 +64,7 @@ impl Phases {
         self.end(totals, server);
         self.current = Some(ActivePhase {
             name,
-            at: Instant::now(),
+            started: Instant::now(),
             counts: totals.counts(),
             lost_from: totals.lost_from(),
             server,
@@ -80,7 +80,7 @@ impl Phases {
         let latencies = totals.phase_latencies();
         let ActivePhase {
             name,
-            at: started,
+            started,
             counts: before,
             lost_from,
             server: server_before,
@@ -104,7 +104,7 @@ impl Phases {
                 cpu_seconds: current.cpu_seconds - before.cpu_seconds,
             });
 
-        self.done.push(Phase {
+        self.finished.push(Phase {
             name,
             seconds: started.elapsed().as_secs_f64(),
             counts: increases.filter(|(_, increase)| *increase > 0).collect(),
@@ -112,10 +112,10 @@ impl Phases {
             latencies,
             server,
         });
-        self.done.last()
+        self.finished.last()
     }
 
     pub(super) fn into_all(self) -> Vec<Phase> {
-        self.done
+        self.finished
     }
 }

@@ -30,11 +30,11 @@ const ERROR_COUNTS: [Count; 9] = [
 ];
 
 pub(super) struct Terminal {
-    is_watched: bool,
+    is_terminal: bool,
     devices: u32,
     duration: Duration,
     /// Lines on the screen.
-    drawn: usize,
+    lines_drawn: usize,
     last: Option<SecondStats>,
     /// Messages of each second.
     recent: VecDeque<u64>,
@@ -43,10 +43,10 @@ pub(super) struct Terminal {
 impl Terminal {
     pub(super) fn new(shape: &Shape) -> Self {
         Self {
-            is_watched: stderr().is_terminal(),
+            is_terminal: stderr().is_terminal(),
             devices: shape.devices,
             duration: shape.duration.duration(),
-            drawn: 0,
+            lines_drawn: 0,
             last: None,
             recent: VecDeque::new(),
         }
@@ -54,12 +54,12 @@ impl Terminal {
 
     /// Redraws the view. `measured` is the elapsed measurement time.
     pub(super) fn show(&mut self, second: &SecondStats, measured: Duration) {
-        if !self.is_watched {
+        if !self.is_terminal {
             return;
         }
         let text = self.text(second, measured);
         self.clear();
-        self.drawn = text.lines().count();
+        self.lines_drawn = text.lines().count();
         // Ignore errors from a closed terminal.
         let _gone = stderr().write_all(text.as_bytes());
         self.last = Some(second.clone());
@@ -67,9 +67,9 @@ impl Terminal {
 
     /// Erases the view.
     pub(super) fn clear(&mut self) {
-        if self.drawn > 0 {
-            let _gone = write!(stderr(), "\x1b[{}A\x1b[J", self.drawn);
-            self.drawn = 0;
+        if self.lines_drawn > 0 {
+            let _gone = write!(stderr(), "\x1b[{}A\x1b[J", self.lines_drawn);
+            self.lines_drawn = 0;
         }
     }
 

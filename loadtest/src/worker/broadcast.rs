@@ -24,8 +24,8 @@ pub(super) struct Broadcast {
     index: u8,
     run: u32,
     /// The publishing client, if it belongs to this worker.
-    speaker: Option<u32>,
-    heard: Vec<ReceiveState>,
+    publisher: Option<u32>,
+    receivers: Vec<ReceiveState>,
     /// Messages that devices missed before they lost their connection.
     missed: u64,
     /// Highest number that is known to have been published.
@@ -59,8 +59,8 @@ impl Broadcast {
         Self {
             index,
             run: assignment.run,
-            speaker: (assignment.worker == 0).then(|| assignment.devices()),
-            heard: (0..assignment.devices()).map(state).collect(),
+            publisher: (assignment.worker == 0).then(|| assignment.devices()),
+            receivers: (0..assignment.devices()).map(state).collect(),
             missed: 0,
             highest: 0,
             due: NEVER,
@@ -77,7 +77,7 @@ impl Broadcast {
 
     /// Counts the published messages that connected devices have not received.
     fn missing(&self) -> u64 {
-        let missing = self.heard.iter().map(|state| match state {
+        let missing = self.receivers.iter().map(|state| match state {
             ReceiveState::All(sequence) => sequence.missing(self.highest).into(),
             ReceiveState::Reconnected | ReceiveState::Unchecked | ReceiveState::Unsubscribed => 0,
         });
@@ -87,7 +87,7 @@ impl Broadcast {
 
 impl Activity for Broadcast {
     fn begin(&mut self, at: Micros, assignment: &Assignment) {
-        for (device, state) in self.heard.iter_mut().enumerate() {
+        for (device, state) in self.receivers.iter_mut().enumerate() {
             if !assignment.is_steady(device as u32) && assignment.receives_broadcast(device as u32)
             {
                 *state = ReceiveState::Unchecked;
@@ -100,7 +100,7 @@ impl Activity for Broadcast {
         match cue {
             Cue::Broadcast => self.due = at.next_multiple_of(TICK),
             Cue::EndSilence => {
-                for (device, state) in (0..).zip(&mut self.heard) {
+                for (device, state) in (0..).zip(&mut self.receivers) {
                     if assignment.is_silenced(device) && assignment.receives_broadcast(device) {
                         *state = ReceiveState::Reconnected;
                     }
@@ -115,11 +115,11 @@ impl Activity for Broadcast {
     }
 
     fn needs_checker(&self) -> bool {
-        self.speaker.is_some()
+        self.publisher.is_some()
     }
 
     fn due(&self, client: u32) -> Micros {
-        if self.speaker == Some(client) && self.due < self.finish {
+        if self.publisher == Some(client) && self.due < self.finish {
             self.due
         } else {
             NEVER
@@ -149,7 +149,7 @@ impl Activity for Broadcast {
 
     fn filters(&self, client: u32, names: &Names, filters: &mut Vec<String>) {
         if client != names.checker()
-            && !matches!(self.heard[client as usize], ReceiveState::Unsubscribed)
+            && !matches!(self.receivers[client as usize], ReceiveState::Unsubscribed)
         {
             filters.push(self.settings.topic.clone());
         }
@@ -162,7 +162,7 @@ impl Activity for Broadcast {
         if (stamp.run, stamp.stream) != (self.run, self.stream()) {
             return false;
         }
-        let Some(state) = self.heard.get_mut(context.client as usize) else {
+        let Some(state) = self.receivers.get_mut(context.client as usize) else {
             return true;
         };
         if message.payload.len() != self.payload.len() {
@@ -193,7 +193,7 @@ impl Activity for Broadcast {
     }
 
     fn on_connect(&mut self, client: u32) {
-        let Some(state) = self.heard.get_mut(client as usize) else {
+        let Some(state) = self.receivers.get_mut(client as usize) else {
             return;
         };
         // Gaps from before the disconnect count as missed. Messages during it do not.
@@ -214,7 +214,7 @@ impl Activity for Broadcast {
     fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
         let missed = self.missed + self.missing();
         stats.add(Count::missed(self.settings.qos), missed);
-        if self.speaker.is_some() {
+        if self.publisher.is_some() {
             let overdue = self.finish.saturating_sub(self.due);
             stats.add(
                 Count::Overdue,

@@ -32,7 +32,7 @@ pub(super) struct Burst {
     settled: u32,
     topic: String,
     payload: String,
-    filling: String,
+    padding: String,
 }
 
 impl Burst {
@@ -47,7 +47,7 @@ impl Burst {
             settled: 0,
             topic: String::new(),
             payload: String::new(),
-            filling: "x".repeat(shadow.map_or(0, |shadow| shadow.bytes)),
+            padding: "x".repeat(shadow.map_or(0, |shadow| shadow.bytes)),
         }
     }
 
@@ -99,7 +99,7 @@ impl Activity for Burst {
         write_update(
             &mut self.payload,
             self.sent,
-            &self.filling,
+            &self.padding,
             format_args!("{TOKEN_PREFIX}{due}"),
         );
         context.names.fill(TOPIC, context.client, &mut self.topic);

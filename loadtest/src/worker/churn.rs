@@ -21,7 +21,7 @@ use crate::{
 };
 
 pub(super) struct Churn {
-    reason: ChurnKind,
+    kind: ChurnKind,
     connection: shape::Connection,
     /// Time of each device's next disconnect.
     due: Vec<Micros>,
@@ -36,7 +36,7 @@ pub(super) enum ChurnKind {
 impl Churn {
     pub(super) fn new(kind: ChurnKind, assignment: &Assignment) -> Self {
         Self {
-            reason: kind,
+            kind,
             connection: assignment.shape.connection.clone(),
             due: vec![NEVER; assignment.devices() as usize],
             finish: NEVER,
@@ -48,7 +48,7 @@ impl Activity for Churn {
     fn begin(&mut self, at: Micros, assignment: &Assignment) {
         for (device, due) in self.due.iter_mut().enumerate() {
             let is_steady = assignment.is_steady(device as u32);
-            *due = match &self.reason {
+            *due = match &self.kind {
                 ChurnKind::Flapping(flapping) if assignment.is_flapping(device as u32) => {
                     at + rand::rng().random_range(0..flapping.every.micros())
                 },
@@ -59,7 +59,7 @@ impl Activity for Churn {
     }
 
     fn cue(&mut self, cue: Cue, at: Micros, _assignment: &Assignment) {
-        if cue == Cue::Storm && matches!(self.reason, ChurnKind::Storm(_)) {
+        if cue == Cue::Storm && matches!(self.kind, ChurnKind::Storm(_)) {
             self.due.fill(at);
         }
     }
@@ -82,7 +82,7 @@ impl Activity for Churn {
             return;
         };
 
-        let leave = match &self.reason {
+        let leave = match &self.kind {
             ChurnKind::Flapping(flapping) => {
                 let reconnect_at = context.now + flapping.away.micros();
                 *due = (reconnect_at + flapping.every.micros()).next_multiple_of(TICK);

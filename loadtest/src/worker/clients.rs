@@ -52,17 +52,17 @@ pub(super) struct Clients {
     pub(super) stats: Stats,
     pub(super) activities: Vec<Box<dyn Activity>>,
     /// Time between two PINGREQ.
-    pub(super) ping_every: Micros,
+    pub(super) ping_interval: Micros,
     pub(super) is_finishing: bool,
     pub(super) connected: usize,
     /// Devices that failed and do not retry.
     pub(super) abandoned: usize,
     pub(super) lag: Lag,
-    pub(super) pace: ConnectLimiter,
+    pub(super) limiter: ConnectLimiter,
     /// Shared scratch buffers: outgoing packets, incoming bytes and due clients.
     pub(super) out: Vec<u8>,
     pub(super) inbound: Vec<u8>,
-    pub(super) looked_at: Vec<u32>,
+    pub(super) due_clients: Vec<u32>,
 }
 
 pub(super) struct Client {
@@ -75,13 +75,13 @@ pub(super) struct Client {
     pub(super) failures: u32,
     pub(super) attempts: u32,
     /// Start of the connect latency.
-    pub(super) since: Micros,
+    pub(super) connect_start: Micros,
     /// Time of the next connect, or deadline of the current attempt.
-    pub(super) at: Micros,
+    pub(super) deadline: Micros,
     /// Start of the current attempt, or send time of the unanswered PINGREQ.
     pub(super) waiting_since: ActiveTime,
     /// Start of the last attempt.
-    pub(super) dialed: Micros,
+    pub(super) dialed_at: Micros,
     pub(super) ping_due: Micros,
     /// Next read of a slow reader. `NEVER` for clients that read immediately.
     pub(super) read_due: Micros,
@@ -90,7 +90,7 @@ pub(super) struct Client {
     pub(super) was_ready: bool,
     pub(super) is_in_backlog: bool,
     /// Scheduled time of the unanswered PINGREQ.
-    pub(super) pinged: Option<Micros>,
+    pub(super) pending_ping: Option<Micros>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,16 +140,16 @@ impl Clients {
                 server: 0,
                 failures: 0,
                 attempts: 0,
-                since: connect_at,
-                at: connect_at,
+                connect_start: connect_at,
+                deadline: connect_at,
                 waiting_since: ActiveTime::default(),
-                dialed: 0,
+                dialed_at: 0,
                 ping_due: NEVER,
                 read_due: NEVER,
                 interest: EventFlags::empty(),
                 was_ready: false,
                 is_in_backlog: false,
-                pinged: None,
+                pending_ping: None,
             }
         });
         let table = clients.collect();
@@ -169,7 +169,7 @@ impl Clients {
             pending: Pending::new(count),
             stats: Stats::new(),
             activities,
-            ping_every: heartbeat
+            ping_interval: heartbeat
                 .while_connecting
                 .unwrap_or(heartbeat.every)
                 .micros(),
@@ -177,10 +177,10 @@ impl Clients {
             connected: 0,
             abandoned: 0,
             lag: Lag::new(now()),
-            pace: ConnectLimiter::new(connecting_max),
+            limiter: ConnectLimiter::new(connecting_max),
             out: Vec::new(),
             inbound: Vec::new(),
-            looked_at: Vec::new(),
+            due_clients: Vec::new(),
             names,
             assignment,
         })
@@ -216,7 +216,7 @@ impl Clients {
         }
 
         let heartbeat = &self.assignment.shape.heartbeat;
-        self.ping_every = if heartbeat.by == HeartbeatKind::Ping {
+        self.ping_interval = if heartbeat.by == HeartbeatKind::Ping {
             heartbeat.every.micros()
         } else {
             NEVER
@@ -226,7 +226,7 @@ impl Clients {
         for client in 0..self.table.len() as u32 {
             let due = &mut self.table[client as usize].ping_due;
             if reschedules_pings && (at..NEVER).contains(due) {
-                *due = at + (*due - at) % self.ping_every;
+                *due = at + (*due - at) % self.ping_interval;
             }
             self.schedule(client);
         }
@@ -253,7 +253,7 @@ impl Clients {
     /// Stops all further connection attempts.
     pub(super) fn stop_connecting(&mut self) {
         self.is_finishing = true;
-        self.pace.close();
+        self.limiter.close();
     }
 
     /// Stops scheduling work from `at` on.
@@ -318,7 +318,7 @@ impl Clients {
 
         let &mut Client {
             phase,
-            at: deadline,
+            deadline,
             was_ready,
             ..
         } = self.client_mut(client);
@@ -326,9 +326,9 @@ impl Clients {
             Phase::Ready => self.act(client, now),
             Phase::Silent => Ok(()),
             _ if now < deadline => Ok(()),
-            Phase::Disconnected if !was_ready && !self.pace.is_open() => {
-                self.pace.queue(client);
-                self.client_mut(client).at = NEVER;
+            Phase::Disconnected if !was_ready && !self.limiter.is_open() => {
+                self.limiter.queue(client);
+                self.client_mut(client).deadline = NEVER;
                 Ok(())
             },
             Phase::Disconnected => self.dial(client),
@@ -362,7 +362,7 @@ impl Clients {
     pub(super) fn schedule(&mut self, client: u32) {
         let &mut Client {
             phase,
-            at: deadline,
+            deadline,
             ping_due,
             read_due,
             is_in_backlog,

@@ -63,11 +63,11 @@ impl Clients {
         state.interest = EventFlags::OUT;
         state.socket = Some(socket);
         state.phase = Phase::Dialing;
-        state.dialed = now;
+        state.dialed_at = now;
         state.waiting_since = self.lag.active_time(now);
-        state.at = now + timeout;
+        state.deadline = now + timeout;
         if !state.was_ready {
-            self.pace.began();
+            self.limiter.began();
         }
         Ok(())
     }
@@ -148,14 +148,14 @@ impl Clients {
     }
 
     pub(super) fn ready(&mut self, client: u32, now: Micros) {
-        let jitter = rand::rng().random_range(0..self.ping_every);
+        let jitter = rand::rng().random_range(0..self.ping_interval);
         let is_slow = self.assignment.is_slow(client);
         let is_http = self.is_http(client);
 
         let state = self.client_mut(client);
         state.phase = Phase::Ready;
         state.failures = 0;
-        state.pinged = None;
+        state.pending_ping = None;
         state.ping_due = now
             .saturating_add(jitter)
             .checked_next_multiple_of(TICK)
@@ -167,10 +167,10 @@ impl Clients {
             state.ping_due = NEVER;
         }
 
-        let connect_start = state.since;
-        let dialed_at = state.dialed;
+        let connect_start = state.connect_start;
+        let dialed_at = state.dialed_at;
         if !state.was_ready {
-            self.pace.ended(dialed_at, now, true);
+            self.limiter.ended(dialed_at, now, true);
         }
 
         let state = self.client_mut(client);
@@ -198,8 +198,8 @@ impl Clients {
                 self.disconnect(client);
                 self.stats.count(Count::Left);
                 let state = self.client_mut(client);
-                state.since = since;
-                state.at = at;
+                state.connect_start = since;
+                state.deadline = at;
             },
             Leave::Cut => {
                 self.disconnect(client);
@@ -224,8 +224,8 @@ impl Clients {
         if self.client_mut(client).phase == Phase::Silent {
             self.disconnect(client);
             let state = self.client_mut(client);
-            state.since = at;
-            state.at = at;
+            state.connect_start = at;
+            state.deadline = at;
         }
     }
 
@@ -240,8 +240,8 @@ impl Clients {
         state.read_due = NEVER;
         let phase = std::mem::replace(&mut state.phase, Phase::Disconnected);
         if phase.is_connecting() && !state.was_ready {
-            let dialed_at = state.dialed;
-            self.pace.ended(dialed_at, now(), false);
+            let dialed_at = state.dialed_at;
+            self.limiter.ended(dialed_at, now(), false);
         }
 
         let was_ready = phase == Phase::Ready;
@@ -258,7 +258,7 @@ impl Clients {
     pub(super) fn on_connection_error(&mut self, client: u32, error: &anyhow::Error) {
         let now = now();
         let counter = if self.disconnect(client) {
-            self.client_mut(client).since = now;
+            self.client_mut(client).connect_start = now;
             self.stats.lost_from(self.table[client as usize].server);
             if client == self.names.checker() {
                 Count::CheckersLost
@@ -274,10 +274,10 @@ impl Clients {
         let connection = &self.assignment.shape.connection;
         let state = &mut self.table[client as usize];
         if connection.retry == RetryPolicy::Never && client != self.names.checker() {
-            state.at = NEVER;
+            state.deadline = NEVER;
             self.abandoned += 1;
         } else {
-            state.at = now + connection.retry_pause(state.failures).micros();
+            state.deadline = now + connection.retry_pause(state.failures).micros();
         }
         state.failures += 1;
     }

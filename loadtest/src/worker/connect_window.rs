@@ -18,9 +18,9 @@ pub(super) struct ConnectLimiter {
     max: Option<f64>,
     /// Current concurrency limit.
     window: f64,
-    under_way: usize,
+    in_flight: usize,
     /// Time of the last decrease.
-    cut: Option<Micros>,
+    decreased_at: Option<Micros>,
     waiting: VecDeque<u32>,
 }
 
@@ -30,15 +30,15 @@ impl ConnectLimiter {
         Self {
             max,
             window: max.map_or(INITIAL_WINDOW, |max| max.min(INITIAL_WINDOW)),
-            under_way: 0,
-            cut: None,
+            in_flight: 0,
+            decreased_at: None,
             waiting: VecDeque::new(),
         }
     }
 
     /// Returns whether another connect may start.
     pub(super) fn is_open(&self) -> bool {
-        self.max.is_none() || self.under_way < self.window as usize
+        self.max.is_none() || self.in_flight < self.window as usize
     }
 
     /// Queues a client until the window has space.
@@ -57,27 +57,30 @@ impl ConnectLimiter {
     }
 
     pub(super) const fn began(&mut self) {
-        self.under_way += 1;
+        self.in_flight += 1;
     }
 
     /// Records the result of an attempt that started at `dialed`.
     pub(super) fn ended(&mut self, dialed_at: Micros, now: Micros, is_connected: bool) {
-        self.under_way -= 1;
+        self.in_flight -= 1;
         let Some(max) = self.max else { return };
 
         if is_connected && now.saturating_sub(dialed_at) < TARGET_LATENCY {
             // Slow start doubles the window per round until the first decrease. After that it grows
             // by one per round.
-            let increase = if self.cut.is_none() {
+            let increase = if self.decreased_at.is_none() {
                 1.0
             } else {
                 1.0 / self.window
             };
             self.window = (self.window + increase).min(max);
-        } else if self.cut.is_none_or(|decreased_at| dialed_at > decreased_at) {
+        } else if self
+            .decreased_at
+            .is_none_or(|decreased_at| dialed_at > decreased_at)
+        {
             // Attempts from before the last decrease do not decrease it again.
             self.window = (self.window * DECREASE_FACTOR).max(1.0);
-            self.cut = Some(now);
+            self.decreased_at = Some(now);
         }
     }
 }

@@ -36,12 +36,12 @@ pub(super) struct Desired {
     stream: u32,
     app: u32,
     /// Scheduled time of the change.
-    at: Micros,
+    change_at: Micros,
     finish: Micros,
     /// Number of devices that the app has processed.
-    told: u32,
+    processed: u32,
     /// Marks the devices that must apply the change. `followed` marks those that have.
-    asked: Vec<bool>,
+    targeted: Vec<bool>,
     followed: Vec<bool>,
     topic: String,
     payload: String,
@@ -55,10 +55,10 @@ impl Desired {
             run: assignment.run,
             stream: stream(assignment.worker, index),
             app: assignment.devices(),
-            at: NEVER,
+            change_at: NEVER,
             finish: NEVER,
-            told: 0,
-            asked: (0..assignment.devices())
+            processed: 0,
+            targeted: (0..assignment.devices())
                 .map(|device| assignment.is_changed(device))
                 .collect(),
             followed: vec![false; assignment.devices() as usize],
@@ -71,7 +71,7 @@ impl Desired {
         PendingAck {
             activity: self.index,
             number: 0,
-            due: self.at,
+            due: self.change_at,
         }
     }
 
@@ -101,7 +101,7 @@ impl Desired {
             stream: self.stream,
             device,
             number: 1,
-            due: self.at,
+            due: self.change_at,
         };
         stamp.write(&mut payload);
         context.names.fill(topic, device, &mut self.topic);
@@ -116,7 +116,9 @@ impl Desired {
             context.stats.count(Count::Doubled);
         } else {
             context.stats.count(Count::Followed);
-            context.stats.time(Latency::Follow, self.at, context.now);
+            context
+                .stats
+                .time(Latency::Follow, self.change_at, context.now);
         }
     }
 
@@ -167,15 +169,15 @@ impl Desired {
 
 impl Activity for Desired {
     fn begin(&mut self, at: Micros, _assignment: &Assignment) {
-        for (targeted, followed) in self.asked.iter().zip(&mut self.followed) {
+        for (targeted, followed) in self.targeted.iter().zip(&mut self.followed) {
             *followed = !targeted;
         }
-        self.at = (at + self.settings.after.micros()).next_multiple_of(TICK);
+        self.change_at = (at + self.settings.after.micros()).next_multiple_of(TICK);
     }
 
     fn cue(&mut self, cue: Cue, at: Micros, _assignment: &Assignment) {
         if cue == Cue::Change {
-            self.at = at.next_multiple_of(TICK);
+            self.change_at = at.next_multiple_of(TICK);
         }
     }
 
@@ -188,17 +190,17 @@ impl Activity for Desired {
     }
 
     fn due(&self, client: u32) -> Micros {
-        let has_remaining = client == self.app && self.told < self.app;
-        if has_remaining && self.at < self.finish {
-            self.at
+        let has_remaining = client == self.app && self.processed < self.app;
+        if has_remaining && self.change_at < self.finish {
+            self.change_at
         } else {
             NEVER
         }
     }
 
     fn act(&mut self, context: &mut ClientContext<'_>) {
-        let device = self.told;
-        self.told += 1;
+        let device = self.processed;
+        self.processed += 1;
         if self.followed[device as usize] {
             return;
         }
@@ -210,7 +212,7 @@ impl Activity for Desired {
 
     fn filters(&self, client: u32, names: &Names, filters: &mut Vec<String>) {
         let mut filter = String::new();
-        if self.asked.get(client as usize) == Some(&false) {
+        if self.targeted.get(client as usize) == Some(&false) {
             return;
         }
 
@@ -240,11 +242,11 @@ impl Activity for Desired {
     fn on_unacknowledged(&mut self, _client: u32, _pending_ack: PendingAck) {}
 
     fn is_drained(&self) -> bool {
-        self.at >= self.finish || self.followed.iter().all(|followed| *followed)
+        self.change_at >= self.finish || self.followed.iter().all(|followed| *followed)
     }
 
     fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
-        if self.at < self.finish {
+        if self.change_at < self.finish {
             let behind = self.followed.iter().filter(|followed| !**followed);
             stats.add(Count::LeftBehind, behind.count() as u64);
         }

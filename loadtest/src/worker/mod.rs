@@ -115,32 +115,32 @@ pub(crate) fn run() -> Result<()> {
     let clients = Clients::new(epoll, assignment)?;
     Worker {
         clients,
-        orders: commands,
+        commands,
         events: Vec::with_capacity(EVENTS),
         has_more_input: false,
         sample_due: now() + SECOND,
-        drained_by: None,
+        drain_deadline: None,
         drain_start: ActiveTime::default(),
         resident,
-        is_crowded: is_oversubscribed,
+        is_oversubscribed,
     }
     .run()
 }
 
 struct Worker {
     clients: Clients,
-    orders: CommandReader,
+    commands: CommandReader,
     events: Vec<epoll::Event>,
     /// The last poll left events or frames for the next.
     has_more_input: bool,
     sample_due: Micros,
     /// Latest end of the drain, set by the finish command.
-    drained_by: Option<Micros>,
+    drain_deadline: Option<Micros>,
     drain_start: ActiveTime,
     /// Memory before there were clients.
     resident: u64,
     /// See [`scheduling`].
-    is_crowded: bool,
+    is_oversubscribed: bool,
 }
 
 #[expect(
@@ -161,14 +161,14 @@ impl Worker {
             let now = now();
             let is_behind = self.clients.run_timers(now);
             if now >= self.sample_due {
-                self.sample_due += if self.is_crowded {
+                self.sample_due += if self.is_oversubscribed {
                     SECOND
                 } else {
                     SAMPLE_INTERVAL
                 };
                 self.send_sample(false)?;
             }
-            if self.orders.is_closed || self.is_drained(now) {
+            if self.commands.is_closed || self.is_drained(now) {
                 self.clients.finalize();
                 return self.send_sample(true);
             }
@@ -186,7 +186,7 @@ impl Worker {
         if is_behind {
             return self.poll(Duration::ZERO);
         }
-        if self.is_crowded {
+        if self.is_oversubscribed {
             // Handle the connects that have already completed.
             self.poll(Duration::ZERO)?;
             // Ignore timers: with 20,000 devices, one is always due.
@@ -198,7 +198,7 @@ impl Worker {
         if !is_flushed {
             deadline = deadline.min(now() + TICK);
         }
-        if self.drained_by.is_some() {
+        if self.drain_deadline.is_some() {
             deadline = deadline.min(now() + DRAIN_POLL_INTERVAL);
         }
         self.poll(Duration::from_micros(
@@ -221,7 +221,7 @@ impl Worker {
         self.has_more_input = self.events.len() >= EVENTS;
         for event in &self.events {
             match event.data.u64() {
-                INPUT => self.orders.read()?,
+                INPUT => self.commands.read()?,
                 token @ FIRST_TUNNEL..INPUT => {
                     self.has_more_input |=
                         self.clients.read_tunnel((token - FIRST_TUNNEL) as usize);
@@ -233,7 +233,7 @@ impl Worker {
     }
 
     fn handle_commands(&mut self) -> Result<()> {
-        while let Some(line) = self.orders.next()? {
+        while let Some(line) = self.commands.next()? {
             match serde_json::from_str(&line)? {
                 WorkerCommand::Begin(from, until) => {
                     self.clients.begin(from);
@@ -243,7 +243,7 @@ impl Worker {
                 WorkerCommand::Finish(at) => {
                     self.clients.finish(at);
                     self.clients.stop_connecting();
-                    self.drained_by = Some(at + self.clients.drain() + DRAIN_EXTENSION_MAX);
+                    self.drain_deadline = Some(at + self.clients.drain() + DRAIN_EXTENSION_MAX);
                     self.drain_start = self.clients.lag.active_time(now());
                 },
             }
@@ -254,7 +254,7 @@ impl Worker {
     fn is_drained(&self, now: Micros) -> bool {
         let active_time = self.clients.lag.active_time(now);
         let remaining = active_time.remaining(self.drain_start, self.clients.drain());
-        self.drained_by.is_some_and(|deadline| {
+        self.drain_deadline.is_some_and(|deadline| {
             now >= deadline || remaining.is_none() || self.clients.is_drained()
         })
     }

@@ -17,7 +17,7 @@ pub(super) struct PendingAck {
 
 struct Entry {
     id: u16,
-    promise: PendingAck,
+    pending_ack: PendingAck,
     next: u32,
 }
 
@@ -53,7 +53,7 @@ impl Pending {
         let next = self.first[client as usize];
         let entry = Entry {
             id,
-            promise: pending_ack,
+            pending_ack,
             next,
         };
         let index = if self.free == NONE {
@@ -89,9 +89,7 @@ impl Pending {
             return None;
         }
         let Entry {
-            promise: pending_ack,
-            next,
-            ..
+            pending_ack, next, ..
         } = self.entries[index as usize];
         if previous == NONE {
             self.first[client as usize] = next;

@@ -87,7 +87,7 @@ impl Clients {
             Packet::SubAck(codes) if codes.contains(&0x80) => bail!("subscription refused"),
             Packet::SubAck(_) => self.ready(client, now),
             Packet::PingResp => {
-                if let Some(due) = self.client_mut(client).pinged.take() {
+                if let Some(due) = self.client_mut(client).pending_ping.take() {
                     self.stats.time(Latency::Ping, due, now);
                 }
             },

@@ -19,13 +19,13 @@ use crate::{
 const HEARTBEAT_BODY: &str = r#"{"status":"operational","metrics":{"cpu_percent":45.2,"memory_percent":62.1,"temperature_c":52.0}}"#;
 
 pub(super) struct Reports {
-    every: Micros,
+    interval: Micros,
     /// Index of this activity in the worker.
     index: u8,
     /// Time of each device's next message.
     due: Vec<Micros>,
     finish: Micros,
-    under_way: u64,
+    in_flight: u64,
     topic_template: &'static str,
     topic: String,
     /// Sent in turn.
@@ -43,11 +43,11 @@ impl Reports {
 
     pub(super) fn http_heartbeats(interval: Micros, index: u8, assignment: &Assignment) -> Self {
         Self {
-            every: interval,
+            interval,
             index,
             due: vec![NEVER; assignment.devices() as usize],
             finish: NEVER,
-            under_way: 0,
+            in_flight: 0,
             topic_template: DEVICE,
             topic: String::new(),
             payloads: vec![HEARTBEAT_BODY.to_owned()],
@@ -61,15 +61,15 @@ impl Activity for Reports {
         let at = at + reports.map_or(0, |reports| reports.after.micros());
         for (device, due) in self.due.iter_mut().enumerate() {
             if assignment.is_steady(device as u32) {
-                *due = first_due(at, self.every);
+                *due = first_due(at, self.interval);
             }
         }
     }
 
     fn cue(&mut self, cue: Cue, at: Micros, _assignment: &Assignment) {
         if let Cue::Reports(count) = cue {
-            self.due.fill_with(|| first_due(at, self.every));
-            self.finish(at.next_multiple_of(TICK) + self.every * Micros::from(count));
+            self.due.fill_with(|| first_due(at, self.interval));
+            self.finish(at.next_multiple_of(TICK) + self.interval * Micros::from(count));
         }
     }
 
@@ -93,10 +93,10 @@ impl Activity for Reports {
             number: 0,
             due: *due,
         };
-        *due += self.every;
-        self.under_way += 1;
+        *due += self.interval;
+        self.in_flight += 1;
 
-        let nth = (*due / self.every) as usize + context.client as usize;
+        let nth = (*due / self.interval) as usize + context.client as usize;
         context
             .names
             .fill(self.topic_template, context.client, &mut self.topic);
@@ -115,7 +115,7 @@ impl Activity for Reports {
     }
 
     fn on_ack(&mut self) {
-        self.under_way = self.under_way.saturating_sub(1);
+        self.in_flight = self.in_flight.saturating_sub(1);
     }
 
     fn on_connect(&mut self, _client: u32) {}
@@ -125,14 +125,14 @@ impl Activity for Reports {
     }
 
     fn is_drained(&self) -> bool {
-        self.under_way == 0 && self.due.iter().all(|due| *due >= self.finish)
+        self.in_flight == 0 && self.due.iter().all(|due| *due >= self.finish)
     }
 
     fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
         for due in &self.due {
             stats.add(
                 Count::Overdue,
-                self.finish.saturating_sub(*due).div_ceil(self.every),
+                self.finish.saturating_sub(*due).div_ceil(self.interval),
             );
         }
     }

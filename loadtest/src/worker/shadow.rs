@@ -32,7 +32,7 @@ pub(super) struct Shadow {
     finish: Micros,
     topic: String,
     payload: String,
-    filling: String,
+    padding: String,
 }
 
 #[derive(Clone, Copy)]
@@ -40,9 +40,9 @@ struct Device {
     /// Scheduled time of the next update.
     due: Micros,
     /// Scheduled time of the in-flight update, or `NEVER`.
-    asked: Micros,
+    in_flight_due: Micros,
     /// Actual send time of the in-flight update.
-    sent: ActiveTime,
+    sent_at: ActiveTime,
     /// Earliest timeout of the in-flight update.
     deadline: Micros,
     number: u32,
@@ -52,8 +52,8 @@ impl Shadow {
     pub(super) fn new(settings: shape::ShadowUpdates, index: u8, assignment: &Assignment) -> Self {
         let device = Device {
             due: NEVER,
-            asked: NEVER,
-            sent: ActiveTime::default(),
+            in_flight_due: NEVER,
+            sent_at: ActiveTime::default(),
             deadline: NEVER,
             number: 0,
         };
@@ -63,7 +63,7 @@ impl Shadow {
             finish: NEVER,
             topic: String::new(),
             payload: String::new(),
-            filling: "x".repeat(settings.bytes),
+            padding: "x".repeat(settings.bytes),
             settings,
         }
     }
@@ -92,7 +92,7 @@ impl Activity for Shadow {
         let Some(device) = self.devices.get(client as usize) else {
             return NEVER;
         };
-        if device.asked != NEVER {
+        if device.in_flight_due != NEVER {
             return device.deadline;
         }
         if device.due < self.finish {
@@ -104,25 +104,28 @@ impl Activity for Shadow {
 
     fn act(&mut self, context: &mut ClientContext<'_>) {
         let device = &mut self.devices[context.client as usize];
-        if device.asked != NEVER {
-            if let Some(remaining) = context.active_time.remaining(device.sent, RESPONSE_TIMEOUT) {
+        if device.in_flight_due != NEVER {
+            if let Some(remaining) = context
+                .active_time
+                .remaining(device.sent_at, RESPONSE_TIMEOUT)
+            {
                 device.deadline = context.now + remaining;
                 return;
             }
             context.stats.count(Count::Unanswered);
-            device.asked = NEVER;
+            device.in_flight_due = NEVER;
             return;
         }
 
         device.number += 1;
-        device.asked = device.due;
-        device.sent = context.active_time;
+        device.in_flight_due = device.due;
+        device.sent_at = context.active_time;
         device.deadline = context.now + RESPONSE_TIMEOUT;
         device.due += self.settings.every.micros();
 
-        let due = device.asked;
+        let due = device.in_flight_due;
         let number = device.number;
-        write_update(&mut self.payload, number, &self.filling, number);
+        write_update(&mut self.payload, number, &self.padding, number);
         context.names.fill(TOPIC, context.client, &mut self.topic);
         let pending_ack = PendingAck {
             activity: self.index,
@@ -150,7 +153,7 @@ impl Activity for Shadow {
         let Some(device) = self.devices.get_mut(context.client as usize) else {
             return false;
         };
-        if token(message.payload) != Some(device.number) || device.asked == NEVER {
+        if token(message.payload) != Some(device.number) || device.in_flight_due == NEVER {
             context.stats.count(Count::Doubled);
             return true;
         }
@@ -159,11 +162,11 @@ impl Activity for Shadow {
             context.stats.count(Count::UpdatesAccepted);
             context
                 .stats
-                .time(Latency::Update, device.asked, context.now);
+                .time(Latency::Update, device.in_flight_due, context.now);
         } else {
             context.stats.count(Count::UpdatesRejected);
         }
-        device.asked = NEVER;
+        device.in_flight_due = NEVER;
         true
     }
 
@@ -172,20 +175,20 @@ impl Activity for Shadow {
     fn on_unacknowledged(&mut self, device: u32, pending_ack: PendingAck) {
         let device = &mut self.devices[device as usize];
         if device.number == pending_ack.number {
-            device.asked = NEVER;
+            device.in_flight_due = NEVER;
         }
     }
 
     fn is_drained(&self) -> bool {
         let mut devices = self.devices.iter();
-        devices.all(|device| device.asked == NEVER && device.due >= self.finish)
+        devices.all(|device| device.in_flight_due == NEVER && device.due >= self.finish)
     }
 
     fn finalize(&mut self, stats: &mut Stats, now: Micros) {
         for device in &self.devices {
-            if device.asked != NEVER {
+            if device.in_flight_due != NEVER {
                 stats.count(Count::Unanswered);
-                stats.time(Latency::Update, device.asked, now);
+                stats.time(Latency::Update, device.in_flight_due, now);
             }
             let overdue = self.finish.saturating_sub(device.due);
             stats.add(

@@ -28,7 +28,7 @@ pub(super) struct Silence {
     run: u32,
     stream: u32,
     /// Silence after which the server should disconnect a client, plus the delay of its last packet.
-    patience: Micros,
+    timeout: Micros,
     devices: Vec<Device>,
     finish: Micros,
     names: Names,
@@ -69,7 +69,7 @@ impl Silence {
             settings,
             run: assignment.run,
             stream: stream(assignment.worker, index),
-            patience: timeout,
+            timeout,
             devices: (0..assignment.devices()).map(device).collect(),
             finish: NEVER,
             names: Names::new(assignment),
@@ -178,7 +178,7 @@ impl Activity for Silence {
 
         match *device {
             Device::Silent(silent_since) => {
-                let deadline = silent_since + self.patience;
+                let deadline = silent_since + self.timeout;
                 *device = Device::Offline;
                 context.stats.count(Count::DeclaredOffline);
                 if context.now < deadline {

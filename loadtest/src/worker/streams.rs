@@ -28,35 +28,35 @@ const UNSENT_MAX: usize = 4 << 20;
 pub(super) type Secure = (Vec<Arc<ClientConfig>>, ServerName<'static>);
 
 pub(super) struct Streams {
-    secure: Option<Secure>,
+    tls: Option<Secure>,
     /// By client; empty without TLS.
     sessions: Vec<Option<Box<ClientConnection>>>,
     /// Partial packets by client.
-    held: HashMap<u32, Box<[u8]>>,
+    partial: HashMap<u32, Box<[u8]>>,
     /// Bytes that the socket has not accepted yet, by client.
     unsent: HashMap<u32, Vec<u8>>,
     pub(super) delayed: DelayQueue,
     /// Scratch buffer for TLS ciphertext.
-    sealed: Vec<u8>,
+    ciphertext: Vec<u8>,
 }
 
 impl Streams {
     pub(super) fn new(clients: usize, tls: Option<Secure>, delayed: DelayQueue) -> Self {
         let sessions = if tls.is_some() { clients } else { 0 };
         Self {
-            secure: tls,
+            tls,
             sessions: std::iter::repeat_with(|| None).take(sessions).collect(),
-            held: HashMap::new(),
+            partial: HashMap::new(),
             unsent: HashMap::new(),
             delayed,
-            sealed: Vec::with_capacity(READ_MAX),
+            ciphertext: Vec::with_capacity(READ_MAX),
         }
     }
 
     /// Initializes the state of a new connection.
     pub(super) fn open(&mut self, client: u32) -> Result<()> {
         self.close(client);
-        if let Some((configs, name)) = &self.secure {
+        if let Some((configs, name)) = &self.tls {
             let config = Arc::clone(&configs[client as usize]);
             let session = ClientConnection::new(config, name.clone())?;
             self.sessions[client as usize] = Some(Box::new(session));
@@ -66,7 +66,7 @@ impl Streams {
 
     /// Frees the state of a connection.
     pub(super) fn close(&mut self, client: u32) {
-        self.held.remove(&client);
+        self.partial.remove(&client);
         self.unsent.remove(&client);
         self.delayed.clear(client);
         if let Some(session) = self.sessions.get_mut(client as usize) {
@@ -103,11 +103,11 @@ impl Streams {
             return push(&mut self.unsent, client, socket, bytes);
         };
         session.writer().write_all(bytes)?;
-        self.sealed.clear();
+        self.ciphertext.clear();
         while session.wants_write() {
-            session.write_tls(&mut self.sealed)?;
+            session.write_tls(&mut self.ciphertext)?;
         }
-        let bytes = self.delayed.pass(client, &self.sealed);
+        let bytes = self.delayed.pass(client, &self.ciphertext);
         push(&mut self.unsent, client, socket, bytes)
     }
 
@@ -128,16 +128,16 @@ impl Streams {
         max: usize,
     ) -> Result<()> {
         buffer.clear();
-        if let Some(partial) = self.held.remove(&client) {
+        if let Some(partial) = self.partial.remove(&client) {
             buffer.extend_from_slice(&partial);
         }
         let Some(Some(session)) = self.sessions.get_mut(client as usize) else {
             return receive(socket, buffer, max);
         };
 
-        self.sealed.clear();
-        receive(socket, &mut self.sealed, max)?;
-        let mut ciphertext = self.sealed.as_slice();
+        self.ciphertext.clear();
+        receive(socket, &mut self.ciphertext, max)?;
+        let mut ciphertext = self.ciphertext.as_slice();
         while !ciphertext.is_empty() {
             session.read_tls(&mut ciphertext)?;
             let plaintext_len = session.process_new_packets()?.plaintext_bytes_to_read();
@@ -153,7 +153,7 @@ impl Streams {
     /// Stores a partial packet until the rest arrives.
     pub(super) fn hold(&mut self, client: u32, rest: &[u8]) {
         if !rest.is_empty() {
-            self.held.insert(client, rest.into());
+            self.partial.insert(client, rest.into());
         }
     }
 }

@@ -32,7 +32,7 @@ pub(super) struct Telemetry {
     devices: Vec<Device>,
     finish: Micros,
     /// Messages that were sent and have not arrived.
-    under_way: u64,
+    in_flight: u64,
     topic: String,
     payload: Vec<u8>,
 }
@@ -42,11 +42,11 @@ pub(super) struct Telemetry {
 struct Device {
     /// Scheduled time of the next message. `turn` is the same without jitter.
     due: Micros,
-    turn: Micros,
+    base_due: Micros,
     /// Number of the last message that was sent.
     sent: u32,
     /// Messages that were neither acknowledged nor seen.
-    given_up: u32,
+    abandoned: u32,
     seen: Sequence,
 }
 
@@ -54,9 +54,9 @@ impl Telemetry {
     pub(super) fn new(settings: shape::Telemetry, index: u8, assignment: &Assignment) -> Self {
         let device = Device {
             due: NEVER,
-            turn: NEVER,
+            base_due: NEVER,
             sent: 0,
-            given_up: 0,
+            abandoned: 0,
             seen: Sequence::default(),
         };
 
@@ -66,7 +66,7 @@ impl Telemetry {
             stream: stream(assignment.worker, index),
             devices: vec![device; assignment.devices() as usize],
             finish: NEVER,
-            under_way: 0,
+            in_flight: 0,
             topic: String::new(),
             payload: vec![b'.'; settings.bytes],
             settings,
@@ -98,7 +98,7 @@ impl Activity for Telemetry {
             let base_due = first_due(at, interval);
             let due = self.jittered(base_due).max(at);
             let device = &mut self.devices[device];
-            device.turn = base_due;
+            device.base_due = base_due;
             device.due = due;
         }
     }
@@ -118,16 +118,12 @@ impl Activity for Telemetry {
     }
 
     fn act(&mut self, context: &mut ClientContext<'_>) {
-        let Device {
-            due,
-            turn: base_due,
-            ..
-        } = self.devices[context.client as usize];
+        let Device { due, base_due, .. } = self.devices[context.client as usize];
         let next_base_due = base_due + self.settings.every.micros();
         let next_due = self.jittered(next_base_due).max(due);
         let device = &mut self.devices[context.client as usize];
         device.sent += 1;
-        device.turn = next_base_due;
+        device.base_due = next_base_due;
         device.due = next_due;
 
         let stamp = Stamp {
@@ -138,7 +134,7 @@ impl Activity for Telemetry {
             due,
         };
         stamp.write(&mut self.payload);
-        self.under_way += 1;
+        self.in_flight += 1;
 
         context
             .names
@@ -186,7 +182,7 @@ impl Activity for Telemetry {
             Arrival::Reordered => context.stats.count(Count::Reordered),
             Arrival::Next => {},
         }
-        self.under_way = self.under_way.saturating_sub(1);
+        self.in_flight = self.in_flight.saturating_sub(1);
         context.stats.count(Count::Received);
         context.stats.time(Latency::Deliver, stamp.due, context.now);
         true
@@ -197,20 +193,20 @@ impl Activity for Telemetry {
     fn on_unacknowledged(&mut self, device: u32, pending_ack: PendingAck) {
         let device = &mut self.devices[device as usize];
         if !device.seen.has(pending_ack.number) {
-            device.given_up += 1;
-            self.under_way = self.under_way.saturating_sub(1);
+            device.abandoned += 1;
+            self.in_flight = self.in_flight.saturating_sub(1);
         }
     }
 
     fn is_drained(&self) -> bool {
-        self.under_way == 0 && self.devices.iter().all(|device| device.due >= self.finish)
+        self.in_flight == 0 && self.devices.iter().all(|device| device.due >= self.finish)
     }
 
     fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
         let missed = Count::missed(self.settings.qos);
         for device in &self.devices {
             let missing = device.seen.missing(device.sent);
-            stats.add(missed, missing.saturating_sub(device.given_up).into());
+            stats.add(missed, missing.saturating_sub(device.abandoned).into());
             let overdue = self.finish.saturating_sub(device.due);
             let overdue = overdue.div_ceil(self.settings.every.micros());
             stats.add(Count::Overdue, overdue);

@@ -25,12 +25,12 @@ impl Clients {
             let state = self.client_mut(client);
             // The remaining time is paused while the worker is behind. Without a backoff, the
             // checks of all waiting attempts would keep it behind.
-            let overdue = now.saturating_sub(state.dialed.saturating_add(timeout.micros()));
+            let overdue = now.saturating_sub(state.dialed_at.saturating_add(timeout.micros()));
             let deadline = deadline.max(now + overdue);
-            state.at = deadline;
+            state.deadline = deadline;
             if let (Phase::Dialing, Some(Socket::Memory(stream))) = (state.phase, &state.socket) {
                 stream.send(Frame::Open);
-                state.at = deadline.min(now + (now - state.dialed) + SYN_TIMEOUT);
+                state.deadline = deadline.min(now + (now - state.dialed_at) + SYN_TIMEOUT);
             }
             return Ok(());
         }
@@ -48,11 +48,11 @@ impl Clients {
 
     /// Sends a due PINGREQ, unless the previous one is unanswered.
     pub(super) fn ping(&mut self, client: u32, now: Micros) -> Result<()> {
-        let interval = self.ping_every;
+        let interval = self.ping_interval;
         let state = self.client_mut(client);
-        if state.pinged.is_some() && state.read_due == NEVER {
+        if state.pending_ping.is_some() && state.read_due == NEVER {
             self.serve(client, EventFlags::IN)?;
-            if self.client_mut(client).pinged.is_some() {
+            if self.client_mut(client).pending_ping.is_some() {
                 let delay = self.assignment.shape.connection.delay.micros();
                 let timeout = self
                     .assignment
@@ -69,7 +69,7 @@ impl Clients {
 
         let state = &mut self.table[client as usize];
         let due = state.ping_due;
-        state.pinged = Some(due);
+        state.pending_ping = Some(due);
         state.waiting_since = self.lag.active_time(now);
         // Skip missed pings, but keep the offset that spreads the fleet over the interval.
         state.ping_due = now.saturating_add(interval - (now - due) % interval);

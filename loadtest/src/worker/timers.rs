@@ -19,12 +19,12 @@ impl Clients {
     /// Processes due timers. Returns `true` if a backlog remains.
     pub(super) fn run_timers(&mut self, now: Micros) -> bool {
         let until = now.min(self.wheel.done() + CATCH_UP_MAX);
-        let mut clients = std::mem::take(&mut self.looked_at);
+        let mut clients = std::mem::take(&mut self.due_clients);
         self.wheel.advance(until, &mut clients);
         for client in clients.drain(..) {
             self.on_timer(client);
         }
-        self.looked_at = clients;
+        self.due_clients = clients;
 
         for _ in 0..BACKLOG_BATCH {
             let Some(client) = self.backlog.pop_front() else {
@@ -34,8 +34,8 @@ impl Clients {
             self.advance(client);
         }
 
-        while let Some(client) = self.pace.next() {
-            self.client_mut(client).at = now;
+        while let Some(client) = self.limiter.next() {
+            self.client_mut(client).deadline = now;
             self.advance(client);
         }
         until < now || !self.backlog.is_empty()
@@ -51,7 +51,7 @@ impl Clients {
         let due = if state.phase == Phase::Ready {
             self.due(client).min(state.read_due)
         } else {
-            state.at
+            state.deadline
         };
         if due <= now && !state.is_in_backlog {
             self.client_mut(client).is_in_backlog = true;
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn a_long_ping_timeout_keeps_the_connection_to_a_slow_server() {
         let (mut clients, _server) = late_fleet();
-        clients.ping_every = SECOND / 10;
+        clients.ping_interval = SECOND / 10;
         clients.assignment.shape.heartbeat.timeout = Some(Span::seconds(60));
         let start = clock::now();
         for now in (0..10).map(|round| start + round * SECOND / 10) {

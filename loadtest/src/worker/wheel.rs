@@ -23,17 +23,17 @@ pub(super) fn first_due(at: Micros, interval: Micros) -> Micros {
 pub(super) struct Wheel {
     slots: Vec<Vec<u32>>,
     /// The tick of each client's valid entry; 0 without one.
-    filed: Vec<u64>,
+    scheduled: Vec<u64>,
     /// The last processed tick.
-    done: u64,
+    last_tick: u64,
 }
 
 impl Wheel {
     pub(super) fn new(clients: usize, now: Micros) -> Self {
         Self {
             slots: vec![Vec::new(); SLOTS as usize],
-            filed: vec![0; clients],
-            done: now / TICK,
+            scheduled: vec![0; clients],
+            last_tick: now / TICK,
         }
     }
 
@@ -41,8 +41,8 @@ impl Wheel {
     pub(super) fn schedule(&mut self, client: u32, due: Micros) {
         let tick = due
             .div_ceil(TICK)
-            .clamp(self.done + 1, self.done + SLOTS - 1);
-        let scheduled = &mut self.filed[client as usize];
+            .clamp(self.last_tick + 1, self.last_tick + SLOTS - 1);
+        let scheduled = &mut self.scheduled[client as usize];
         if *scheduled == 0 || tick < *scheduled {
             *scheduled = tick;
             self.slots[(tick % SLOTS) as usize].push(client);
@@ -53,29 +53,29 @@ impl Wheel {
     pub(super) fn advance(&mut self, now: Micros, clients: &mut Vec<u32>) {
         let target = now / TICK;
         // After a long pause, visit each slot only once.
-        let first = (self.done + 1).max(target.saturating_sub(SLOTS - 1));
+        let first = (self.last_tick + 1).max(target.saturating_sub(SLOTS - 1));
         for tick in first..=target {
             for client in self.slots[(tick % SLOTS) as usize].drain(..) {
-                let scheduled = &mut self.filed[client as usize];
+                let scheduled = &mut self.scheduled[client as usize];
                 if *scheduled != 0 && *scheduled <= target {
                     *scheduled = 0;
                     clients.push(client);
                 }
             }
         }
-        self.done = self.done.max(target);
+        self.last_tick = self.last_tick.max(target);
     }
 
     /// Returns the time up to which the wheel has advanced.
     pub(super) const fn done(&self) -> Micros {
-        self.done * TICK
+        self.last_tick * TICK
     }
 
     /// Returns the next wake-up time, at most one revolution ahead.
     pub(super) fn next(&self) -> Micros {
-        let ticks = self.done + 1..self.done + SLOTS;
+        let ticks = self.last_tick + 1..self.last_tick + SLOTS;
         let mut occupied = ticks.filter(|tick| !self.slots[(tick % SLOTS) as usize].is_empty());
-        occupied.next().unwrap_or(self.done + SLOTS) * TICK
+        occupied.next().unwrap_or(self.last_tick + SLOTS) * TICK
     }
 }
 

@@ -18,7 +18,7 @@ const ERASE_LINE: &str = "\r\x1b[K";
 #[derive(Debug)]
 pub struct Progress {
     started: Instant,
-    drawn: Option<Instant>,
+    drawn_at: Option<Instant>,
     is_enabled: bool,
 }
 
@@ -27,17 +27,17 @@ impl Progress {
     pub fn start() -> Self {
         Self {
             started: Instant::now(),
-            drawn: None,
+            drawn_at: None,
             is_enabled: stderr().is_terminal(),
         }
     }
 
     /// Shows the elapsed time and the current state.
     pub fn update(&mut self, state: impl Display) {
-        if !self.is_enabled || self.drawn.unwrap_or(self.started).elapsed() < INTERVAL {
+        if !self.is_enabled || self.drawn_at.unwrap_or(self.started).elapsed() < INTERVAL {
             return;
         }
-        self.drawn = Some(Instant::now());
+        self.drawn_at = Some(Instant::now());
         let line = format!("[{}s] {state}", self.started.elapsed().as_secs());
         drop(write!(
             stderr(),
@@ -48,7 +48,7 @@ impl Progress {
 
     /// Erases the line, to make room for other output.
     pub fn clear(&mut self) {
-        if self.drawn.take().is_some() {
+        if self.drawn_at.take().is_some() {
             drop(write!(stderr(), "{ERASE_LINE}"));
         }
     }

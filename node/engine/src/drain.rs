@@ -90,7 +90,7 @@ impl Drainer {
             let is_isolated = reason == Partition::Isolated;
             let peers = self.nodes.peers().into_iter();
             let targets = peers
-                .filter(|peer| (peer.reach == Reachability::Connected) != is_isolated)
+                .filter(|peer| (peer.reachability == Reachability::Connected) != is_isolated)
                 .map(|peer| peer.node)
                 .collect();
             let addresses = gateways(&self.meta.map(), &targets).unwrap_or_default();
@@ -150,7 +150,7 @@ impl Drainer {
     fn other_gateways(&self) -> Option<Vec<String>> {
         let peers = self.nodes.peers().into_iter();
         let reachable = peers
-            .filter(|peer| peer.reach == Reachability::Connected)
+            .filter(|peer| peer.reachability == Reachability::Connected)
             .map(|peer| peer.node)
             .collect();
         gateways(&self.meta.map(), &reachable)
@@ -194,7 +194,7 @@ pub async fn hand_over(shards: &Arc<Shards>, nodes: &Arc<dyn Nodes>, time_limit:
 
     let peers = nodes.peers().into_iter();
     let reachable: BTreeSet<NodeId> = peers
-        .filter(|peer| peer.reach == Reachability::Connected)
+        .filter(|peer| peer.reachability == Reachability::Connected)
         .map(|peer| peer.node)
         .collect();
 

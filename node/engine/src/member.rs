@@ -24,7 +24,8 @@ impl Member {
         shards: &Arc<Shards>,
         transport: &Arc<dyn Transport>,
         control: &Arc<Control>,
-        (clock, shared_time): (&Arc<dyn Clock>, Arc<SharedTime>),
+        clock: &Arc<dyn Clock>,
+        shared_time: Arc<SharedTime>,
         config: MetaConfig,
     ) -> Result<Self, RowError> {
         let owners = Owners::start(Arc::clone(shards), Arc::clone(transport), control);
@@ -34,7 +35,8 @@ impl Member {
             Arc::clone(transport),
             Arc::clone(&nodes),
             control,
-            (Arc::new(move || clock.wall()), shared_time),
+            Arc::new(move || clock.wall()),
+            shared_time,
         );
 
         let groups = Arc::new(ShardGroups(Arc::clone(shards)));

@@ -58,24 +58,24 @@ struct Report {
 /// Simulated devices. Values are in hundredths and follow a random walk.
 struct Fleet {
     values: Vec<[i32; 5]>,
-    chance: u64,
+    rng_state: u64,
 }
 
 impl Fleet {
     fn new(devices: usize) -> Self {
         Self {
             values: vec![[2150, 4500, 330, -7000, 50]; devices],
-            chance: 1,
+            rng_state: 1,
         }
     }
 
     fn minute(&mut self, minute: u64) -> Outcome<Vec<Report>> {
         let mut random = |bound: u16| {
-            self.chance = self
-                .chance
+            self.rng_state = self
+                .rng_state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
-            (self.chance >> 48) as u16 % bound
+            (self.rng_state >> 48) as u16 % bound
         };
 
         let mut reports = Vec::new();

@@ -68,7 +68,7 @@ pub(crate) struct Folder {
     pub(crate) part: Part,
     pub(crate) path: PathBuf,
     /// Files whose corruption is already logged.
-    told: Mutex<BTreeSet<PathBuf>>,
+    logged_corrupt: Mutex<BTreeSet<PathBuf>>,
     /// This folder's share of the size gauge, to which all stores of a node contribute.
     reported_bytes: Mutex<f64>,
 }
@@ -78,7 +78,7 @@ impl Folder {
         Self {
             part,
             path: root.join(part.name()),
-            told: Mutex::default(),
+            logged_corrupt: Mutex::default(),
             reported_bytes: Mutex::default(),
         }
     }
@@ -163,7 +163,7 @@ impl Folder {
 
     /// Logs and counts a corrupt file, once per file.
     pub(crate) fn report_corruption(&self, path: &Path, error: &dyn std::fmt::Display) {
-        if self.told.lock().insert(path.to_owned()) {
+        if self.logged_corrupt.lock().insert(path.to_owned()) {
             counter!(DAMAGED).increment(1);
             let path = path.display();
             tracing::error!(%path, %error, "a history file is damaged: queries skip the unreadable part");

@@ -159,7 +159,8 @@ impl Partition {
     /// Adds a chunk with records from `first` to `last`.
     pub(crate) fn add_chunk(
         &mut self,
-        (window, key): (u64, Key),
+        window: u64,
+        key: Key,
         (first, last): (u64, u64),
         row: &[u8],
     ) -> Result<(), FileError> {

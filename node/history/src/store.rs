@@ -114,9 +114,9 @@ pub(crate) struct Shared {
     pub(crate) purge: PurgeProgress,
     queue: Mutex<Queue>,
     /// Signals new work to the writer.
-    work: Condvar,
+    work_available: Condvar,
     /// Signals the writer's progress to waiting threads.
-    done: Condvar,
+    progress: Condvar,
 }
 
 impl Shared {
@@ -141,8 +141,8 @@ impl Shared {
             config,
             environment,
             queue: Mutex::default(),
-            work: Condvar::new(),
-            done: Condvar::new(),
+            work_available: Condvar::new(),
+            progress: Condvar::new(),
         }
     }
 
@@ -186,14 +186,14 @@ struct Queue {
     is_waiting: bool,
     is_stopping: bool,
     /// Counters of requested and completed `settle` calls.
-    settles_asked: u64,
+    settles_requested: u64,
     settles_done: u64,
 }
 
 impl Queue {
     /// Returns whether a caller is blocked on the writer.
     const fn is_urgent(&self) -> bool {
-        self.is_stopping || self.settles_asked > self.settles_done || !self.waiters.is_empty()
+        self.is_stopping || self.settles_requested > self.settles_done || !self.waiters.is_empty()
     }
 }
 
@@ -259,21 +259,21 @@ impl History {
         }
         drop(queue);
         if must_wake {
-            self.shared.work.notify_one();
+            self.shared.work_available.notify_one();
         }
     }
 
     /// Queues one report, as [`Appender::record`] does.
     pub fn record(&self, device: &str, at: Timestamp, received: Timestamp, readings: &Readings) {
         self.append(None, |appender| {
-            appender.record(device, at, received, readings)
+            appender.record(device, at, received, readings);
         });
     }
 
     /// Queues one event, as [`Appender::record_event`] does.
     pub fn record_event(&self, device: &str, at: Timestamp, received: Timestamp, event: &Event) {
         self.append(None, |appender| {
-            appender.record_event(device, at, received, event)
+            appender.record_event(device, at, received, event);
         });
     }
 
@@ -282,7 +282,7 @@ impl History {
     pub fn query(&self, query: &Query) -> Option<QueryResult> {
         let mut queue = self.shared.queue.lock();
         let is_replaying = |queue: &mut Queue| queue.state == State::Replaying;
-        let progress = &self.shared.done;
+        let progress = &self.shared.progress;
         progress.wait_while_for(&mut queue, is_replaying, REPLAY_TIMEOUT);
         let is_running = queue.state == State::Running;
         drop(queue);
@@ -297,10 +297,10 @@ impl History {
     pub fn settle(&self) {
         self.restored.iter().for_each(Self::settle);
         let mut queue = self.shared.queue.lock();
-        queue.settles_asked += 1;
-        let requested = queue.settles_asked;
-        self.shared.work.notify_one();
-        self.shared.done.wait_while(&mut queue, |queue| {
+        queue.settles_requested += 1;
+        let requested = queue.settles_requested;
+        self.shared.work_available.notify_one();
+        self.shared.progress.wait_while(&mut queue, |queue| {
             queue.settles_done < requested && queue.state != State::Stopped
         });
     }
@@ -308,7 +308,7 @@ impl History {
     /// Writes the queued records to the journal and stops the thread. Blocks until then.
     pub fn stop(&self) {
         self.shared.queue.lock().is_stopping = true;
-        self.shared.work.notify_one();
+        self.shared.work_available.notify_one();
         let thread = self.thread.lock().take();
         if thread.is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the history writer thread panicked");
@@ -394,8 +394,8 @@ impl WriterThread {
     fn run(self) {
         let Shared {
             queue,
-            work: work_available,
-            done: progress,
+            work_available,
+            progress,
             ..
         } = self.0.as_ref();
         let mut writer = Writer::start(Arc::clone(&self.0));
@@ -413,7 +413,7 @@ impl WriterThread {
 
             let batches = std::mem::take(&mut guard.batches);
             let waiters = std::mem::take(&mut guard.waiters);
-            let settles_requested = guard.settles_asked;
+            let settles_requested = guard.settles_requested;
             let is_last = guard.is_stopping;
             let is_settling = settles_requested > guard.settles_done;
             drop(guard);
@@ -442,6 +442,6 @@ impl Drop for WriterThread {
         let mut queue = self.0.queue.lock();
         queue.state = State::Stopped;
         queue.waiters.clear();
-        self.0.done.notify_all();
+        self.0.progress.notify_all();
     }
 }

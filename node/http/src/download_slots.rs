@@ -32,15 +32,15 @@ const SHARED_URL_FACTOR: usize = 8;
 const SLOT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Slots {
-    all: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     devices: Shares,
     shared_urls: Shares,
     /// Covers all URLs without a device.
     addresses: Shares,
     /// The oldest first.
-    taken: Mutex<Vec<Weak<Slot>>>,
+    active: Mutex<Vec<Weak<Slot>>>,
     device_quota: usize,
-    stalled_after: Duration,
+    stall_timeout: Duration,
     shedder: LoadShedder,
 }
 
@@ -104,13 +104,13 @@ impl Slots {
         let half = total.div_ceil(2);
         let device_quota = limits.quotas.downloads.min(half);
         Self {
-            all: Arc::new(Semaphore::new(total)),
+            permits: Arc::new(Semaphore::new(total)),
             devices: Shares::new(Quota::Downloads, device_quota),
             shared_urls: Shares::new(Quota::Downloads, half.min(device_quota * SHARED_URL_FACTOR)),
             addresses: Shares::new(Quota::Downloads, half),
-            taken: Mutex::default(),
+            active: Mutex::default(),
             device_quota,
-            stalled_after: limits.write_timeout,
+            stall_timeout: limits.write_timeout,
             shedder: limits.shedder.clone(),
         }
     }
@@ -128,7 +128,7 @@ impl Slots {
             let address_share = self.addresses.wait(&holder.address).await?;
             vec![url_share, address_share]
         };
-        let Ok(Ok(permit)) = timeout(SLOT_TIMEOUT, Arc::clone(&self.all).acquire_owned()).await
+        let Ok(Ok(permit)) = timeout(SLOT_TIMEOUT, Arc::clone(&self.permits).acquire_owned()).await
         else {
             self.shedder.record(Cause::HttpLimit, 1);
             return Err(Problem::new(Kind::Overloaded)
@@ -142,7 +142,7 @@ impl Slots {
             _shares: shares,
             _permit: permit,
         });
-        self.taken.lock().push(Arc::downgrade(&slot));
+        self.active.lock().push(Arc::downgrade(&slot));
         Ok(slot)
     }
 
@@ -151,12 +151,12 @@ impl Slots {
     /// Socket buffers make a slow reader look stalled too. A download therefore counts as abandoned only if its device
     /// has sent a later request.
     fn evict_abandoned(&self, caller: Option<DeviceTag>) {
-        let mut active = self.taken.lock();
+        let mut active = self.active.lock();
         active.retain(|slot| slot.strong_count() > 0);
         let newest_first = || active.iter().rev().filter_map(Weak::upgrade);
         let is_at_quota = caller.is_some()
             && newest_first().filter(|slot| slot.device == caller).count() >= self.device_quota;
-        if !is_at_quota && self.all.available_permits() > 0 {
+        if !is_at_quota && self.permits.available_permits() > 0 {
             return;
         }
 
@@ -165,7 +165,7 @@ impl Slots {
             .filter(|slot| !is_at_quota || slot.device == caller)
             .filter(|slot| slot.device.is_some_and(|device| !seen.insert(device)))
             .min_by_key(|slot| *slot.progress_at.lock())
-            .filter(|slot| slot.progress_at.lock().elapsed() >= self.stalled_after);
+            .filter(|slot| slot.progress_at.lock().elapsed() >= self.stall_timeout);
         if let Some(slot) = abandoned
             && let Some(connection) = &slot.connection
         {
@@ -226,13 +226,13 @@ mod tests {
         let slots = Slots::new(&Limits::default());
         for _ in 0..20 {
             assert!(start(&slots, Some(0), 1).await);
-            advance(slots.stalled_after).await;
+            advance(slots.stall_timeout).await;
         }
         for device in 1..256 {
             assert!(start(&slots, Some(device), 1).await);
         }
 
-        advance(slots.stalled_after).await;
+        advance(slots.stall_timeout).await;
         assert!(!start(&slots, Some(256), 1).await);
         assert!(start(&slots, Some(1), 1).await);
     }

@@ -125,7 +125,7 @@ pub(crate) async fn serve(
         };
         stream::try_unfold(transfer, Transfer::next_chunk).boxed()
     };
-    respond_with((size, "application/octet-stream"), &headers, read).await
+    respond_with(size, "application/octet-stream", &headers, read).await
 }
 
 /// The body of one response.

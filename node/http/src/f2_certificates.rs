@@ -80,15 +80,12 @@ async fn issue(
                 "mac": mac_text,
                 "client_cert": credentials.certificate.trim_end(),
                 "private_key": credentials.key.trim_end(),
-                "ca_cert": credentials.authorities.trim_end(),
+                "ca_cert": credentials.ca_bundle.trim_end(),
                 "expires_at": format!("{}Z", expires_at.get(..19).unwrap_or_default()),
             }))
             .into_response()
         },
-        Err(EnrolmentError {
-            status,
-            why: reason,
-        }) => {
+        Err(EnrolmentError { status, reason }) => {
             let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
             error_response(status, &reason.into())
         },

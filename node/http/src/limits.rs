@@ -68,7 +68,7 @@ pub struct Limits {
     /// Timeout for reading a request body.
     pub body_timeout: Duration,
     /// Timeout for the handler.
-    pub answer_timeout: Duration,
+    pub handler_timeout: Duration,
     /// Time for which a client may leave a response unread before its connection is closed.
     pub write_timeout: Duration,
     /// Maximum TLS record payload. A client can request less.
@@ -94,7 +94,7 @@ impl Default for Limits {
             shedder: LoadShedder::default(),
             header_timeout: Duration::from_secs(20),
             body_timeout: Duration::from_secs(10),
-            answer_timeout: Duration::from_secs(30),
+            handler_timeout: Duration::from_secs(30),
             write_timeout: Duration::from_secs(30),
             tls_record_max: None,
             heartbeat: Duration::from_secs(15),

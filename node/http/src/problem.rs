@@ -46,7 +46,7 @@ pub(crate) struct Problem {
     pub(crate) detail: Option<String>,
     pub(crate) errors: Vec<FieldError>,
     pub(crate) dependents: Vec<Dependent>,
-    pub(crate) current: Option<u64>,
+    pub(crate) current_version: Option<u64>,
     /// Overrides the kind's default retry delay.
     retry_after: Option<Duration>,
 }
@@ -85,7 +85,7 @@ impl Problem {
             detail: None,
             errors: Vec::new(),
             dependents: Vec::new(),
-            current: None,
+            current_version: None,
             retry_after: None,
         }
     }
@@ -184,7 +184,7 @@ impl IntoResponse for Problem {
                 .headers_mut()
                 .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
-        if let Some(version) = self.current {
+        if let Some(version) = self.current_version {
             response
                 .headers_mut()
                 .insert(header::ETAG, crate::etag::for_version(version));
@@ -227,7 +227,7 @@ impl From<ServiceError> for Problem {
             detail: error.detail,
             errors: Vec::from_iter(field),
             dependents: Vec::new(),
-            current: error.current,
+            current_version: error.current_version,
             retry_after: error.retry_after,
         }
     }

@@ -81,7 +81,7 @@ pub fn unpack(
     let inner = BufReader::new(file);
     let mut archive = match ZipArchive::new(LimitedReader {
         inner,
-        left: &remaining,
+        remaining: &remaining,
     }) {
         Err(_) if remaining.get() == 0 => return Err(ArchiveError::TooManyEntries),
         result => result.map_err(damaged)?,
@@ -203,17 +203,17 @@ fn damaged(reason: impl ToString) -> ArchiveError {
 /// Reader with a limit on the total bytes read.
 struct LimitedReader<'a, R> {
     inner: R,
-    left: &'a Cell<u64>,
+    remaining: &'a Cell<u64>,
 }
 
 impl<R: Read> Read for LimitedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.left.get() == 0 {
+        if self.remaining.get() == 0 {
             return Err(io::Error::other("its entries overlap"));
         }
         let bytes_read = self.inner.read(buffer)?;
-        self.left
-            .set(self.left.get().saturating_sub(bytes_read as u64));
+        self.remaining
+            .set(self.remaining.get().saturating_sub(bytes_read as u64));
         Ok(bytes_read)
     }
 }

@@ -68,7 +68,8 @@ impl Bucket {
         endpoint: &str,
         (name, region): (&str, &str),
         is_virtual_host: bool,
-        (key, secret): (&str, &str),
+        key: &str,
+        secret: &str,
         tls: ClientConfig,
     ) -> Result<Self, String> {
         let style = if is_virtual_host {
@@ -152,7 +153,7 @@ impl Client {
         let url = action.sign(SIGNATURE_TTL);
         let attempt = || (request(Method::GET, url.as_str()), empty_body());
         let response = self.call(&attempt, response_bounds(bytes_max)).await?;
-        if response.is_cut {
+        if response.is_truncated {
             return Err(self.error(format!("{key} exceeds {bytes_max} bytes")));
         }
         Ok(response.body)
@@ -179,8 +180,8 @@ impl Client {
         let key = self.full_key(key);
         let action = bucket.address.put_object(Some(&bucket.credentials), &key);
         let limits = ResponseLimits {
-            bytes: ERROR_BODY_BYTES_MAX,
-            time: REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN),
+            body_bytes_max: ERROR_BODY_BYTES_MAX,
+            timeout: REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN),
         };
 
         let url = action.sign(SIGNATURE_TTL);
@@ -215,7 +216,7 @@ impl Client {
         };
 
         let response = self.call(&attempt, response_bounds(bytes)).await?;
-        if response.is_cut || response.body.len() != bytes {
+        if response.is_truncated || response.body.len() != bytes {
             return Err(
                 self.error("the response does not match the requested byte range".to_owned())
             );
@@ -256,8 +257,8 @@ impl Client {
                 .as_ref()
                 .is_ok_and(|response| !is_retryable(response));
             match pauses.next() {
-                Some(pause) if !is_final && started_at.elapsed() < limits.time => {
-                    sleep(pause).await
+                Some(pause) if !is_final && started_at.elapsed() < limits.timeout => {
+                    sleep(pause).await;
                 },
                 Some(_) | None => break response,
             }
@@ -321,8 +322,8 @@ fn empty_body() -> Body {
 
 fn response_bounds(bytes: usize) -> ResponseLimits {
     ResponseLimits {
-        bytes: bytes.max(ERROR_BODY_BYTES_MAX),
-        time: REQUEST_TIMEOUT + Duration::from_secs(bytes as u64 / BYTES_PER_SECOND_MIN),
+        body_bytes_max: bytes.max(ERROR_BODY_BYTES_MAX),
+        timeout: REQUEST_TIMEOUT + Duration::from_secs(bytes as u64 / BYTES_PER_SECOND_MIN),
     }
 }
 
@@ -365,7 +366,7 @@ mod tests {
         };
         let server = thread::spawn(move || responses.into_iter().map(respond).collect());
         let tls = umbel_web::client_config(None, None).unwrap();
-        let bucket = Bucket::new(&endpoint, ("media", "local"), false, ("key", "secret"), tls);
+        let bucket = Bucket::new(&endpoint, ("media", "local"), false, "key", "secret", tls);
         (Client::new(bucket.unwrap()), server)
     }
 

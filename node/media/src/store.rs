@@ -41,7 +41,7 @@ pub struct Config {
     /// Local directory. With a bucket, it holds only uploads in progress.
     pub folder: PathBuf,
     /// Retention period of files.
-    pub keep: Duration,
+    pub retention: Duration,
     /// Size limit of the directory.
     pub bytes_max: u64,
     pub file_bytes_max: u64,
@@ -83,7 +83,7 @@ pub(crate) struct Inner {
     pub(crate) folder: Folder,
     pub(crate) client: Option<Client>,
     pub(crate) environment: Arc<dyn Environment>,
-    pub(crate) me: NodeId,
+    pub(crate) node_id: NodeId,
     shards: u16,
     opened_at: Timestamp,
     /// Can be negative if files are deleted before [`Media::measure`] has counted them.
@@ -103,7 +103,8 @@ impl Media {
     /// Opens the store and deletes partial uploads. `shards` is the cluster's shard count.
     pub fn open(
         config: Config,
-        (node_id, shards): (NodeId, u16),
+        node_id: NodeId,
+        shards: u16,
         environment: Arc<dyn Environment>,
     ) -> io::Result<Self> {
         let folder = Folder(config.folder.clone());
@@ -117,7 +118,7 @@ impl Media {
             config,
             folder,
             environment,
-            me: node_id,
+            node_id,
             shards,
         })))
     }
@@ -138,13 +139,15 @@ impl Media {
     }
 
     pub fn node(&self) -> NodeId {
-        self.0.me
+        self.0.node_id
     }
 
     /// Returns the storage location for new files.
     pub fn place(&self) -> MediaLocation {
         let bucket = self.0.client.as_ref();
-        bucket.map_or(MediaLocation::Node(self.0.me), |_| MediaLocation::Bucket)
+        bucket.map_or(MediaLocation::Node(self.0.node_id), |_| {
+            MediaLocation::Bucket
+        })
     }
 
     pub fn file_bytes_max(&self) -> u64 {
@@ -232,7 +235,7 @@ impl Media {
         }
         match file.place {
             MediaLocation::Bucket => self.0.client()?.read(file.id, offset, bytes).await,
-            MediaLocation::Node(node) if node != self.0.me => Err(MediaError::Away(node)),
+            MediaLocation::Node(node) if node != self.0.node_id => Err(MediaError::Away(node)),
             MediaLocation::Node(_) => {
                 let read = move |inner: &Inner| inner.folder.read(file.id, offset, bytes);
                 self.blocking(read).await.map(Bytes::from)
@@ -256,7 +259,8 @@ impl Media {
     /// earlier, when their events release them. This sweep catches orphans, for example after a
     /// restore.
     pub async fn delete_expired(&self) -> Result<(), MediaError> {
-        let retention_millis = u64::try_from(self.0.config.keep.as_millis()).unwrap_or(u64::MAX);
+        let retention_millis =
+            u64::try_from(self.0.config.retention.as_millis()).unwrap_or(u64::MAX);
         let oldest = self
             .0
             .environment
@@ -320,7 +324,7 @@ impl Inner {
 
     pub(crate) fn check_staying(&self) -> Result<(), MediaError> {
         if self.is_leaving.load(Ordering::SeqCst) {
-            return Err(MediaError::Leaving(self.me));
+            return Err(MediaError::Leaving(self.node_id));
         }
         Ok(())
     }

@@ -44,13 +44,13 @@ fn machine() -> Arc<MockEnvironment> {
 async fn open(folder: &Path, machine: &Arc<MockEnvironment>) -> Media {
     let config = Config {
         folder: folder.to_owned(),
-        keep: Duration::from_hours(24),
+        retention: Duration::from_hours(24),
         bytes_max: 16 << 10,
         file_bytes_max: 12 << 10,
         free_bytes_min: 1 << 30,
         bucket: None,
     };
-    let media = Media::open(config, (NodeId(1), 4), Arc::clone(machine) as _).unwrap();
+    let media = Media::open(config, NodeId(1), 4, Arc::clone(machine) as _).unwrap();
     media.measure().await.unwrap();
     media
 }

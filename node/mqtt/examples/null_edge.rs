@@ -121,7 +121,7 @@ async fn serve() -> io::Result<()> {
     let config = ListenerConfig {
         id: ListenerId::new("tcp"),
         bind: SocketAddr::from(([127, 0, 0, 1], 0)),
-        wire: TransportConfig::Tcp,
+        transport: TransportConfig::Tcp,
         proxy_protocol: false,
         tls_record_bytes_max: None,
     };

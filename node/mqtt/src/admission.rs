@@ -110,7 +110,7 @@ impl BrokerAdmission {
         if let Err(AuthError::Denied(denied)) = &identified
             && let Some(device) = self.authenticator.rejected_device(presented, denied).await
         {
-            self.broker.connect_rejected(&device.into(), &denied.why);
+            self.broker.connect_rejected(&device.into(), &denied.reason);
         }
 
         let identity = identified.map_err(|error| {

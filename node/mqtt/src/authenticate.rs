@@ -164,7 +164,7 @@ pub struct Identity {
     pub policy: Arc<Compiled>,
     pub client: ClientId,
     /// Expiry time of the credentials, at which the connection closes.
-    pub until: Option<Timestamp>,
+    pub expires_at: Option<Timestamp>,
     /// The profile that accepted the client, if any.
     pub profile: Option<ProfileMatch>,
     pub claim: IdClaim,
@@ -181,7 +181,7 @@ pub struct ProfileMatch {
     /// Many devices share the certificate.
     pub is_shared: bool,
     /// The device belongs to the profile regardless of its type.
-    pub is_sure: bool,
+    pub ignores_type: bool,
 }
 
 /// An identified client that is rejected. Reported in a lifecycle event.
@@ -192,7 +192,7 @@ pub struct Denied {
     pub kind: Kind,
     pub principal: String,
     /// The reason, for the client and the log.
-    pub why: String,
+    pub reason: String,
 }
 
 /// The reason for rejecting a client.

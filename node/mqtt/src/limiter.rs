@@ -17,10 +17,10 @@ const BUCKET_COUNT: usize = 4_096;
 ///
 /// A subject typically identifies a client and a cause.
 pub(crate) struct EventLimiter {
-    places: Box<[Mutex<Bucket>]>,
+    buckets: Box<[Mutex<Bucket>]>,
     hasher: RandomState,
-    every: Duration,
-    most_per_second: u32,
+    interval: Duration,
+    max_per_second: u32,
     budget: Mutex<Budget>,
 }
 
@@ -28,8 +28,8 @@ pub(crate) struct EventLimiter {
 struct Bucket {
     subject: u64,
     /// Events of the subject are suppressed until this time.
-    until: Tick,
-    held_back: u64,
+    suppressed_until: Tick,
+    suppressed: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,10 +42,10 @@ impl EventLimiter {
     /// Allows one event per subject in `every`, and `most_per_second` in total.
     pub(crate) fn new(interval: Duration, max_per_second: u32) -> Self {
         Self {
-            places: (0..BUCKET_COUNT).map(|_| Mutex::default()).collect(),
+            buckets: (0..BUCKET_COUNT).map(|_| Mutex::default()).collect(),
             hasher: RandomState::new(),
-            every: interval,
-            most_per_second: max_per_second,
+            interval,
+            max_per_second,
             budget: Mutex::default(),
         }
     }
@@ -55,21 +55,25 @@ impl EventLimiter {
     pub(crate) fn allow(&self, subject: impl Hash, now: Tick) -> Option<u64> {
         let subject = self.hasher.hash_one(subject);
         let index = usize::try_from(subject % BUCKET_COUNT as u64).unwrap_or_default();
-        let mut bucket = self.places.get(index)?.lock();
+        let mut bucket = self.buckets.get(index)?.lock();
 
         let is_same_subject = bucket.subject == subject;
-        if is_same_subject && now < bucket.until || !self.has_budget(now) {
+        if is_same_subject && now < bucket.suppressed_until || !self.has_budget(now) {
             if is_same_subject {
-                bucket.held_back += 1;
+                bucket.suppressed += 1;
             }
             return None;
         }
 
-        let suppressed = if is_same_subject { bucket.held_back } else { 0 };
+        let suppressed = if is_same_subject {
+            bucket.suppressed
+        } else {
+            0
+        };
         *bucket = Bucket {
             subject,
-            until: now + self.every,
-            held_back: 0,
+            suppressed_until: now + self.interval,
+            suppressed: 0,
         };
         Some(suppressed)
     }
@@ -81,14 +85,14 @@ impl EventLimiter {
             *budget = Budget { second, used: 0 };
         }
         budget.used += 1;
-        budget.used <= self.most_per_second
+        budget.used <= self.max_per_second
     }
 }
 
 impl fmt::Debug for EventLimiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("EventLimiter")
-            .field("every", &self.every)
+            .field("every", &self.interval)
             .finish_non_exhaustive()
     }
 }

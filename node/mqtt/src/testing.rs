@@ -61,7 +61,7 @@ pub(crate) struct Script {
     /// Waiting to be delivered to any session.
     pub(crate) deliveries: VecDeque<Message>,
     /// Closes the next session that is polled, even if its output is full.
-    pub(crate) end: Option<Close>,
+    pub(crate) pending_close: Option<Close>,
     /// Sessions do not want input.
     pub(crate) is_busy: bool,
     /// Busy sessions still answer pings.
@@ -73,16 +73,16 @@ pub(crate) struct Script {
     /// A CONNECT waits until its client leaves.
     pub(crate) waits_for_departure: bool,
     /// Rejects CONNECT with this code.
-    pub(crate) refusal: Option<ReasonCode>,
+    pub(crate) reject_reason: Option<ReasonCode>,
     /// Rejects without a CONNACK.
     pub(crate) is_silent: bool,
     pub(crate) server_keep_alive: Option<u16>,
     /// Expiry time of the sessions' credentials.
     pub(crate) authorized_until: Option<Tick>,
     /// Makes reauthorization fail.
-    pub(crate) is_distrusted: bool,
+    pub(crate) fails_reauthorization: bool,
     /// Requests reauthorization of the next session that is polled.
-    pub(crate) is_summoned: bool,
+    pub(crate) must_reauthorize: bool,
     wakers: Vec<Waker>,
 }
 
@@ -158,7 +158,7 @@ impl Admission for TestAdmission {
             let reject_reason = self.change(|script| {
                 script.events.push(Event::Opened(connect));
                 script.peers.push(peer);
-                script.refusal
+                script.reject_reason
             });
             if self.change(|script| script.waits_for_departure) {
                 umbel_actors::caller::departure().cancelled().await;
@@ -185,7 +185,7 @@ impl Admission for TestAdmission {
     }
 
     fn reauthorize(&self, _peer: &Peer, _session: &mut TestSession) -> bool {
-        !self.0.lock().is_distrusted
+        !self.0.lock().fails_reauthorization
     }
 }
 
@@ -195,7 +195,7 @@ pub(crate) struct TestSession {
 
 impl SessionDriver for TestSession {
     fn take_reauthorization_request(&self) -> bool {
-        std::mem::take(&mut self.admission.0.lock().is_summoned)
+        std::mem::take(&mut self.admission.0.lock().must_reauthorize)
     }
 
     fn awaits_admission(&self) -> bool {
@@ -264,7 +264,7 @@ impl SessionDriver for TestSession {
     ) -> Poll<Result<(), Close>> {
         let mut script = self.admission.0.lock();
         script.wakers.push(cx.waker().clone());
-        if let Some(close) = script.end.take() {
+        if let Some(close) = script.pending_close.take() {
             return Poll::Ready(Err(close));
         }
 

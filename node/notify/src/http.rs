@@ -68,8 +68,8 @@ pub(crate) async fn send(
         .call(
             request,
             ResponseLimits {
-                bytes,
-                time: timeout,
+                body_bytes_max: bytes,
+                timeout,
             },
         )
         .await;

@@ -50,7 +50,7 @@ pub(crate) async fn send(
 /// Maps a Bot API response to a delivery result.
 pub(crate) fn check_response(mut response: WebResponse, token: &str) -> Result<(), DeliveryError> {
     let reply: Reply = serde_json::from_slice(&response.body).unwrap_or_default();
-    if response.status.is_success() && !reply.ok && !response.is_cut {
+    if response.status.is_success() && !reply.ok && !response.is_truncated {
         return Err(DeliveryError::permanent(
             "the server at `base_url` is not Telegram's Bot API",
         ));

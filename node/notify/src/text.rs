@@ -78,8 +78,8 @@ impl MessageText {
                 .links
                 .iter()
                 .map(|(label, url)| format!("{label}: {url}"));
-            let lines = [&paragraph.headline].into_iter().chain(&paragraph.lines);
-            lines.cloned().chain(links).collect()
+            let text_lines = [&paragraph.headline].into_iter().chain(&paragraph.lines);
+            text_lines.cloned().chain(links).collect()
         })
     }
 

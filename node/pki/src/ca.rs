@@ -222,7 +222,7 @@ impl CertificateAuthority {
         let key = NewKey::generate(kind)?;
         let issued = self
             .signer
-            .issue_server(alt_names, common_name, key, (SERVER_VALIDITY, now));
+            .issue_server(alt_names, common_name, key, SERVER_VALIDITY, now);
         Ok(issued?.into())
     }
 }

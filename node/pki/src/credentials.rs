@@ -15,7 +15,8 @@ use crate::{
 
 /// Validates the password, token secret or CA certificate in the spec of a resource.
 pub fn check_credentials(
-    (kind, name): (Kind, &Name),
+    kind: Kind,
+    name: &Name,
     spec: &JsonObject,
     now: Timestamp,
 ) -> Result<(), ChangeError> {

@@ -21,7 +21,7 @@ pub struct CrlEntry {
     /// Serial number in hex.
     pub serial: String,
     /// Revocation time.
-    pub since: Timestamp,
+    pub revoked_at: Timestamp,
     /// The revocation is reversible (`certificateHold`).
     pub is_on_hold: bool,
 }
@@ -37,7 +37,7 @@ impl Signer {
         let revoked = entries.iter().filter_map(|entry| {
             Some(RevokedCertParams {
                 serial_number: SerialNumber::from(decode_hex(&entry.serial)?),
-                revocation_time: to_datetime(entry.since),
+                revocation_time: to_datetime(entry.revoked_at),
                 reason_code: entry
                     .is_on_hold
                     .then_some(RevocationReason::CertificateHold),
@@ -109,7 +109,7 @@ mod tests {
             .serial;
         let listed = |serial: &str, is_on_hold| CrlEntry {
             serial: serial.to_owned(),
-            since: NOW,
+            revoked_at: NOW,
             is_on_hold,
         };
         let refused = [

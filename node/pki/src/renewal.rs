@@ -33,7 +33,7 @@ impl Signer {
             .map_err(|_error| SignerError::Certificate)?;
         let validity = period.not_after.saturating_sub(period.not_before);
         let validity = Duration::from_secs(u64::try_from(validity).unwrap_or_default());
-        self.sign(params, &key, (validity.saturating_sub(BACKDATE), now))
+        self.sign(params, &key, validity.saturating_sub(BACKDATE), now)
     }
 }
 

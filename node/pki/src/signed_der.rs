@@ -29,7 +29,8 @@ impl SignedDer {
 /// attribute of each type in a name, so it garbles the names of Active Directory CAs, which have two `DC`.
 pub(crate) fn with_issuer(
     der: &[u8],
-    (index, issuer): (usize, &[u8]),
+    index: usize,
+    issuer: &[u8],
     key: &impl SigningKey,
 ) -> Result<Vec<u8>, rcgen::Error> {
     let malformed = |_| rcgen::Error::CouldNotParseCertificate;
@@ -51,9 +52,9 @@ pub(crate) fn with_issuer(
 
     let content = yasna::construct_der(|writer| {
         writer.write_sequence(|sequence| {
-            fields
-                .iter()
-                .for_each(|encoded| sequence.next().write_der(encoded))
+            for encoded in &fields {
+                sequence.next().write_der(encoded);
+            }
         });
     });
     let signature = key.sign(&content)?;

@@ -187,7 +187,7 @@ impl Signer {
     pub fn intermediate(&self, name: &str, now: Timestamp) -> Result<Self, SignerError> {
         self.check_can_sign_cas()?;
         let key = keys::new_key()?;
-        let signed = self.sign(ca_params(name, 0), &key, (TEN_YEARS, now))?;
+        let signed = self.sign(ca_params(name, 0), &key, TEN_YEARS, now)?;
         Self::new(signed, key)
     }
 
@@ -211,7 +211,7 @@ impl Signer {
         validity: Duration,
         now: Timestamp,
     ) -> Result<SignedCertificate, SignerError> {
-        self.sign(device_params(device), &csr.key, (validity, now))
+        self.sign(device_params(device), &csr.key, validity, now)
     }
 
     /// Generates a key and issues a device certificate for it. The key is returned as PKCS #8 PEM.
@@ -222,7 +222,7 @@ impl Signer {
         now: Timestamp,
     ) -> Result<(SignedCertificate, String), SignerError> {
         let key = keys::new_key()?;
-        let signed = self.sign(device_params(device), &key, (validity, now))?;
+        let signed = self.sign(device_params(device), &key, validity, now)?;
         Ok((signed, key.serialize_pem()))
     }
 
@@ -239,7 +239,7 @@ impl Signer {
                 .distinguished_name
                 .push(DnType::from_oid(oid), value.as_str());
         }
-        self.sign(params, &csr.key, (validity, now))
+        self.sign(params, &csr.key, validity, now)
     }
 
     /// Generates a key (PKCS #8, PEM) and issues a certificate for a device that has no name yet.
@@ -249,7 +249,7 @@ impl Signer {
         now: Timestamp,
     ) -> Result<(SignedCertificate, String), SignerError> {
         let key = keys::new_key()?;
-        let signed = self.sign(unnamed_params(None, &key), &key, (validity, now))?;
+        let signed = self.sign(unnamed_params(None, &key), &key, validity, now)?;
         Ok((signed, key.serialize_pem()))
     }
 
@@ -265,7 +265,7 @@ impl Signer {
             &format!("{CLAIM_PREFIX}{template}"),
             ExtendedKeyUsagePurpose::ClientAuth,
         );
-        let signed = self.sign(params, &key, (validity, now))?;
+        let signed = self.sign(params, &key, validity, now)?;
         Ok((signed, key.serialize_pem()))
     }
 
@@ -275,12 +275,13 @@ impl Signer {
         names: Vec<SanType>,
         common_name: &str,
         key: NewKey,
-        (validity, now): (Duration, Timestamp),
+        validity: Duration,
+        now: Timestamp,
     ) -> Result<(SignedCertificate, String), SignerError> {
         let key = key.into_pair();
         let mut params = leaf_params(common_name, ExtendedKeyUsagePurpose::ServerAuth);
         params.subject_alt_names = names;
-        let signed = self.sign(params, &key, (validity, now))?;
+        let signed = self.sign(params, &key, validity, now)?;
         Ok((signed, key.serialize_pem()))
     }
 
@@ -288,7 +289,8 @@ impl Signer {
         &self,
         mut params: CertificateParams,
         key: &impl PublicKeyData,
-        (validity, now): (Duration, Timestamp),
+        validity: Duration,
+        now: Timestamp,
     ) -> Result<SignedCertificate, SignerError> {
         params.use_authority_key_identifier_extension = true;
         set_validity_and_serial(&mut params, now, validity);
@@ -312,7 +314,7 @@ impl Signer {
 
     /// Makes field number `index` of a certificate or CRL name this CA exactly.
     pub(crate) fn as_issuer(&self, der: &[u8], index: usize) -> Result<Vec<u8>, SignerError> {
-        Ok(with_issuer(der, (index, &self.subject), self.issuer.key())?)
+        Ok(with_issuer(der, index, &self.subject, self.issuer.key())?)
     }
 }
 

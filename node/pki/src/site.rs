@@ -51,7 +51,7 @@ impl Signer {
         self.check_can_sign_cas()?;
         let mut params = ca_params(&site_ca_name(site), 0);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        self.sign(params, &csr.key, (SITE_CA_VALIDITY, now))
+        self.sign(params, &csr.key, SITE_CA_VALIDITY, now)
     }
 }
 

@@ -143,7 +143,7 @@ fn verifier(
     };
     Ok(Arc::new(TolerantVerifier {
         inner: builder.build()?,
-        authorities: roots,
+        roots,
         issuers,
         expiry_log: ExpiryLog::default(),
     }))
@@ -171,7 +171,7 @@ pub fn verify_client(
 #[derive(Debug)]
 struct TolerantVerifier {
     inner: Arc<dyn ClientCertVerifier>,
-    authorities: Arc<RootCertStore>,
+    roots: Arc<RootCertStore>,
     issuers: AcceptedIssuers,
     expiry_log: ExpiryLog,
 }
@@ -210,7 +210,7 @@ impl ClientCertVerifier for TolerantVerifier {
                 CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
             )) => verify(later(now, CLOCK_SKEW)),
             Err(error) => Version1::parse(leaf).ok_or(error).and_then(|certificate| {
-                certificate.verify(&self.authorities, now)?;
+                certificate.verify(&self.roots, now)?;
                 Ok(ClientCertVerified::assertion())
             }),
             verified @ Ok(_) => verified,

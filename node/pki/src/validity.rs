@@ -105,9 +105,9 @@ pub fn format_unix_time(second: i64) -> String {
 /// The trusted CAs and their validity periods.
 #[derive(Clone, Debug, Default)]
 pub struct Issuers {
-    all: Vec<Issuer>,
+    issuers: Vec<Issuer>,
     /// See [`Issuers::with_signature_check`].
-    is_among_others: bool,
+    checks_signature: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -166,8 +166,8 @@ impl Issuers {
         };
         let issuers = certificates.iter().map(issuer).collect::<Result<_, _>>();
         Ok(Self {
-            all: issuers?,
-            is_among_others: false,
+            issuers: issuers?,
+            checks_signature: false,
         })
     }
 
@@ -176,7 +176,7 @@ impl Issuers {
     /// issuer.
     #[must_use]
     pub const fn with_signature_check(mut self, checks_signature: bool) -> Self {
-        self.is_among_others = checks_signature;
+        self.checks_signature = checks_signature;
         self
     }
 
@@ -210,7 +210,7 @@ impl Issuers {
                 .iter()
                 .filter(|candidate| candidate.subject().as_raw() == current.issuer().as_raw())
                 .filter(|candidate| {
-                    !self.is_among_others || is_signed_with(current, candidate.public_key())
+                    !self.checks_signature || is_signed_with(current, candidate.public_key())
                 })
                 .max_by_key(|candidate| candidate.validity().not_after.timestamp());
             let Some(next) = next else { break };
@@ -225,14 +225,14 @@ impl Issuers {
     /// signature decides.
     fn issuer_of(&self, certificate: &X509Certificate<'_>) -> Option<ValidityPeriod> {
         let name = certificate.issuer().as_raw();
-        let candidates = || self.all.iter().filter(|issuer| issuer.subject == name);
+        let candidates = || self.issuers.iter().filter(|issuer| issuer.subject == name);
         let latest = |issuers: &mut dyn Iterator<Item = &Issuer>| {
             issuers
                 .map(|issuer| issuer.period)
                 .max_by_key(|period| period.not_after)
         };
 
-        if self.is_among_others {
+        if self.checks_signature {
             return latest(&mut candidates().filter(|issuer| issuer.has_signed(certificate)));
         }
         let Some(key_id) = issuer_key_id(certificate) else {

@@ -41,8 +41,8 @@ pub struct AuditWriter {
     /// Unique per server instance. Together with `count`, it identifies an entry.
     origin: u64,
     count: AtomicU64,
-    waiting: Mutex<RetryQueue>,
-    refusals: Mutex<DenialAggregator>,
+    retry_queue: Mutex<RetryQueue>,
+    denials: Mutex<DenialAggregator>,
 }
 
 #[derive(Default)]
@@ -50,7 +50,7 @@ struct RetryQueue {
     entries: VecDeque<Entry>,
     bytes: usize,
     /// Set once the retry task has stopped.
-    is_over: bool,
+    is_closed: bool,
 }
 
 impl AuditWriter {
@@ -59,8 +59,8 @@ impl AuditWriter {
             services,
             origin: RandomState::new().hash_one(0),
             count: AtomicU64::new(0),
-            waiting: Mutex::default(),
-            refusals: Mutex::default(),
+            retry_queue: Mutex::default(),
+            denials: Mutex::default(),
         });
 
         // The task exits when the server stops.
@@ -149,7 +149,7 @@ impl AuditWriter {
 
     /// Aggregates a denial with identical ones, without delaying the response.
     pub fn record_denial(self: &Arc<Self>, entry: Entry) {
-        let first = self.refusals.lock().add(entry);
+        let first = self.denials.lock().add(entry);
         if let Some(entry) = first {
             let writer = Arc::clone(self);
             drop(tokio::spawn(async move { writer.write(entry).await }));
@@ -157,8 +157,8 @@ impl AuditWriter {
     }
 
     fn enqueue(&self, entry: Entry) {
-        let mut queue = self.waiting.lock();
-        if queue.is_over || queue.bytes > QUEUE_BYTES_MAX {
+        let mut queue = self.retry_queue.lock();
+        if queue.is_closed || queue.bytes > QUEUE_BYTES_MAX {
             drop(queue);
             return log_unstored(
                 &entry,
@@ -176,7 +176,7 @@ impl AuditWriter {
                 _stopped = stop.wait_for(|stop| *stop) => true,
             };
             let now = (!is_stopping).then(|| self.now());
-            let summaries = self.refusals.lock().take(now);
+            let summaries = self.denials.lock().take(now);
             for summary in summaries {
                 self.enqueue(summary);
             }
@@ -193,7 +193,7 @@ impl AuditWriter {
     async fn flush(&self) {
         loop {
             let batch: Vec<_> = {
-                let queue = self.waiting.lock();
+                let queue = self.retry_queue.lock();
                 queue
                     .entries
                     .iter()
@@ -212,7 +212,7 @@ impl AuditWriter {
                 return;
             }
 
-            let mut queue = self.waiting.lock();
+            let mut queue = self.retry_queue.lock();
             queue.entries.drain(..batch.len());
             queue.bytes -= batch.iter().map(Entry::estimated_bytes).sum::<usize>();
             drop(queue);
@@ -221,8 +221,8 @@ impl AuditWriter {
     }
 
     fn drain_to_log(&self) {
-        let mut queue = self.waiting.lock();
-        queue.is_over = true;
+        let mut queue = self.retry_queue.lock();
+        queue.is_closed = true;
         let remaining = std::mem::take(&mut queue.entries);
         drop(queue);
         for entry in remaining {

@@ -214,7 +214,7 @@ pub struct ServiceError {
     /// The pointer to an invalid input field, and its error code.
     pub field: Option<(String, &'static str)>,
     /// The current version of the resource, after a failed precondition.
-    pub current: Option<u64>,
+    pub current_version: Option<u64>,
     /// Overrides the default retry delay of the kind.
     pub retry_after: Option<Duration>,
 }
@@ -225,7 +225,7 @@ impl ServiceError {
             kind,
             detail: None,
             field: None,
-            current: None,
+            current_version: None,
             retry_after: None,
         }
     }
@@ -263,7 +263,7 @@ impl ServiceError {
             None => format!("{header} precondition failed: there is no such resource"),
         };
         Self {
-            current: current_version,
+            current_version,
             ..Self::new(Kind::PreconditionFailed).with_detail(detail)
         }
     }

@@ -99,7 +99,7 @@ async fn store_item(services: &Services, item: Value, actor: &str) -> Result<(),
             r#type,
             attributes,
             groups,
-        } => store_thing(services, &name, r#type, (&attributes, &groups)).await,
+        } => store_thing(services, &name, r#type, &attributes, &groups).await,
         Item::Shadow {
             thing,
             name,
@@ -177,7 +177,8 @@ async fn store_thing(
     services: &Services,
     name: &DeviceId,
     r#type: Option<String>,
-    (attributes, groups): (&BTreeMap<String, String>, &[Name]),
+    attributes: &BTreeMap<String, String>,
+    groups: &[Name],
 ) -> Result<(), ServiceError> {
     let current = services.devices.get(name).await?;
     let before = current

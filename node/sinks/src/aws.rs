@@ -304,7 +304,7 @@ mod tests {
                 retry_after: None,
                 etag: None,
                 body: body.into(),
-                is_cut: false,
+                is_truncated: false,
             };
             assert_eq!(
                 AwsError::of(&response).class(&target(None)),
@@ -321,7 +321,7 @@ mod tests {
             retry_after: None,
             etag: None,
             body: r#"{"__type":"com.amazonaws.sqs#KmsDisabled","message":"private"}"#.into(),
-            is_cut: false,
+            is_truncated: false,
         };
         assert_eq!(describe_error(&response), "KmsDisabled, the request failed");
     }

@@ -36,7 +36,7 @@ pub(crate) struct InFlightRecord {
     /// Start of the last attempt.
     pub(crate) sent_at: Instant,
     /// Set by the first failure that this record may have caused.
-    pub(crate) suspicion: Option<FailureHistory>,
+    pub(crate) failure_history: Option<FailureHistory>,
     /// The destination accepted it as a probe, ahead of earlier records of its device.
     pub(crate) is_ahead: bool,
     /// `None` while the record still has to be sent.
@@ -59,7 +59,7 @@ pub(crate) struct FailureHistory {
     first_failed_at: Instant,
     last_sent_at: Instant,
     /// The error, once the record has used up its attempts.
-    exhausted: Option<String>,
+    final_error: Option<String>,
 }
 
 impl InFlightRecord {
@@ -77,30 +77,30 @@ impl InFlightRecord {
     pub(crate) fn record_failure(&mut self, error: &str, attempts: u32) {
         self.failures = self.failures.saturating_add(1);
         let first_failed_at = self
-            .suspicion
+            .failure_history
             .as_ref()
             .map(|history| history.first_failed_at);
-        self.suspicion = Some(FailureHistory {
+        self.failure_history = Some(FailureHistory {
             first_failed_at: first_failed_at.unwrap_or_else(Instant::now),
             last_sent_at: self.sent_at,
-            exhausted: (self.failures >= attempts)
+            final_error: (self.failures >= attempts)
                 .then(|| format!("{error} (tried {} times)", self.failures)),
         });
     }
 
     /// Returns whether the record has used up its attempts.
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.suspicion
+        self.failure_history
             .as_ref()
-            .is_some_and(|history| history.exhausted.is_some())
+            .is_some_and(|history| history.final_error.is_some())
     }
 
     /// Makes the record a dead letter if it failed before and after the destination accepted a record sent at `accepted_at`.
     pub(crate) fn dead_letter_if_at_fault(&mut self, accepted_at: Instant) {
-        if let (None, Some(history)) = (&self.outcome, &self.suspicion)
+        if let (None, Some(history)) = (&self.outcome, &self.failure_history)
             && (history.first_failed_at..=history.last_sent_at).contains(&accepted_at)
         {
-            self.outcome = history.exhausted.clone().map(Outcome::Refused);
+            self.outcome = history.final_error.clone().map(Outcome::Refused);
         }
     }
 }
@@ -236,7 +236,7 @@ pub fn check(sink: &Sink) -> Result<(), InvalidField> {
         let identity = identity.map(|(chain, key)| (chain.as_str(), key.expose()));
         if ca.is_some() || identity.is_some() {
             let config = client_config(ca.as_deref(), identity);
-            config.map_err(|error| invalid(error.member, error.detail.to_owned()))?;
+            config.map_err(|error| invalid(error.field, error.detail.to_owned()))?;
         }
     }
 

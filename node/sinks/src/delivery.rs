@@ -47,13 +47,13 @@ pub(crate) struct Delivery {
     queue: Arc<Queue>,
     spool: SpoolId,
     /// Identifies this run of the node.
-    run: u64,
+    run_id: u64,
     /// Kept across failures, so that delivered records are not resent.
     batch: Option<Batch>,
     /// Failures since the destination last accepted a record.
     failures: u32,
     /// Dead letters since the last accepted record.
-    refusals: u32,
+    dead_letters: u32,
     /// Probes since the last accepted record.
     probes: usize,
     /// Send time of the latest accepted record.
@@ -62,7 +62,7 @@ pub(crate) struct Delivery {
 
 struct Batch {
     items: Vec<InFlightRecord>,
-    dead: Vec<StoredDeadLetter>,
+    dead_letters: Vec<StoredDeadLetter>,
     end: Position,
     /// The number of the first record after it.
     next: u64,
@@ -74,10 +74,10 @@ impl Delivery {
             name,
             queue,
             spool: SpoolId::Waiting,
-            run: run_id,
+            run_id,
             batch: None,
             failures: 0,
-            refusals: 0,
+            dead_letters: 0,
             probes: 0,
             accepted_at: None,
         }
@@ -91,7 +91,7 @@ impl Delivery {
 
         let name = self.name.clone();
         let queue = Arc::clone(&self.queue);
-        let seed = self.run;
+        let seed = self.run_id;
         let inbound = async {
             if !target.inbound.is_empty() {
                 Box::pin(bridge::receive(&name, &queue, seed)).await;
@@ -117,7 +117,7 @@ impl Delivery {
             for spool in spools.into_iter().chain([SpoolId::Waiting]) {
                 if running.insert(spool) {
                     let mut delivery =
-                        Self::new(self.name.clone(), Arc::clone(&self.queue), self.run);
+                        Self::new(self.name.clone(), Arc::clone(&self.queue), self.run_id);
                     delivery.spool = spool;
                     deliveries.push(Box::pin(delivery.deliver()));
                 }
@@ -166,7 +166,7 @@ impl Delivery {
                     if let Err(failure) = Box::pin(self.probe()).await {
                         tracing::debug!(sink = %self.name, why = failure.detail, "a probe failed");
                     }
-                    let jitter = mix(self.run, self.failures.into());
+                    let jitter = mix(self.run_id, self.failures.into());
                     let pause = BACKOFF.delay(self.failures, jitter);
                     self.failures = self.failures.saturating_add(1);
                     pause.max(failure.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX))
@@ -213,7 +213,7 @@ impl Delivery {
     }
 
     fn report_state(&self) {
-        if self.refusals < REFUSALS_MAX {
+        if self.dead_letters < REFUSALS_MAX {
             self.queue.stats.succeeded(self.direction());
         } else {
             self.queue.stats.mark_rejecting();
@@ -235,7 +235,7 @@ impl Delivery {
                 bytes,
                 failures: 0,
                 sent_at: Instant::now(),
-                suspicion: None,
+                failure_history: None,
                 is_ahead: false,
                 outcome: None,
             })
@@ -255,7 +255,7 @@ impl Delivery {
         Ok((new_count > 0).then_some(Batch {
             next,
             items,
-            dead: Vec::new(),
+            dead_letters: Vec::new(),
             end: oldest.end,
         }))
     }
@@ -285,7 +285,7 @@ impl Delivery {
                 .defer(&mut batch.items, Defer::IfSpoolExists)
                 .await?;
         }
-        prepare(&mut batch.items, self.run, &self.queue);
+        prepare(&mut batch.items, self.run_id, &self.queue);
         let result = connection.send(&mut batch.items).await;
         self.apply_outcomes().await?;
 
@@ -328,7 +328,7 @@ impl Delivery {
         let Some(probe) = rest.first_mut() else {
             return Ok(());
         };
-        prepare(std::slice::from_mut(probe), self.run, &self.queue);
+        prepare(std::slice::from_mut(probe), self.run_id, &self.queue);
         let result = connection.send(std::slice::from_mut(probe)).await;
 
         if probe.outcome == Some(Outcome::Delivered) {
@@ -341,7 +341,7 @@ impl Delivery {
             // It is sent again after the records that it overtook, unless they all become dead letters.
             if probe.is_ahead {
                 probe.outcome = None;
-                probe.suspicion = None;
+                probe.failure_history = None;
                 probe.failures = 0;
             }
         }
@@ -379,12 +379,12 @@ impl Delivery {
             match item.outcome {
                 Some(Outcome::Delivered) => delivered += 1,
                 Some(Outcome::Refused(reason)) => {
-                    self.refusals = self.refusals.saturating_add(1);
+                    self.dead_letters = self.dead_letters.saturating_add(1);
                     // The text after the colon may quote the record, and permission to view a sink
                     // does not imply permission to view devices.
                     let cause = reason.split(": ").next().unwrap_or_default();
                     stats.record_error(&format!("a record became a dead letter: {cause}"));
-                    batch.dead.push(StoredDeadLetter {
+                    batch.dead_letters.push(StoredDeadLetter {
                         at: now,
                         reason: one_line(&reason),
                         record: item.bytes,
@@ -398,12 +398,12 @@ impl Delivery {
         stats.skipped(skipped);
         if delivered > 0 {
             self.failures = 0;
-            self.refusals = 0;
+            self.dead_letters = 0;
             self.probes = 0;
         }
         if let Some(finished_batch) = self.batch.take_if(|batch| batch.items.is_empty()) {
             self.queue
-                .commit(self.spool, finished_batch.end, finished_batch.dead)
+                .commit(self.spool, finished_batch.end, finished_batch.dead_letters)
                 .await?;
         }
         Ok(())

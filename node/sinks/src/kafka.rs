@@ -143,7 +143,7 @@ impl<T: Send + 'static> Drop for BackgroundDrop<T> {
 pub(crate) struct Producer {
     target: Kafka,
     client: BackgroundDrop<FutureProducer<ConnectionMonitor>>,
-    listener: ConnectionMonitor,
+    monitor: ConnectionMonitor,
 }
 
 enum ProduceError {
@@ -160,7 +160,7 @@ impl Producer {
         Ok(Self {
             target,
             client,
-            listener: monitor,
+            monitor,
         })
     }
 
@@ -186,14 +186,14 @@ impl Producer {
                 .create_topic(&config(&producer.target, tls))
                 .await?;
         }
-        producer.listener.mark_up();
+        producer.monitor.mark_up();
         Ok(producer)
     }
 
     async fn has_topic(&self) -> Result<bool, String> {
         let topic = &self.target.topic;
         for timeout in METADATA_TIMEOUTS_MILLIS.map(Duration::from_millis) {
-            let was_down = *self.listener.down.borrow();
+            let was_down = *self.monitor.down.borrow();
             let client = self.client.get().clone();
             let name = topic.clone();
             let lookup = spawn_blocking(move || {
@@ -210,7 +210,7 @@ impl Producer {
                 None => {},
             }
         }
-        Err(self.listener.unreachable())
+        Err(self.monitor.unreachable())
     }
 
     async fn create_topic(&self, config: &ClientConfig) -> Result<(), String> {
@@ -310,12 +310,12 @@ impl Producer {
             let report = tokio::select! {
                 biased;
                 report = delivery => report.ok(),
-                () = self.listener.wait_until_down() => None,
+                () = self.monitor.wait_until_down() => None,
             };
-            let report = report.ok_or_else(|| ProduceError::Failed(self.listener.unreachable()))?;
+            let report = report.ok_or_else(|| ProduceError::Failed(self.monitor.unreachable()))?;
             report.map_err(|(error, _)| self.classify_error(&error))?;
         }
-        self.listener.mark_up();
+        self.monitor.mark_up();
         Ok(Outcome::Delivered)
     }
 
@@ -389,7 +389,7 @@ impl Connection for Producer {
     }
 
     fn idle(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(self.listener.wait_until_down())
+        Box::pin(self.monitor.wait_until_down())
     }
 }
 
@@ -485,7 +485,7 @@ mod tests {
             },
             failures: 0,
             sent_at: Instant::now(),
-            suspicion: None,
+            failure_history: None,
             is_ahead: false,
             outcome: None,
         }

@@ -85,7 +85,7 @@ enum Store {
 
 struct Spools {
     waiting: Spool,
-    dead: Spool,
+    dead_letters: Spool,
     deferred: DeferredSpools,
 }
 
@@ -93,9 +93,13 @@ impl Spools {
     /// Returns the size limit for new records. On a tight disk, new dead letters use up this space,
     /// so that they evict no older ones.
     fn waiting_limit(&mut self, bytes_max: u64, headroom: DiskHeadroom) -> u64 {
-        let dead_limit = limit(&mut self.dead, DEAD_BYTES_MAX.min(bytes_max), headroom);
+        let dead_limit = limit(
+            &mut self.dead_letters,
+            DEAD_BYTES_MAX.min(bytes_max),
+            headroom,
+        );
         let excess = if headroom == DiskHeadroom::Tight {
-            self.dead.waiting().1.saturating_sub(dead_limit)
+            self.dead_letters.waiting().1.saturating_sub(dead_limit)
         } else {
             0
         };
@@ -236,7 +240,7 @@ impl Queue {
     pub(crate) async fn maintain(self: &Arc<Self>) {
         let pending_syncs = self.with_spools(|queue, spools, headroom| {
             let waiting = &mut spools.waiting;
-            let dead_letters = &mut spools.dead;
+            let dead_letters = &mut spools.dead_letters;
             let limits = *queue.limits.lock();
             if matches!(headroom, DiskHeadroom::Short | DiskHeadroom::None) {
                 for spool in spools
@@ -311,14 +315,14 @@ impl Queue {
             }
 
             let bytes_max = DEAD_BYTES_MAX.min(queue.limits.lock().bytes_max);
-            let limit = limit(&mut spools.dead, bytes_max, headroom);
+            let limit = limit(&mut spools.dead_letters, bytes_max, headroom);
             let limit = if headroom == DiskHeadroom::Tight {
                 bytes_max
             } else {
                 limit
             };
             let appended = spools
-                .dead
+                .dead_letters
                 .append(&frames, limit, OverflowPolicy::DropOldest);
             // Commit even if the dead letters could not be stored. They count as lost and must not
             // be retried forever.
@@ -333,7 +337,7 @@ impl Queue {
         limit: usize,
     ) -> Result<Vec<StoredDeadLetter>, String> {
         self.with_spools(move |_, spools, _| {
-            let letters = spools.dead.peek(limit, 8 * DEAD_READ_BYTES)?;
+            let letters = spools.dead_letters.peek(limit, 8 * DEAD_READ_BYTES)?;
             Ok(letters
                 .into_iter()
                 .filter_map(StoredDeadLetter::decode)
@@ -346,7 +350,7 @@ impl Queue {
     /// moved.
     pub(crate) async fn retry_dead_letters(self: &Arc<Self>) -> Result<u64, String> {
         let total = self
-            .with_spools(|_, spools, _| Ok(spools.dead.waiting().0))
+            .with_spools(|_, spools, _| Ok(spools.dead_letters.waiting().0))
             .await?;
         let mut moved = 0;
         while moved < total {
@@ -372,7 +376,7 @@ impl Queue {
         let bytes_max = self.limits.lock().bytes_max;
         let segment = segment_bytes(bytes_max);
         let oldest = spools
-            .dead
+            .dead_letters
             .read(records_max, DEAD_READ_BYTES.min(segment))?;
         let count = oldest.records.len() as u64;
         let mut frames = Vec::new();
@@ -396,14 +400,14 @@ impl Queue {
         spools
             .waiting
             .append(&frames, limit, OverflowPolicy::DropNewest)?;
-        spools.dead.commit(oldest.end).map(|()| count)
+        spools.dead_letters.commit(oldest.end).map(|()| count)
     }
 
     /// Deletes all dead letters and returns their count.
     pub(crate) async fn delete_dead_letters(self: &Arc<Self>) -> Result<u64, String> {
         self.with_spools(|_, spools, _| {
-            let (count, _) = spools.dead.waiting();
-            spools.dead.clear().map(|()| count)
+            let (count, _) = spools.dead_letters.waiting();
+            spools.dead_letters.clear().map(|()| count)
         })
         .await
     }
@@ -446,7 +450,7 @@ impl Queue {
         if matches!(store, Store::Unopened) {
             *store = Store::Open(Box::new(Spools {
                 waiting: Spool::open(&self.dir)?,
-                dead: Spool::open(&self.dir.join(DEAD_LETTER_DIR))?,
+                dead_letters: Spool::open(&self.dir.join(DEAD_LETTER_DIR))?,
                 deferred: DeferredSpools::open(&self.dir)?,
             }));
         }
@@ -458,14 +462,16 @@ impl Queue {
         let result = work(spools, headroom);
         let waiting = spools.deferred.spools().chain([&mut spools.waiting]);
         let waiting = waiting.map(|spool| (spool, LossReason::SpoolFull));
-        for (spool, when_full) in waiting.chain([(&mut spools.dead, LossReason::DeadLettersFull)]) {
+        for (spool, when_full) in
+            waiting.chain([(&mut spools.dead_letters, LossReason::DeadLettersFull)])
+        {
             let losses = spool.take_losses();
             let overflow_reason = if headroom == DiskHeadroom::Plenty {
                 when_full
             } else {
                 LossReason::DiskFull
             };
-            self.stats.lost(overflow_reason, losses.for_room);
+            self.stats.lost(overflow_reason, losses.overflowed);
             self.stats.lost(LossReason::DiskError, losses.unwritten);
             self.stats.lost(LossReason::Damaged, losses.damaged);
         }

@@ -61,7 +61,7 @@ const SEPARATOR: char = '~';
 #[derive(Clone, Debug)]
 pub struct SinkDefinition {
     /// Revision at creation.
-    pub created: u64,
+    pub creation_revision: u64,
     /// Revision of the last change.
     pub revision: u64,
     /// `None` if this release cannot run the sink. Its spool is preserved.
@@ -72,18 +72,18 @@ pub struct SinkDefinition {
 pub struct Sinks {
     dir: PathBuf,
     host: Arc<dyn Host>,
-    run: u64,
-    numbers: AtomicU64,
-    all: RwLock<BTreeMap<Name, RunningSink>>,
+    run_id: u64,
+    next_number: AtomicU64,
+    running: RwLock<BTreeMap<Name, RunningSink>>,
     /// The folders of all sinks that are defined.
     folders: Mutex<BTreeSet<String>>,
     /// Set if any sink takes raw messages. Checked for every message on the node.
     has_topics: AtomicBool,
-    tests: Semaphore,
+    test_permits: Semaphore,
 }
 
 struct RunningSink {
-    created: u64,
+    creation_revision: u64,
     revision: u64,
     sink: Sink,
     queue: Arc<Queue>,
@@ -97,13 +97,13 @@ impl Sinks {
         let run_id = generate(&SystemRandom::new()).map(|bytes| u64::from_le_bytes(bytes.expose()));
         Self {
             dir: dir.to_owned(),
-            run: run_id.expect("the system RNG works, because TLS needs it too"),
+            run_id: run_id.expect("the system RNG works, because TLS needs it too"),
             host,
-            numbers: AtomicU64::new(0),
-            all: RwLock::default(),
+            next_number: AtomicU64::new(0),
+            running: RwLock::default(),
             folders: Mutex::default(),
             has_topics: AtomicBool::new(false),
-            tests: Semaphore::new(TESTS_MAX),
+            test_permits: Semaphore::new(TESTS_MAX),
         }
     }
 
@@ -112,22 +112,23 @@ impl Sinks {
     pub async fn reconcile(&self, definitions: BTreeMap<Name, SinkDefinition>) {
         let folders = definitions
             .iter()
-            .map(|(name, entry)| folder(name, entry.created));
+            .map(|(name, entry)| folder(name, entry.creation_revision));
         *self.folders.lock() = folders.collect();
 
         let removed: Vec<_> = {
-            let mut sinks = self.all.write();
+            let mut sinks = self.running.write();
             let removed = sinks.extract_if(.., |name, running| {
                 let definition = definitions.get(name);
-                definition
-                    .is_none_or(|entry| entry.created != running.created || entry.sink.is_none())
+                definition.is_none_or(|entry| {
+                    entry.creation_revision != running.creation_revision || entry.sink.is_none()
+                })
             });
             let removed = removed.map(|(_, running)| running.queue).collect();
 
             for (
                 name,
                 SinkDefinition {
-                    created: creation_revision,
+                    creation_revision,
                     revision,
                     sink,
                 },
@@ -161,7 +162,7 @@ impl Sinks {
         let dir = self.dir.join(folder(name, creation_revision));
         let queue = Arc::new(Queue::new(&dir, Arc::clone(&self.host), stats, sink.spool));
         RunningSink {
-            created: creation_revision,
+            creation_revision,
             revision: 0,
             sink,
             _writer: AbortOnDropHandle::new(tokio::spawn(critical(
@@ -187,7 +188,7 @@ impl Sinks {
         if !sink.is_paused {
             let queue = Arc::clone(queue);
             let target = sink.target.clone();
-            let run_id = self.run;
+            let run_id = self.run_id;
             let deliver =
                 move || Delivery::new(name.clone(), Arc::clone(&queue), run_id).run(target.clone());
             let task = tokio::spawn(restarting("sink_delivery", sleep, deliver));
@@ -236,14 +237,14 @@ impl Sinks {
         resource: Option<&str>,
         definition: BoxFuture<'_, Result<DecryptedSink, String>>,
     ) -> Result<String, String> {
-        let Ok(_permit) = self.tests.try_acquire() else {
+        let Ok(_permit) = self.test_permits.try_acquire() else {
             return Err(format!(
                 "{TESTS_MAX} other tests are running on this node: retry later"
             ));
         };
         let id = RecordId {
-            run: self.run,
-            number: self.numbers.fetch_add(1, Ordering::Relaxed),
+            run: self.run_id,
+            number: self.next_number.fetch_add(1, Ordering::Relaxed),
         };
         let test = Box::pin(connection::test(
             sink,
@@ -258,7 +259,7 @@ impl Sinks {
 
     /// Returns the status of each sink on this node.
     pub fn statuses(&self) -> BTreeMap<Name, Status> {
-        let sinks = self.all.read();
+        let sinks = self.running.read();
         let statuses = sinks
             .iter()
             .map(|(name, running)| (name.clone(), running.queue.stats.status()));
@@ -304,10 +305,14 @@ impl Sinks {
     /// revision at creation.
     pub async fn backlog(&self) -> Result<Option<(Name, u64, Backlog)>, String> {
         let queues: Vec<_> = {
-            let sinks = self.all.read();
-            let queues = sinks
-                .iter()
-                .map(|(name, running)| (name.clone(), running.created, Arc::clone(&running.queue)));
+            let sinks = self.running.read();
+            let queues = sinks.iter().map(|(name, running)| {
+                (
+                    name.clone(),
+                    running.creation_revision,
+                    Arc::clone(&running.queue),
+                )
+            });
             queues.collect()
         };
         for (name, creation_revision, queue) in queues {
@@ -326,10 +331,10 @@ impl Sinks {
         are_dead_letters: bool,
     ) -> Result<(), String> {
         let queue = {
-            let sinks = self.all.read();
+            let sinks = self.running.read();
             let matching = sinks
                 .get(sink)
-                .filter(|running| running.created == creation_revision);
+                .filter(|running| running.creation_revision == creation_revision);
             matching.map(|running| Arc::clone(&running.queue))
         };
         let queue = queue.ok_or("the sink does not run on this node")?;
@@ -340,7 +345,7 @@ impl Sinks {
     /// the next start.
     pub async fn stop(&self, time_limit: Duration) {
         let queues: Vec<_> = {
-            let sinks = self.all.read();
+            let sinks = self.running.read();
             sinks
                 .values()
                 .map(|running| Arc::clone(&running.queue))
@@ -358,7 +363,7 @@ impl Sinks {
             tracing::debug!("sinks were still delivering");
         }
 
-        let sinks = std::mem::take(&mut *self.all.write());
+        let sinks = std::mem::take(&mut *self.running.write());
         for (
             name,
             RunningSink {
@@ -379,7 +384,7 @@ impl Sinks {
 
     fn queue(&self, sink: &Name) -> Result<Arc<Queue>, String> {
         let queue = self
-            .all
+            .running
             .read()
             .get(sink)
             .map(|running| Arc::clone(&running.queue));
@@ -388,8 +393,8 @@ impl Sinks {
 
     fn id(&self) -> RecordId {
         RecordId {
-            run: self.run,
-            number: self.numbers.fetch_add(1, Ordering::Relaxed),
+            run: self.run_id,
+            number: self.next_number.fetch_add(1, Ordering::Relaxed),
         }
     }
 }
@@ -405,7 +410,7 @@ impl Sinks {
         id: Option<changes::RecordId>,
     ) -> Result<SpoolFuture, String> {
         let id = id.map_or_else(|| self.id(), RecordId::from);
-        let sinks = self.all.read();
+        let sinks = self.running.read();
         let running = sinks
             .get(sink)
             .ok_or("the sink is not running on this node")?;
@@ -437,7 +442,7 @@ impl Sinks {
 
 impl SinkPort for Sinks {
     fn is_bridge_connected(&self, publisher: &ClientId) -> Option<bool> {
-        let sinks = self.all.read();
+        let sinks = self.running.read();
         if sinks.is_empty() && !self.folders.lock().is_empty() {
             // The node is stopping, and another one takes its bridges over.
             return None;
@@ -455,7 +460,7 @@ impl SinkPort for Sinks {
 
     fn offer(&self, output: StreamOutput<'_>) -> Option<SpoolFuture> {
         let mut receipts = Vec::new();
-        let sinks = self.all.read();
+        let sinks = self.running.read();
         for (name, RunningSink { sink, queue, .. }) in sinks.iter() {
             let is_named = output
                 .sinks
@@ -479,7 +484,7 @@ impl SinkPort for Sinks {
         }
 
         let mut receipts = Vec::new();
-        let sinks = self.all.read();
+        let sinks = self.running.read();
         for (name, RunningSink { sink, queue, .. }) in sinks.iter() {
             let is_echo =
                 || matches!(sink.target, Target::Mqtt(_)) && bridge::arrived_via(name, message);

@@ -34,8 +34,8 @@ const LANES: u64 = 8;
 const AWS_LANES: u64 = 64;
 const EXCERPT_BYTES_MAX: usize = 200;
 const BOUNDS: ResponseLimits = ResponseLimits {
-    bytes: 1024,
-    time: Duration::from_secs(15),
+    body_bytes_max: 1024,
+    timeout: Duration::from_secs(15),
 };
 
 /// Records that are sent sequentially, by function or queue.

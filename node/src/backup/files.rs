@@ -64,7 +64,7 @@ impl HistoryStores {
                 if file.source.modified >= unchanged_before || !target.resolve(&self.root).exists()
                 {
                     bucket
-                        .download(name, (path, file), target.create(&self.root)?)
+                        .download(name, path, file, target.create(&self.root)?)
                         .await?;
                     count += 1;
                 }

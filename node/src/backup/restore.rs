@@ -40,7 +40,7 @@ const BATCH_QUEUE_CAPACITY: usize = 8;
 struct RestoreSummary {
     rows: u64,
     /// The amount by which versions were raised, if they were.
-    skipped: Option<u64>,
+    skipped_versions: Option<u64>,
     /// Whether the CA keys are usable.
     has_keys: bool,
     /// The actions that can repeat.
@@ -137,7 +137,7 @@ fn summarize(
     args: &RestoreArgs,
     folder: &Path,
 ) -> String {
-    let versions = match summary.skipped {
+    let versions = match summary.skipped_versions {
         Some(skipped) => format!(
             "Shadow versions and catalog revisions are raised by {skipped}, so that devices accept new deltas"
         ),
@@ -249,7 +249,7 @@ async fn fill(
     // `--raise-versions` is given.
     let release = Release::parse(&archive.manifest.release);
     if args.raise_versions || release.is_some_and(|release| release >= Release::V0_2) {
-        summary.skipped = Some(versions::raise_versions(&ledger, created_at, now).await?);
+        summary.skipped_versions = Some(versions::raise_versions(&ledger, created_at, now).await?);
     }
 
     // The hold must be newer than the backup's commands, even if this machine's clock is behind.
@@ -330,7 +330,7 @@ async fn load(
                     && !(is_held && unfinished::is_queued_action(table, key, value))
                 {
                     on_write(match media_node {
-                        Some(node) => relocate_media((table, key, value), node, &mut media),
+                        Some(node) => relocate_media(table, key, value, node, &mut media),
                         None => Write::put(table, key, value.to_vec()),
                     });
                 }

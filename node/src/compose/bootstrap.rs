@@ -31,12 +31,12 @@ const LOG_INTERVAL_MIN: Duration = Duration::from_secs(2);
 /// The reason for the wait, and the last log line about it.
 struct WaitStatus {
     reason: String,
-    logged: Option<(Instant, String)>,
+    last_logged: Option<(Instant, String)>,
 }
 
 impl WaitStatus {
     fn update(&mut self, reason: String) {
-        let is_due = self.logged.as_ref().is_none_or(|(at, logged)| {
+        let is_due = self.last_logged.as_ref().is_none_or(|(at, logged)| {
             at.elapsed()
                 >= if *logged == reason {
                     LOG_INTERVAL
@@ -50,7 +50,7 @@ impl WaitStatus {
                 "the node does not start yet: it is waiting for its cluster"
             );
             notify(NotifyState::Status("waiting for its cluster"));
-            self.logged = Some((Instant::now(), reason.clone()));
+            self.last_logged = Some((Instant::now(), reason.clone()));
         }
         self.reason = reason;
     }
@@ -70,21 +70,22 @@ pub(super) async fn ensure_identity(
 
     let status = Arc::new(Mutex::new(WaitStatus {
         reason: "looking for the seeds".to_owned(),
-        logged: None,
+        last_logged: None,
     }));
     let shared_status = Arc::clone(&status);
     let reason = move || shared_status.lock().reason.clone();
     let servers = WaitingServers::start(config, WaitingFor::Cluster, reason, metrics)?;
 
     let on_wait = |reason: String| status.lock().update(reason);
-    let result = join_or_found(config, (link, settings), clock, &on_wait).await;
+    let result = join_or_found(config, link, settings, clock, &on_wait).await;
     servers.stop().await;
     result.map_err(|error| StartError::Member(format!("{error:#}")))
 }
 
 async fn join_or_found(
     config: &Config,
-    (link, settings): (&Link, &BootstrapConfig),
+    link: &Link,
+    settings: &BootstrapConfig,
     clock: &dyn Clock,
     on_wait: &(dyn Fn(String) + Sync),
 ) -> Result<()> {

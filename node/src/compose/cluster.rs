@@ -48,7 +48,7 @@ pub(super) struct Cluster {
     /// Serves fleet requests from other nodes.
     pub(super) fleet_handler: Option<FleetHandler>,
     /// `None` on a standalone node.
-    linked: Option<ClusterComponents>,
+    components: Option<ClusterComponents>,
 }
 
 /// Components that run only in cluster mode.
@@ -57,7 +57,7 @@ struct ClusterComponents {
     gossip: Arc<Gossip>,
     meta: Arc<Meta>,
     clocks: Arc<ClockOffsets>,
-    follower: JoinHandle<()>,
+    membership_sync: JoinHandle<()>,
     drainer: Option<JoinHandle<()>>,
 }
 
@@ -85,7 +85,7 @@ impl Cluster {
             freshness: Freshness::standalone(),
             started_at: now,
             fleet_handler: None,
-            linked: None,
+            components: None,
         })
     }
 
@@ -107,13 +107,14 @@ impl Cluster {
             &disk.shards,
             &transport,
             &link.control,
-            (&clock, system_clock.cluster()),
+            &clock,
+            system_clock.cluster(),
             MetaConfig {
                 init: link.identity.init_command(&link.profile),
                 profile: link.profile.clone(),
                 moving_max: config.cluster.transfers_max,
                 clock: Arc::new(move || shared_clock.shared()),
-                fatal: Arc::new(|reason: String| exit_fatally(&reason)),
+                on_fatal: Arc::new(|reason: String| exit_fatally(&reason)),
             },
         )?;
 
@@ -124,7 +125,7 @@ impl Cluster {
             .and_then(|link| link.bootstrap.as_ref());
         let secret = bootstrap.map(|bootstrap| &bootstrap.secret);
         link.transport
-            .serve_join(meta.bootstrap_handler(secret, &link.identity.authority));
+            .serve_join(meta.bootstrap_handler(secret, &link.identity.ca_certificate));
 
         let gossip = Arc::new(link.gossip);
         let membership_sync = MembershipSync {
@@ -135,7 +136,7 @@ impl Cluster {
             profile: link.profile,
             name: bootstrap.map(|bootstrap| bootstrap.name.clone()),
             address: link.address,
-            data: config.node.data_dir.clone(),
+            data_dir: config.node.data_dir.clone(),
             clock: Arc::clone(&clock),
         };
 
@@ -150,24 +151,24 @@ impl Cluster {
             freshness: Freshness::start(&meta, &link.control, config.cluster.leaderless_max),
             started_at: clock.wall(),
             fleet_handler: None,
-            linked: Some(ClusterComponents {
+            components: Some(ClusterComponents {
                 transport: link.transport,
                 gossip,
                 meta,
                 clocks,
-                follower: membership_sync.start(),
+                membership_sync: membership_sync.start(),
                 drainer: None,
             }),
         })
     }
 
     pub(super) fn transport(&self) -> Option<Arc<dyn Transport>> {
-        let components = self.linked.as_ref()?;
+        let components = self.components.as_ref()?;
         Some(Arc::clone(&components.transport) as Arc<dyn Transport>)
     }
 
     pub(super) fn is_standalone(&self) -> bool {
-        self.linked.is_none()
+        self.components.is_none()
     }
 
     /// Builds the cluster readiness checks.
@@ -177,12 +178,12 @@ impl Cluster {
             control_plane: Arc::clone(&self.control_plane),
             shards,
             clocks: self.clocks(),
-            is_alone: self.is_standalone(),
+            is_standalone: self.is_standalone(),
         }
     }
 
     fn clocks(&self) -> Option<Arc<ClockOffsets>> {
-        let components = self.linked.as_ref()?;
+        let components = self.components.as_ref()?;
         Some(Arc::clone(&components.clocks))
     }
 
@@ -192,7 +193,8 @@ impl Cluster {
         config: &Config,
         disk: &Disk,
         engine: &Engine,
-        (clock, access): (&Arc<dyn Clock>, &Arc<AccessControl>),
+        clock: &Arc<dyn Clock>,
+        access: &Arc<AccessControl>,
     ) -> ClusterService {
         let service = ClusterService(Arc::new(LocalNode {
             rules: umbel_services::rules::RuleEngine::new(&engine.broker, &engine.sinks.sinks),
@@ -211,9 +213,9 @@ impl Cluster {
             transport: self.transport(),
             control_plane: Arc::clone(&self.control_plane),
             clock: Arc::clone(clock),
-            clocks: self.clocks(),
+            clock_offsets: self.clocks(),
             started_at: self.started_at,
-            cuts: SnapshotReaders::default(),
+            snapshot_readers: SnapshotReaders::default(),
             backups: umbel_services::backup::ScheduleState::default(),
             usage: UsageLog::default(),
             handover: HandoverProgress::default(),
@@ -229,7 +231,7 @@ impl Cluster {
 
     /// Starts the task that moves clients to other nodes when an operator drains this one.
     pub(super) fn start_drainer(&mut self, config: &Config, disk: &Disk, broker: &Arc<Broker>) {
-        let Some(components) = &mut self.linked else {
+        let Some(components) = &mut self.components else {
             return;
         };
         let drainer = Drainer {
@@ -245,7 +247,7 @@ impl Cluster {
     /// Waits until the cluster map or a rejecting peer reports that this node was removed, and
     /// returns which of them did. Removal is permanent.
     pub(super) async fn removed(&self) -> String {
-        let Some(components) = &self.linked else {
+        let Some(components) = &self.components else {
             return std::future::pending().await;
         };
 
@@ -264,7 +266,7 @@ impl Cluster {
 
     /// Transfers ownership of this node's shards to peers. Does nothing on a standalone node.
     pub(super) async fn hand_over(&self, disk: &Disk, timeout: Duration) {
-        if let Some(components) = &self.linked {
+        if let Some(components) = &self.components {
             // Stop this first, so that no shard is moved back here.
             components.meta.shutdown().await;
             drain::hand_over(&disk.shards, &self.nodes, timeout).await;
@@ -273,7 +275,7 @@ impl Cluster {
 
     /// Returns the local link and gossip addresses.
     pub(super) fn addresses(&self) -> Option<(std::net::SocketAddr, std::net::SocketAddr)> {
-        let components = self.linked.as_ref()?;
+        let components = self.components.as_ref()?;
         Some((
             components.transport.local_addr(),
             components.gossip.local_addr(),
@@ -287,17 +289,17 @@ impl Cluster {
             handler.close();
         }
 
-        let Some(components) = self.linked else {
+        let Some(components) = self.components else {
             return;
         };
-        components.follower.abort();
+        components.membership_sync.abort();
         if let Some(drainer) = components.drainer {
             drainer.abort();
         }
         components.meta.shutdown().await;
 
         // Wait for the aborted task to release its gossip handle.
-        drop(components.follower.await);
+        drop(components.membership_sync.await);
         if let Ok(gossip) = Arc::try_unwrap(components.gossip) {
             gossip.shutdown().await;
         }

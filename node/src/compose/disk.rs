@@ -56,9 +56,9 @@ pub(super) struct Stores {
     /// The node's current incarnation.
     pub(super) boot: Boot,
     /// The main runtime.
-    work: tokio::runtime::Handle,
+    main_runtime: tokio::runtime::Handle,
     /// Holds the data directory lock. Dropped last.
-    folder: DataDir,
+    data_dir: DataDir,
 }
 
 impl Stores {
@@ -117,8 +117,8 @@ impl Stores {
             log,
             state,
             boot,
-            work: tokio::runtime::Handle::current(),
-            folder: data_dir,
+            main_runtime: tokio::runtime::Handle::current(),
+            data_dir,
         })
     }
 }
@@ -130,7 +130,7 @@ pub(super) struct Disk {
     pub(super) state: Arc<StateStore>,
     tasks: [TaskHandle; 2],
     /// Holds the data directory lock. Dropped last.
-    _folder: DataDir,
+    _data_dir: DataDir,
 }
 
 impl Disk {
@@ -146,12 +146,12 @@ impl Disk {
             log,
             state,
             boot,
-            work: main_runtime,
-            folder: data_dir,
+            main_runtime,
+            data_dir,
         } = stores;
 
         let mut settings = shards_config(config, &local, boot);
-        settings.work = Some(main_runtime);
+        settings.proposer_runtime = Some(main_runtime);
         let is_standalone = transport.is_none();
         let shards = Shards::start(
             settings,
@@ -179,7 +179,7 @@ impl Disk {
             log,
             tasks: start_tasks(&state),
             state,
-            _folder: data_dir,
+            _data_dir: data_dir,
         })
     }
 
@@ -226,7 +226,7 @@ impl LocalIdentity {
             Some(identity) => Self {
                 node: identity.node,
                 shards: identity.shards,
-                is_founder: identity.founding.is_some(),
+                is_founder: identity.bootstrap.is_some(),
             },
             None => Self {
                 node: NodeId(config.node.id.unwrap_or(membership::DEFAULT_NODE_ID)),

@@ -464,7 +464,7 @@ fn listener_config(
     Ok(ListenerConfig {
         id: ListenerId::new(&listener.name),
         bind: listener.bind,
-        wire: transport,
+        transport,
         proxy_protocol: listener.proxy_protocol,
         tls_record_bytes_max: listener.tls_record_max,
     })

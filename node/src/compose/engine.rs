@@ -26,7 +26,7 @@ pub(super) struct Engine {
     pub(super) sinks: SinkRunner,
     pub(super) history: LocalHistory,
     pub(super) media: LocalMedia,
-    media_rounds: [TaskHandle; 2],
+    media_tasks: [TaskHandle; 2],
     core: umbel_engine::Engine,
     _streams: TaskHandle,
     _load_shedding: [TaskHandle; 2],
@@ -39,7 +39,8 @@ impl Engine {
         config: &Config,
         disk: &Disk,
         cluster: &mut Cluster,
-        (clock, access): (&Arc<dyn Clock>, &Arc<AccessControl>),
+        clock: &Arc<dyn Clock>,
+        access: &Arc<AccessControl>,
     ) -> Result<Self, StartError> {
         let ledger = Arc::clone(&disk.shards) as Arc<dyn Ledger>;
         let settings = EngineConfig {
@@ -70,7 +71,8 @@ impl Engine {
         let shards = disk.shards.shards();
         let media = LocalMedia::start(
             settings::media(config),
-            (&router, shards),
+            &router,
+            shards,
             &cluster.nodes,
             clock,
         );
@@ -104,7 +106,7 @@ impl Engine {
             sinks,
             history,
             media,
-            media_rounds: media_tasks,
+            media_tasks,
             core,
             _streams: streams,
         })
@@ -112,7 +114,7 @@ impl Engine {
 
     /// Finishes in-flight work and stops.
     pub(super) async fn stop(self, timeout: Duration) {
-        drop(self.media_rounds);
+        drop(self.media_tasks);
         let started_at = std::time::Instant::now();
         self.core.stop(timeout).await;
         self.sinks

@@ -45,11 +45,11 @@ pub(super) struct Health {
     broker: Arc<Broker>,
     metrics: PrometheusHandle,
     stopping: watch::Sender<bool>,
-    started: Instant,
+    started_at: Instant,
     /// Every listener is open.
     is_listening: AtomicBool,
     /// The address of the unauthenticated API, if it is exposed to the network.
-    open_to: Option<SocketAddr>,
+    exposed_address: Option<SocketAddr>,
 }
 
 impl Health {
@@ -71,8 +71,8 @@ impl Health {
             broker: Arc::clone(broker),
             metrics,
             stopping: watch::channel(false).0,
-            started: Instant::now(),
-            open_to: exposed.map(|http| http.bind),
+            started_at: Instant::now(),
+            exposed_address: exposed.map(|http| http.bind),
         })
     }
 
@@ -92,7 +92,7 @@ impl Health {
                 }
                 return Next::Stop;
             }
-            if !has_warned && health.started.elapsed() > SLOW_START_THRESHOLD {
+            if !has_warned && health.started_at.elapsed() > SLOW_START_THRESHOLD {
                 let reasons = reasons.join("; ");
                 tracing::warn!(
                     why = reasons,
@@ -160,7 +160,7 @@ impl Health {
         };
 
         let mut checks = self.readiness.checks();
-        if !self.readiness.is_alone {
+        if !self.readiness.is_standalone {
             checks.extend([self.replicas.check(), self.check_routes()]);
         }
         if !self.is_listening.load(Ordering::Acquire) {
@@ -181,13 +181,13 @@ impl Health {
         checks.push(Check {
             name: "state",
             // In a cluster, another replica serves the shard and repairs this one.
-            ok: damaged.is_empty() || !self.readiness.is_alone,
+            ok: damaged.is_empty() || !self.readiness.is_standalone,
             detail: match damaged.first() {
                 None => "no shard is damaged".to_owned(),
                 Some(first) => format!("{} shards are damaged, first {first}", damaged.len()),
             },
         });
-        checks.extend(self.open_to.map(|address| Check {
+        checks.extend(self.exposed_address.map(|address| Check {
             name: "open_to_network",
             // Only a warning: the node is still ready.
             ok: true,
@@ -205,7 +205,7 @@ impl Health {
         let knows_routes = self.broker.knows_routes();
         Check {
             name: "routes",
-            ok: knows_routes || self.started.elapsed() > ROUTES_TIMEOUT,
+            ok: knows_routes || self.started_at.elapsed() > ROUTES_TIMEOUT,
             detail: if knows_routes {
                 "the subscriptions on other nodes are known".to_owned()
             } else {

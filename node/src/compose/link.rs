@@ -77,7 +77,7 @@ impl Link {
             cluster_id.clone(),
             credentials(&identity)?,
         );
-        settings.work = Some(main_runtime);
+        settings.work_runtime = Some(main_runtime);
         settings.timeout_scale = config.cluster.timeout_scale;
         settings.election_timeout = config.cluster.election_max;
         settings.seeds.clone_from(&link.seeds);
@@ -126,7 +126,7 @@ fn gossip_keys(identity: &ClusterIdentity) -> Result<Keys, StartError> {
         Some(Key { id: *id, secret })
     });
     let mut ring: Vec<Key> = keys.collect();
-    let active_index = ring.iter().position(|key| key.id == identity.spoken_key);
+    let active_index = ring.iter().position(|key| key.id == identity.active_key_id);
     if ring.is_empty() {
         let reason = "the identity of this node has no gossip key".to_owned();
         return Err(StartError::Member(reason));
@@ -139,7 +139,7 @@ fn credentials(identity: &ClusterIdentity) -> Result<Credentials, StartError> {
     let key = identity.key.expose().to_vec();
     let key = rustls::pki_types::PrivateKeyDer::try_from(key)
         .map_err(|error| StartError::Member(format!("the key of this node: {error}")))?;
-    let ca: CertificateDer<'static> = identity.authority.clone().into();
+    let ca: CertificateDer<'static> = identity.ca_certificate.clone().into();
     let certificate = identity.certificate.clone().into();
     Ok(Credentials {
         // Include the CA in the chain, because joining nodes know only its fingerprint.
@@ -191,7 +191,7 @@ pub(super) struct MembershipSync {
     pub(super) profile: Profile,
     /// The name under which an empty node can replace this one. `None` without a bootstrap secret.
     pub(super) name: Option<String>,
-    pub(super) data: PathBuf,
+    pub(super) data_dir: PathBuf,
     pub(super) clock: Arc<dyn Clock>,
     /// This node's advertised address.
     pub(super) address: watch::Receiver<SocketAddr>,
@@ -322,7 +322,7 @@ impl MembershipSync {
 
     async fn save(&self, identity: &ClusterIdentity) -> anyhow::Result<()> {
         let identity = identity.clone();
-        let data_dir = self.data.clone();
+        let data_dir = self.data_dir.clone();
         Ok(tokio::task::spawn_blocking(move || identity.save(&data_dir)).await??)
     }
 }

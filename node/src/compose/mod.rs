@@ -99,7 +99,7 @@ pub struct Node {
     disk: Disk,
     cluster: Cluster,
     engine: Engine,
-    edges: NodeListeners,
+    listeners: NodeListeners,
     health: Arc<Health>,
     services: Arc<Services>,
     /// Background tasks for users, policies, certificates, configurations, rollouts, alerts, sites
@@ -126,12 +126,12 @@ impl Node {
         trust::load_users_and_policies(&cluster, &access).await;
         access.set_revocation_list(Arc::clone(&cluster.revocations) as Arc<dyn RevocationList>);
 
-        let engine = Engine::start(config, &disk, &mut cluster, (&clock, &access)).await?;
+        let engine = Engine::start(config, &disk, &mut cluster, &clock, &access).await?;
         access.set_registry(Arc::new(Arc::downgrade(&engine.router)));
         let readiness = cluster.readiness(disk.shards.shards());
         let health = Health::new(&disk, readiness, &engine.broker, metrics, config.http);
 
-        let cluster_service = cluster.operations(config, &disk, &engine, (&clock, &access));
+        let cluster_service = cluster.operations(config, &disk, &engine, &clock, &access);
         start_statistics(config, &health, &cluster_service);
         let dependencies = Dependencies {
             cluster: cluster_service,
@@ -188,7 +188,7 @@ impl Node {
             disk,
             cluster,
             engine,
-            edges: listeners,
+            listeners,
             health,
             services,
             _tasks: tasks,
@@ -199,11 +199,11 @@ impl Node {
 
     /// Returns the bound addresses.
     pub fn endpoints(&self) -> &Endpoints {
-        self.edges.endpoints()
+        self.listeners.endpoints()
     }
 
     pub fn mqtt_listeners(&mut self) -> &mut Listeners<BrokerAdmission> {
-        &mut self.edges.mqtt
+        &mut self.listeners.mqtt
     }
 
     /// Waits until the cluster has removed this node, and returns the source of that information.
@@ -217,7 +217,7 @@ impl Node {
 
     /// Returns the TLS listeners, for reloading certificates at run time.
     pub(crate) fn tls_listeners(&self) -> TlsListeners {
-        self.edges.tls_listeners().clone()
+        self.listeners.tls_listeners().clone()
     }
 
     /// Shuts down gracefully: fails readiness, stops accepting, disconnects clients, finishes
@@ -225,7 +225,7 @@ impl Node {
     pub async fn shutdown(self, timeout: Duration) {
         let started_at = Instant::now();
         self.health.stop();
-        self.edges
+        self.listeners
             .drain(timeout.mul_f64(DISCONNECT_FRACTION), timeout)
             .await;
 
@@ -359,7 +359,7 @@ fn start_statistics(config: &Config, health: &Arc<Health>, cluster: &ClusterServ
 
 fn start_storage_tasks(config: &Config, services: &Services) -> Vec<TaskHandle> {
     let erasures = &services.history.erasures;
-    let scrub = erasures.start_scrub(config.scrub_interval, config.changes.keep);
+    let scrub = erasures.start_scrub(config.scrub_interval, config.changes.retention);
     let backups = services.cluster.start_backups(config.backup.as_deref());
     scrub.into_iter().chain(backups).collect()
 }

@@ -59,15 +59,15 @@ pub(super) struct Readiness {
     /// `None` on a standalone node.
     pub(super) clocks: Option<Arc<ClockOffsets>>,
     /// Whether the node is standalone.
-    pub(super) is_alone: bool,
+    pub(super) is_standalone: bool,
 }
 
 /// Shard counts by the reachability of their owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct OwnerCounts {
-    here: usize,
+    local: usize,
     reachable: usize,
-    elsewhere: usize,
+    unreachable: usize,
 }
 
 impl Readiness {
@@ -75,11 +75,11 @@ impl Readiness {
     pub(super) fn checks(&self) -> Vec<Check> {
         let owners = self.count_owners();
         let shards = usize::from(self.shards);
-        if self.is_alone {
+        if self.is_standalone {
             return vec![Check {
                 name: "shards",
-                ok: owners.here == shards,
-                detail: format!("{} of {shards} shards are owned here", owners.here),
+                ok: owners.local == shards,
+                detail: format!("{} of {shards} shards are owned here", owners.local),
             }];
         }
         vec![
@@ -102,10 +102,10 @@ impl Readiness {
         let without_quorum = self.count_without_quorum(map, links);
         Check {
             name: "shards",
-            ok: owners.here + owners.reachable > owners.elsewhere.saturating_sub(without_quorum),
+            ok: owners.local + owners.reachable > owners.unreachable.saturating_sub(without_quorum),
             detail: format!(
                 "{} of {shards} shards are owned here, {} by reachable nodes, {} have no reachable owner",
-                owners.here, owners.reachable, owners.elsewhere
+                owners.local, owners.reachable, owners.unreachable
             ),
         }
     }
@@ -115,7 +115,7 @@ impl Readiness {
     fn count_without_quorum(&self, map: &ClusterMap, links: &LinkStatus) -> usize {
         let peers = self.nodes.peers().into_iter();
         let running: BTreeSet<NodeId> = peers
-            .filter(|peer| peer.reach != Reachability::Gone)
+            .filter(|peer| peer.reachability != Reachability::Gone)
             .map(|peer| peer.node)
             .chain(links.cuts.iter().flat_map(|link| link.ends()))
             .chain([self.nodes.me()])
@@ -210,7 +210,7 @@ impl Readiness {
         let is_connected = |node| {
             peers
                 .iter()
-                .any(|peer| peer.node == node && peer.reach == Reachability::Connected)
+                .any(|peer| peer.node == node && peer.reachability == Reachability::Connected)
         };
         node == self.nodes.me() || is_connected(node)
     }
@@ -223,14 +223,14 @@ impl Readiness {
         for shard in (0..self.shards).map(ShardId) {
             let owner = self.nodes.owner(shard).map(|owner| owner.node);
             let is_connected = |peer: &&umbel_storage::nodes::Peer| {
-                Some(peer.node) == owner && peer.reach == Reachability::Connected
+                Some(peer.node) == owner && peer.reachability == Reachability::Connected
             };
             if owner == Some(node_id) {
-                owners.here += 1;
+                owners.local += 1;
             } else if peers.iter().find(is_connected).is_some() {
                 owners.reachable += 1;
             } else {
-                owners.elsewhere += 1;
+                owners.unreachable += 1;
             }
         }
         owners
@@ -244,8 +244,8 @@ impl Readiness {
         )]
         let number = |count: usize| count as f64;
         let owners = self.count_owners();
-        gauge!(OWNED).set(number(owners.here));
-        gauge!(WITHOUT_OWNER).set(number(owners.elsewhere));
+        gauge!(OWNED).set(number(owners.local));
+        gauge!(WITHOUT_OWNER).set(number(owners.unreachable));
         if let Some(clocks) = &self.clocks {
             let furthest = clocks.all().into_iter().map(|offset| offset.ahead_ms);
             let ahead_ms = furthest.max_by_key(|ahead_ms| ahead_ms.abs());
@@ -261,7 +261,7 @@ impl Readiness {
         ] {
             let count = peers
                 .iter()
-                .filter(|peer| peer.reach == reachability)
+                .filter(|peer| peer.reachability == reachability)
                 .count();
             gauge!(PEERS, "reach" => label).set(number(count));
         }
@@ -288,7 +288,7 @@ mod tests {
             control_plane: Arc::new(control_plane),
             shards: SHARDS,
             clocks: None,
-            is_alone: false,
+            is_standalone: false,
         }
     }
 
@@ -311,7 +311,7 @@ mod tests {
         nodes.set_peer(Peer {
             node: NodeId(2),
             boot: Some(Boot(1)),
-            reach,
+            reachability: reach,
         });
     }
 
@@ -335,7 +335,7 @@ mod tests {
     fn a_standalone_node_is_ready_only_if_it_owns_all_shards() {
         let nodes = Arc::new(MemoryNodes::new(NodeId(1), Boot(1)));
         let readiness = Readiness {
-            is_alone: true,
+            is_standalone: true,
             ..readiness(&nodes)
         };
         assert_eq!(failing(&readiness), ["shards"]);

@@ -17,26 +17,32 @@ use umbel_services::{
 use crate::config::{Admission, Config, Identity, ListenerKind};
 
 pub(super) fn services(config: &Config, node: NodeId) -> ServiceSettings {
-    let configured = config.own.iter().map(|resource| ConfiguredResource {
-        kind: resource.kind,
-        name: resource.name.clone(),
-        node: node.0,
-        file: resource.file.display().to_string(),
-    });
+    let configured = config
+        .configured_resources
+        .iter()
+        .map(|resource| ConfiguredResource {
+            kind: resource.kind,
+            name: resource.name.clone(),
+            node: node.0,
+            file: resource.file.display().to_string(),
+        });
 
     ServiceSettings {
         catalog: CatalogSettings {
             configured: configured.collect(),
-            terms: delivery_settings(config),
+            config_delivery: delivery_settings(config),
             shadow_fields: config.devices.shadow_fields.clone(),
         },
         certificates: CertificateSettings {
-            proofs: proofs(&identity(config)),
+            listener_proofs: proofs(&identity(config)),
             ca_file: config.tls.as_ref().map(|tls| tls.ca.clone()),
         },
         issuer: issuer(config),
         sites: SiteSettings {
-            api_certificate: config.api.as_ref().map(|api| api.pair.certificate.clone()),
+            api_certificate: config
+                .api
+                .as_ref()
+                .map(|api| api.certificate_files.certificate.clone()),
             download_origin: config
                 .api
                 .as_ref()
@@ -83,8 +89,8 @@ pub(super) fn identity(config: &Config) -> IdentitySettings {
         (
             listener.name.clone(),
             ListenerAuth {
-                identity,
-                shared,
+                auth_method: identity,
+                shared_names: shared,
                 authorizer: listener.authorizer.clone(),
             },
         )
@@ -149,7 +155,7 @@ fn delivery_settings(config: &Config) -> ConfigDelivery {
 pub(super) fn fleet(config: &Config) -> umbel_actors::Config {
     let mut rules = device::Rules {
         grace: config.actors.reconnect_grace,
-        forget_unproven: config.devices.forget_unproven_after,
+        unproven_retention: config.devices.forget_unproven_after,
         heartbeats: config.devices.heartbeats.clone(),
         shadow_fields: config.devices.shadow_fields.clone(),
         ..Default::default()
@@ -169,8 +175,8 @@ pub(super) fn fleet(config: &Config) -> umbel_actors::Config {
     umbel_actors::Config {
         timeout_scale,
         request_ids_max: request_ids.max(defaults.request_ids_max),
-        resync_within: timeout_scale.apply(defaults.resync_within),
-        connect_within: Timing::default().scaled(timeout_scale).deadline * 3 / 4,
+        resync_timeout: timeout_scale.apply(defaults.resync_timeout),
+        connect_timeout: Timing::default().scaled(timeout_scale).request_timeout * 3 / 4,
         configurations_per_second: config.configurations.devices_per_second,
         sleep_after: config.actors.sleep_after.unwrap_or_default(),
         awake_max: config.actors.awake_max,
@@ -178,7 +184,7 @@ pub(super) fn fleet(config: &Config) -> umbel_actors::Config {
         named_shadows_max: config.quotas.named_shadows,
         trusted_clients: config.quotas.trusted_clients.clone(),
         changes: config.changes,
-        audit_kept: config.audit.keep,
+        audit_retention: config.audit.retention,
         rules,
         ..defaults
     }

@@ -98,7 +98,7 @@ pub(super) fn start(health: &Arc<Health>, broker: &Arc<Broker>, interval: Durati
 
 /// State for the moving averages.
 struct Status {
-    started: Instant,
+    started_at: Instant,
     /// The time of the last update, and the counters at that time.
     last: Option<(Instant, HashMap<String, f64>)>,
     /// In the order of [`LOADS`] and [`WINDOWS`].
@@ -109,7 +109,7 @@ struct Status {
 impl Status {
     fn new(started_at: Instant) -> Self {
         let mut status = Self {
-            started: started_at,
+            started_at,
             last: None,
             averages: vec![0.0; LOADS.len() * WINDOWS.len()],
             topics: Vec::new(),
@@ -133,7 +133,7 @@ impl Status {
         let sessions = |state: &str| sum(&format!("{}{{state=\"{state}\"}}", broker::SESSIONS));
         let connected = sessions("connected");
         let offline = sessions("offline");
-        let uptime = now.duration_since(self.started).as_secs();
+        let uptime = now.duration_since(self.started_at).as_secs();
 
         let mut values = vec![
             (
@@ -170,7 +170,7 @@ impl Status {
 
     /// Updates the averages. The first update covers the node's whole uptime.
     fn advance(&mut self, sums: &HashMap<String, f64>, now: Instant) {
-        let since = self.last.as_ref().map_or(self.started, |(at, _)| *at);
+        let since = self.last.as_ref().map_or(self.started_at, |(at, _)| *at);
         let minutes = now.duration_since(since).as_secs_f64() / 60.0;
         if minutes <= 0.0 {
             return;

@@ -48,17 +48,17 @@ pub(super) fn describe() {
 #[derive(Clone)]
 pub(crate) struct TlsListeners {
     listeners: Vec<TlsListener>,
-    authorities: ClientCaStore,
-    offer: Arc<Mutex<TlsInputs>>,
+    ca_store: ClientCaStore,
+    inputs: Arc<Mutex<TlsInputs>>,
     /// Reauthorizes open connections against the current CAs.
-    judge_again: Option<Arc<dyn Fn() + Send + Sync>>,
+    reauthorize_hook: Option<Arc<dyn Fn() + Send + Sync>>,
 }
 
 /// The inputs from which the listeners' TLS configurations are built.
 struct TlsInputs {
     config: Config,
     ca: Vec<CertificateDer<'static>>,
-    named: TrustedCatalogCas,
+    catalog_cas: TrustedCatalogCas,
 }
 
 /// The trusted CAs from the catalog.
@@ -74,10 +74,10 @@ impl TrustedCatalogCas {
     pub(super) fn from_cas(cas: &[CatalogCa]) -> Self {
         let mut trusted = Self::default();
         for ca in cas {
-            if ca.authority.signs_only {
+            if ca.spec.signs_only {
                 continue;
             }
-            let list = if ca.authority.is_bootstrap {
+            let list = if ca.spec.is_bootstrap {
                 &mut trusted.bootstrap
             } else {
                 &mut trusted.devices
@@ -120,25 +120,25 @@ impl TlsListeners {
         let inputs = TlsInputs {
             config: config.clone(),
             ca: load_ca_file(config)?,
-            named: catalog_cas,
+            catalog_cas,
         };
         inputs.update_trust_store(&ca_store)?;
         Ok(Self {
             listeners: Vec::new(),
-            authorities: ca_store,
-            offer: Arc::new(Mutex::new(inputs)),
-            judge_again: None,
+            ca_store,
+            inputs: Arc::new(Mutex::new(inputs)),
+            reauthorize_hook: None,
         })
     }
 
     /// Sets the callback of [`Self::reauthorize`].
     pub(super) fn set_reauthorize_hook(&mut self, hook: impl Fn() + Send + Sync + 'static) {
-        self.judge_again = Some(Arc::new(hook));
+        self.reauthorize_hook = Some(Arc::new(hook));
     }
 
     /// Reauthorizes open connections under the current rules.
     pub(super) fn reauthorize(&self) {
-        if let Some(hook) = &self.judge_again {
+        if let Some(hook) = &self.reauthorize_hook {
             hook();
         }
     }
@@ -149,7 +149,7 @@ impl TlsListeners {
         identity: Identity,
         protocol: ApplicationProtocol,
     ) -> Result<TlsHandle, StartError> {
-        let handle = TlsHandle::new(self.offer.lock().mqtt(identity, protocol)?);
+        let handle = TlsHandle::new(self.inputs.lock().mqtt(identity, protocol)?);
         self.listeners.push(TlsListener::Mqtt {
             handle: handle.clone(),
             identity,
@@ -160,7 +160,7 @@ impl TlsListeners {
 
     /// Builds the AWS data plane's TLS configuration and registers it for reloads.
     pub(super) fn aws(&mut self, accepts_registered: bool) -> Result<ReloadableTls, StartError> {
-        let tls = ReloadableTls::new(self.offer.lock().aws(accepts_registered)?);
+        let tls = ReloadableTls::new(self.inputs.lock().aws(accepts_registered)?);
         self.listeners.push(TlsListener::Aws {
             switch: tls.clone(),
             accepts_registered,
@@ -171,7 +171,7 @@ impl TlsListeners {
     /// Builds the HTTPS API's TLS configuration and registers it for reloads.
     pub(super) fn api(&mut self, access: &Arc<AccessControl>) -> Result<ReloadableTls, StartError> {
         let accepts_registered = access.accepts_registered();
-        let tls = ReloadableTls::new(self.offer.lock().api(accepts_registered)?);
+        let tls = ReloadableTls::new(self.inputs.lock().api(accepts_registered)?);
         self.listeners.push(TlsListener::Api {
             switch: tls.clone(),
             accepts_registered,
@@ -185,7 +185,7 @@ impl TlsListeners {
 
     /// Builds the camera listener's TLS configuration and registers it for reloads.
     pub(super) fn camera(&mut self, is_tls12_only: bool) -> Result<ReloadableTls, StartError> {
-        let tls = ReloadableTls::new(self.offer.lock().camera(is_tls12_only)?);
+        let tls = ReloadableTls::new(self.inputs.lock().camera(is_tls12_only)?);
         self.listeners.push(TlsListener::Camera {
             switch: tls.clone(),
             is_tls12_only,
@@ -195,16 +195,16 @@ impl TlsListeners {
 
     /// The configuration that was read last.
     pub(crate) fn config(&self) -> Config {
-        self.offer.lock().config.clone()
+        self.inputs.lock().config.clone()
     }
 
     /// Reloads the certificate files for new handshakes. On error, nothing changes. Blocks.
     pub(crate) fn reload(&self, config: &Config) -> Result<(), StartError> {
-        let mut inputs = self.offer.lock();
+        let mut inputs = self.inputs.lock();
         let reloaded = TlsInputs {
             config: config.clone(),
             ca: load_ca_file(config)?,
-            named: inputs.named.clone(),
+            catalog_cas: inputs.catalog_cas.clone(),
         };
         self.replace(&reloaded)?;
         *inputs = reloaded;
@@ -213,15 +213,15 @@ impl TlsListeners {
 
     /// Replaces the trusted catalog CAs. Blocks.
     pub(crate) fn set_catalog_cas(&self, catalog_cas: TrustedCatalogCas) {
-        let mut inputs = self.offer.lock();
-        if inputs.named == catalog_cas {
+        let mut inputs = self.inputs.lock();
+        if inputs.catalog_cas == catalog_cas {
             return;
         }
 
-        inputs.named = catalog_cas;
+        inputs.catalog_cas = catalog_cas;
         // Removed CAs lose trust even if the listeners cannot be updated. New CAs also need that
         // update to pass the handshake.
-        let trust_result = inputs.update_trust_store(&self.authorities);
+        let trust_result = inputs.update_trust_store(&self.ca_store);
         let result = trust_result.and_then(|()| self.replace(&inputs));
         drop(inputs);
 
@@ -255,7 +255,7 @@ impl TlsListeners {
             .map(build_config)
             .collect::<Result<_, _>>()?;
 
-        inputs.update_trust_store(&self.authorities)?;
+        inputs.update_trust_store(&self.ca_store)?;
         for (listener, config) in self.listeners.iter().zip(configs) {
             match listener {
                 TlsListener::Mqtt { handle, .. } => handle.replace(config),
@@ -277,8 +277,8 @@ pub(crate) fn count_reload(is_success: bool) {
 impl TlsInputs {
     /// Replaces the CAs in `authorities` with these.
     fn update_trust_store(&self, ca_store: &ClientCaStore) -> Result<(), StartError> {
-        let device_cas = [self.ca.as_slice(), &self.named.devices].concat();
-        let result = ca_store.replace(&device_cas, &self.named.bootstrap);
+        let device_cas = [self.ca.as_slice(), &self.catalog_cas.devices].concat();
+        let result = ca_store.replace(&device_cas, &self.catalog_cas.bootstrap);
         result.map_err(|error| StartError::Tls(error.to_string()))
     }
 
@@ -305,10 +305,13 @@ impl TlsInputs {
         let api = self.config.api.as_ref();
         let api = api.ok_or_else(|| StartError::Tls("no [api] section".to_owned()))?;
         let mut client_roots = self.device_roots()?;
-        add_catalog_cas(&mut client_roots, &self.named.bootstrap);
+        add_catalog_cas(&mut client_roots, &self.catalog_cas.bootstrap);
 
-        let chain = renewal::chain(&self.config.node.data_dir, &api.pair.certificate)?;
-        let key = umbel_pki::load_key(&api.pair.key)?;
+        let chain = renewal::chain(
+            &self.config.node.data_dir,
+            &api.certificate_files.certificate,
+        )?;
+        let key = umbel_pki::load_key(&api.certificate_files.key)?;
         let config = server::api_tls(
             chain,
             key,
@@ -329,7 +332,7 @@ impl TlsInputs {
             Identity::Certificate => {
                 let mut clients = self.device_roots()?;
                 // Clients with a bootstrap certificate may connect to enroll.
-                add_catalog_cas(&mut clients, &self.named.bootstrap);
+                add_catalog_cas(&mut clients, &self.catalog_cas.bootstrap);
                 ClientCertificates::Required(Arc::new(clients))
             },
             Identity::SharedCertificate => {
@@ -368,7 +371,7 @@ impl TlsInputs {
             let added = roots.add(certificate.clone());
             added.map_err(|error| StartError::Tls(error.to_string()))?;
         }
-        add_catalog_cas(&mut roots, &self.named.devices);
+        add_catalog_cas(&mut roots, &self.catalog_cas.devices);
         Ok(roots)
     }
 }

@@ -57,7 +57,7 @@ pub(super) fn follow(
         signers: Arc::clone(signers),
         broker: Arc::clone(broker),
         listeners,
-        adopted: cluster.freshness.cache(Source::Catalog),
+        adopted_revision: cluster.freshness.cache(Source::Catalog),
     };
     Task::new("access_reload")
         .on(cluster.catalog.watch())
@@ -70,7 +70,7 @@ struct Reloader {
     signers: Arc<Signers>,
     broker: Arc<Broker>,
     listeners: TlsListeners,
-    adopted: watch::Sender<u64>,
+    adopted_revision: watch::Sender<u64>,
 }
 
 impl Reloader {
@@ -84,7 +84,7 @@ impl Reloader {
         let result =
             tokio::task::spawn_blocking(move || listeners.set_catalog_cas(catalog_cas)).await;
         self.access.apply_changes(&self.broker).await;
-        self.adopted.send_replace(revision);
+        self.adopted_revision.send_replace(revision);
         result?;
         Ok(Next::Scheduled)
     }

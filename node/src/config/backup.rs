@@ -121,7 +121,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<BackupSettings>, ConfigError> 
 
     Ok(Some(BackupSettings {
         destination,
-        every: interval,
+        interval,
         offset: backup.offset.0,
         keep: backup.keep,
         max_age,

@@ -54,7 +54,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<ChangeLogConfig, ConfigError> {
     };
     Ok(ChangeLogConfig {
         is_enabled: changes.enabled,
-        keep: changes.keep.0,
+        retention: changes.keep.0,
         bytes_max,
         history_entries: changes.history_entries,
     })

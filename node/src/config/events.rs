@@ -113,7 +113,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<DeviceEvents, ConfigError> {
         limits: super::quotas::event_limits(raw)?,
         media: umbel_media::Config {
             folder: raw.node.data_dir.join("media"),
-            keep: media.keep.0,
+            retention: media.keep.0,
             bytes_max,
             file_bytes_max: media.max_file_size.0,
             free_bytes_min: reserve.saturating_add(reserve.max(HEADROOM).saturating_add(HEADROOM)),
@@ -175,7 +175,8 @@ pub(super) fn bucket(media: &Media) -> Result<Option<Bucket>, ConfigError> {
         endpoint,
         name_and_region,
         media.s3_virtual_host,
-        (key, secret.trim()),
+        key,
+        secret.trim(),
         tls,
     );
     let with_example = |error| format!("must be like https://s3.example.com: {error}");

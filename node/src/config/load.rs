@@ -160,7 +160,7 @@ pub fn load(
     );
 
     let mut config = resolve::resolve(&raw).map_err(|error| with_origin(error, path, &origins))?;
-    config.own = configured_resources(&raw, path);
+    config.configured_resources = configured_resources(&raw, path);
     if crate::datadir::is_drill(&config.node.data_dir) {
         config.isolate_for_drill();
     }

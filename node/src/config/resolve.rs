@@ -56,7 +56,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
         devices: devices(&raw.devices)?,
         configurations: configurations(&raw.configurations)?,
         audit: Audit {
-            keep: raw.audit.keep.0,
+            retention: raw.audit.keep.0,
         },
         quotas: super::quotas::resolve(raw)?,
         memory: super::memory::resolve(&raw.memory)?,
@@ -80,7 +80,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
         aws: raw.aws.bind.0.map(|bind| Aws { bind }),
         f2_certificates: super::f2_certificates::resolve(&raw.f2_certificates)?,
         users: users(&raw.user)?,
-        own: Vec::new(),
+        configured_resources: Vec::new(),
         policies,
         log: log(&raw.log)?,
         listeners: listeners(&raw.listener)?,
@@ -155,7 +155,7 @@ fn devices(raw: &raw::Devices) -> Result<Devices, ConfigError> {
         admission: raw.admission,
         forget_unproven_after: raw.forget_unproven_after.0,
         heartbeats: HeartbeatRule {
-            every: interval("heartbeat_interval", raw.heartbeat_interval)?,
+            interval: interval("heartbeat_interval", raw.heartbeat_interval)?,
             by_type: Arc::new(by_type.collect::<Result<_, ConfigError>>()?),
         },
     })
@@ -174,7 +174,7 @@ fn api(raw: &Raw) -> Result<Option<Api>, ConfigError> {
 
     Ok(Some(Api {
         bind,
-        pair: tls::api_certificate_files(&raw.api, &raw.tls)?,
+        certificate_files: tls::api_certificate_files(&raw.api, &raw.tls)?,
         requests_per_minute: positive("api.requests_per_minute", rate)?,
         tls_record_max: record_max.transpose()?,
         download_origin: raw

@@ -77,7 +77,7 @@ pub struct Config {
     /// Apps with passwords.
     pub users: Vec<StaticUser>,
     /// Users and policies defined here, whose names may also exist in the catalog.
-    pub own: Vec<ConfiguredResource>,
+    pub configured_resources: Vec<ConfiguredResource>,
 }
 
 /// A user or policy defined in the configuration. It takes precedence over a catalog resource of
@@ -158,7 +158,7 @@ pub struct Configurations {
 /// See `[audit]`.
 #[derive(Clone, Debug)]
 pub struct Audit {
-    pub keep: Duration,
+    pub retention: Duration,
 }
 
 /// See `[storage]`.
@@ -188,7 +188,7 @@ pub struct Http {
 pub struct Api {
     pub bind: SocketAddr,
     /// The listener's own certificate and key, or those of `[tls]`.
-    pub pair: CertificateFiles,
+    pub certificate_files: CertificateFiles,
     pub requests_per_minute: u32,
     pub tls_record_max: Option<usize>,
     pub download_origin: Option<String>,

@@ -20,7 +20,7 @@ pub fn show(loaded: &LoadedConfig, shows_origins: bool) -> String {
     for (section, value) in &table {
         match value {
             Value::Table(keys) => {
-                write_table(&mut text, section, keys, shows_origins.then_some(loaded))
+                write_table(&mut text, section, keys, shows_origins.then_some(loaded));
             },
             Value::Array(items) => {
                 for keys in items.iter().filter_map(Value::as_table) {

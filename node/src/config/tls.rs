@@ -35,10 +35,12 @@ impl Config {
             .tls
             .iter()
             .flat_map(|tls| [&tls.ca, &tls.certificate, &tls.key]);
-        let api = self
-            .api
-            .iter()
-            .flat_map(|api| [&api.pair.certificate, &api.pair.key]);
+        let api = self.api.iter().flat_map(|api| {
+            [
+                &api.certificate_files.certificate,
+                &api.certificate_files.key,
+            ]
+        });
         shared.chain(api)
     }
 
@@ -53,7 +55,9 @@ impl Config {
             check_ca_file(&ca)?;
             check("tls", &CertificateFiles { certificate, key })?;
         }
-        self.api.iter().try_for_each(|api| check("api", &api.pair))
+        self.api
+            .iter()
+            .try_for_each(|api| check("api", &api.certificate_files))
     }
 }
 

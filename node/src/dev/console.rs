@@ -20,6 +20,6 @@ pub fn login_hint(files: &Files, config: &Path, http: SocketAddr) -> String {
     );
     format!(
         "Open the console, at {address}. This link logs in as `admin`, once; the password is in {}:\n  {link}\n",
-        files.authority.with_file_name(PASSWORD_FILE).display()
+        files.ca_dir.with_file_name(PASSWORD_FILE).display()
     )
 }

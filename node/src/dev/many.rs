@@ -56,11 +56,11 @@ pub(super) struct Ports {
 /// A node of the cluster.
 pub(super) struct Member {
     pub(super) id: u64,
-    pub(super) at: Ports,
+    pub(super) ports: Ports,
     pub(super) config: PathBuf,
     pub(super) log: PathBuf,
     /// The full contents of the ports file.
-    written: Value,
+    ports_json: Value,
     pub(super) child: Child,
 }
 
@@ -71,7 +71,7 @@ impl Member {
     }
 
     pub(super) fn client(&self) -> Result<Client> {
-        Ok(Client::new(&format!("http://{}", self.at.http))?)
+        Ok(Client::new(&format!("http://{}", self.ports.http))?)
     }
 }
 
@@ -159,11 +159,11 @@ pub(super) fn ports_json(members: &[Member], ca: &Path) -> Value {
                 "config": member.config,
                 "log": member.log,
             });
-            merged(&member.written, details)
+            merged(&member.ports_json, details)
         })
         .collect();
     let first = members.first();
-    let first = first.map_or(Value::Null, |first| first.written.clone());
+    let first = first.map_or(Value::Null, |first| first.ports_json.clone());
     merged(&first, json!({ "ca": ca, "nodes": nodes }))
 }
 
@@ -205,7 +205,7 @@ fn free_link_ports() -> impl Iterator<Item = u16> {
 
 /// The directory and link address of one node.
 struct NodeSlot {
-    n: u16,
+    index: u16,
     folder: PathBuf,
     link: SocketAddr,
 }
@@ -237,7 +237,7 @@ impl NodeSlot {
 
         let link = SocketAddr::from(([127, 0, 0, 1], port));
         Ok(Self {
-            n: index,
+            index,
             folder,
             link,
         })
@@ -259,13 +259,13 @@ impl NodeSlot {
         let others = seeds.iter().filter(|seed| **seed != self.link.to_string());
         let others: Vec<_> = others.map(|seed| format!("\"{seed}\"")).collect();
         let link = self.link;
-        let zone = self.n + 1;
+        let zone = self.index + 1;
         let others = others.join(", ");
         let cluster = format!(
             "[cluster]\nbind = \"{link}\"\nseeds = [{others}]\nzone = \"zone-{zone}\"\ntransfers_max = {TRANSFERS_MAX}\n\n"
         );
-        let ports = (!any_port).then_some(self.n * PORT_STEP);
-        let text = super::configuration(&self.data(), &files.authority, ports, &cluster);
+        let ports = (!any_port).then_some(self.index * PORT_STEP);
+        let text = super::configuration(&self.data(), &files.ca_dir, ports, &cluster);
         let text = text + &files.profiles.configuration(ports) + &files.backup_section;
         let path = self.config();
         fs::write(&path, text).with_context(|| path.display().to_string())
@@ -313,7 +313,7 @@ impl NodeSlot {
                 };
                 bail!(
                     "node {} ended with {status}: {log_tail} ({}){hint}",
-                    self.n + 1,
+                    self.index + 1,
                     log_path.display()
                 );
             }
@@ -326,7 +326,7 @@ impl NodeSlot {
             if started_at.elapsed() > START_TIMEOUT {
                 bail!(
                     "node {} does not start; see {}",
-                    self.n + 1,
+                    self.index + 1,
                     log_path.display()
                 );
             }
@@ -337,10 +337,10 @@ impl NodeSlot {
         let identity = identity.context("the node has no cluster identity")?;
         Ok(Some(Member {
             id: identity.node.0,
-            at: serde_json::from_value(ports_json.clone())?,
+            ports: serde_json::from_value(ports_json.clone())?,
             config: self.config(),
             log: log_path,
-            written: ports_json,
+            ports_json,
             child,
         }))
     }

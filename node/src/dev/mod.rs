@@ -41,7 +41,7 @@ pub struct Files {
     /// The CA certificate.
     pub ca: PathBuf,
     /// The CA directory.
-    authority: PathBuf,
+    ca_dir: PathBuf,
     sample: (PathBuf, PathBuf),
     /// The section `[backup]` of all nodes. Empty without `--demo`.
     backup_section: String,
@@ -116,7 +116,7 @@ pub fn prepare(args: &DevArgs) -> Result<Files> {
     Ok(Files {
         config,
         ca: ca_dir.join(CERTIFICATE_FILE),
-        authority: ca_dir,
+        ca_dir,
         sample,
         backup_section,
         profiles,
@@ -252,7 +252,7 @@ pub fn welcome(files: &Files, bound: &Endpoints, devices: usize) -> String {
         mqtt = address("mqtt"),
         api = https_url(bound.api),
         aws = https_url(bound.aws),
-        credentials = files.authority.with_file_name(CREDENTIALS_FILE).display(),
+        credentials = files.ca_dir.with_file_name(CREDENTIALS_FILE).display(),
         mqtts = address("mqtts"),
         ws = address("ws"),
         mqtt_port = port("mqtt"),
@@ -269,7 +269,7 @@ pub async fn cluster(
     mut print: impl FnMut(&str),
 ) -> Result<()> {
     let mut members = Box::pin(many::start(args, files)).await?;
-    let apis: Vec<_> = members.iter().map(|member| member.at.http).collect();
+    let apis: Vec<_> = members.iter().map(|member| member.ports.http).collect();
     files.profiles.apply(&apis).await?;
     let ports = many::ports_json(&members, &files.ca);
     if let Some(path) = &args.ports_file {
@@ -279,11 +279,11 @@ pub async fn cluster(
     print(&cluster_welcome(&members, args.devices));
     files.profiles.welcome(&ports).for_each(|line| print(&line));
     if let Some(first) = members.first() {
-        print(&console::login_hint(files, &first.config, first.at.http));
+        print(&console::login_hint(files, &first.config, first.ports.http));
     }
 
-    let brokers: Vec<_> = members.iter().map(|member| member.at.mqtt).collect();
-    let api = members.first().map(|member| member.at.http);
+    let brokers: Vec<_> = members.iter().map(|member| member.ports.mqtt).collect();
+    let api = members.first().map(|member| member.ports.http);
     let devices = SimulatedFleet::from_args(args).start(api, brokers, &mut print);
     tokio::select! {
         () = shutdown => {},
@@ -302,7 +302,7 @@ fn cluster_welcome(members: &[many::Member], devices: usize) -> String {
         "node", "MQTT", "TLS", "WebSocket", "API", "AWS", "pid"
     )];
     lines.extend(members.iter().map(|member| {
-        let ports = &member.at;
+        let ports = &member.ports;
         format!(
             "  {:<6}{:<18}{:<7}{:<11}{:<24}{:<7}{:<9}{}",
             member.id,
@@ -335,9 +335,9 @@ fn cluster_welcome(members: &[many::Member], devices: usize) -> String {
          \x20 umbel ctl --server http://{http} node list --watch\n\
          \x20 mosquitto_sub -h 127.0.0.1 -p {one} -t '$aws/things/{thing}/shadow/update/#' -v\n\
          \x20 mosquitto_pub -h 127.0.0.1 -p {other} -t '$aws/things/{thing}/shadow/update' -m '{{\"state\":{{\"desired\":{{\"interval\":5}}}}}}'\n",
-        http = first.at.http,
-        one = first.at.mqtt.port(),
-        other = last.at.mqtt.port(),
+        http = first.ports.http,
+        one = first.ports.mqtt.port(),
+        other = last.ports.mqtt.port(),
     )
 }
 

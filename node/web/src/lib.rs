@@ -32,9 +32,9 @@ pub struct WebClient<B = Full<Bytes>> {
 #[derive(Clone, Copy, Debug)]
 pub struct ResponseLimits {
     /// Maximum size of the response body.
-    pub bytes: usize,
+    pub body_bytes_max: usize,
     /// Timeout of the whole request.
-    pub time: Duration,
+    pub timeout: Duration,
 }
 
 /// A response with a buffered body.
@@ -47,7 +47,7 @@ pub struct WebResponse {
     /// The body, truncated to the size limit.
     pub body: Bytes,
     /// The body was truncated.
-    pub is_cut: bool,
+    pub is_truncated: bool,
 }
 
 impl WebResponse {
@@ -126,7 +126,7 @@ where
     ) -> Result<(StatusCode, Bytes), String> {
         let response = self.call(request, limits).await;
         let response = response.map_err(|error| error.detail)?;
-        if response.is_cut {
+        if response.is_truncated {
             return Err("length limit exceeded".to_owned());
         }
         Ok((response.status, response.body))
@@ -152,14 +152,14 @@ where
 
             let (parts, mut frames) = response.into_parts();
             let mut body = Vec::new();
-            while body.len() <= limits.bytes
+            while body.len() <= limits.body_bytes_max
                 && let Some(frame) = frames.frame().await
             {
                 let frame = frame.map_err(|error| web_error(root_cause(&error), true))?;
                 body.extend_from_slice(&frame.into_data().unwrap_or_default());
             }
-            let is_truncated = body.len() > limits.bytes;
-            body.truncate(limits.bytes);
+            let is_truncated = body.len() > limits.body_bytes_max;
+            body.truncate(limits.body_bytes_max);
 
             let seconds = parts.headers.get(RETRY_AFTER);
             let seconds = seconds.and_then(|value| value.to_str().ok()?.trim().parse().ok());
@@ -169,11 +169,11 @@ where
                 retry_after: seconds.map(Duration::from_secs),
                 etag: etag.map(str::to_owned),
                 body: body.into(),
-                is_cut: is_truncated,
+                is_truncated,
             })
         };
 
-        let exchange = timeout(limits.time, exchange).await;
+        let exchange = timeout(limits.timeout, exchange).await;
         exchange.unwrap_or_else(|_elapsed| Err(web_error("no answer in time".to_owned(), true)))
     }
 }

@@ -18,13 +18,13 @@ use umbel_pki::ValidityPeriod;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsError {
     /// `ca`, `certificate` or `key`.
-    pub member: &'static str,
+    pub field: &'static str,
     pub detail: &'static str,
 }
 
 impl std::fmt::Display for TlsError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "`{}` {}", self.member, self.detail)
+        write!(f, "`{}` {}", self.field, self.detail)
     }
 }
 
@@ -47,7 +47,7 @@ pub fn client_config(
     };
 
     let key_error = |detail| TlsError {
-        member: "key",
+        field: "key",
         detail,
     };
     let chain = certificates("certificate", chain)?;
@@ -161,7 +161,7 @@ fn certificates(field: &'static str, pem: &str) -> Result<Vec<CertificateDer<'st
 
 const fn unreadable(field: &'static str) -> TlsError {
     TlsError {
-        member: field,
+        field,
         detail: "is not a PEM certificate; in YAML, write it after `|` to keep its line breaks",
     }
 }

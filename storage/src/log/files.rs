@@ -62,7 +62,7 @@ pub(super) fn remove_unused(engine_dir: &Path) -> io::Result<()> {
 /// File sizes recorded before the first repair attempt changes them. Recovery may truncate only the
 /// last file of each kind.
 pub(super) struct RepairGuard {
-    note: PathBuf,
+    marker_path: PathBuf,
     dir: PathBuf,
     sizes: BTreeMap<String, u64>,
 }
@@ -74,7 +74,7 @@ impl RepairGuard {
         let marker_path = dir.join("repairing");
         match fs::read_to_string(&marker_path) {
             Ok(text) => Ok(Some(Self {
-                note: marker_path,
+                marker_path,
                 dir: engine_dir.to_owned(),
                 sizes: parse(&text),
             })),
@@ -102,7 +102,7 @@ impl RepairGuard {
         File::open(dir)?.sync_all()?;
 
         Ok(Self {
-            note: marker_path,
+            marker_path,
             dir: engine_dir.to_owned(),
             sizes,
         })
@@ -132,7 +132,7 @@ impl RepairGuard {
     }
 
     pub(super) fn finish(self) -> io::Result<()> {
-        fs::remove_file(self.note)
+        fs::remove_file(self.marker_path)
     }
 }
 

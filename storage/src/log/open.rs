@@ -62,10 +62,10 @@ pub enum OpenError {
 pub(super) struct Recovered {
     pub(super) disk: Box<dyn Disk>,
     pub(super) high_water: HighWater,
-    pub(super) rewritten: RewriteMarker,
-    pub(super) flush: u64,
+    pub(super) rewrite_marker: RewriteMarker,
+    pub(super) flush_number: u64,
     pub(super) views: BTreeMap<GroupId, View>,
-    pub(super) cuts: BTreeMap<GroupId, u64>,
+    pub(super) truncations: BTreeMap<GroupId, u64>,
     /// There is no high-water mark: the log is new, or the operator removed the file.
     pub(super) is_loss_accepted: bool,
 }
@@ -172,10 +172,10 @@ fn recover_on<F: FileSystem + 'static>(
     Ok(Recovered {
         disk,
         high_water,
-        rewritten: rewrite_marker,
-        flush: flush_number,
+        rewrite_marker,
+        flush_number,
         views,
-        cuts: truncations,
+        truncations,
         is_loss_accepted,
     })
 }

@@ -57,8 +57,8 @@ pub(super) struct Request {
     pub(super) change: Change,
     /// The view's truncation count at request time. If it has changed, the entries may have been
     /// replaced.
-    pub(super) cuts: u64,
-    pub(super) done: WriteCallback,
+    pub(super) truncations: u64,
+    pub(super) callback: WriteCallback,
 }
 
 #[derive(Default)]
@@ -66,7 +66,7 @@ struct Inner {
     views: BTreeMap<GroupId, View>,
     queue: VecDeque<Request>,
     queued_bytes: usize,
-    failed: Option<String>,
+    failure: Option<String>,
     stopping: bool,
     flush_interval: Duration,
 }
@@ -75,13 +75,13 @@ struct Inner {
 pub(super) struct Shared {
     pub(super) disk: Box<dyn Disk>,
     pub(super) space: Arc<DiskSpace>,
-    pub(super) pulse: SyncMonitor,
+    pub(super) sync_monitor: SyncMonitor,
     /// Held during a write to `disk`, so that a rewrite can pause the writer.
-    pub(super) writing: Mutex<()>,
+    pub(super) write_lock: Mutex<()>,
     inner: Mutex<Inner>,
-    work: Condvar,
-    room: Condvar,
-    ended: Condvar,
+    has_work: Condvar,
+    has_capacity: Condvar,
+    stopped: Condvar,
     fatal: FatalHandler,
 }
 
@@ -102,12 +102,12 @@ impl Shared {
         Self {
             disk,
             space,
-            pulse: SyncMonitor::default(),
-            writing: Mutex::new(()),
+            sync_monitor: SyncMonitor::default(),
+            write_lock: Mutex::new(()),
             inner,
-            work: has_work,
-            room: has_capacity,
-            ended: stopped,
+            has_work,
+            has_capacity,
+            stopped,
             fatal,
         }
     }
@@ -121,11 +121,11 @@ impl Shared {
     pub(super) fn request(&self, group: GroupId, change: Change, callback: WriteCallback) {
         let bytes = change.bytes();
         let mut inner = self.inner.lock();
-        while inner.queued_bytes > QUEUE_BYTES_MAX && inner.failed.is_none() {
-            self.room.wait(&mut inner);
+        while inner.queued_bytes > QUEUE_BYTES_MAX && inner.failure.is_none() {
+            self.has_capacity.wait(&mut inner);
         }
 
-        let outcome = match &inner.failed {
+        let outcome = match &inner.failure {
             Some(reason) => Err(LogError::Failed(reason.clone())),
             None => inner.apply_to_view(group, &change),
         };
@@ -138,12 +138,12 @@ impl Shared {
         inner.queue.push_back(Request {
             group,
             change,
-            cuts: truncations,
-            done: callback,
+            truncations,
+            callback,
         });
         inner.queued_bytes += bytes;
         drop(inner);
-        self.work.notify_one();
+        self.has_work.notify_one();
     }
 
     pub(super) fn observe_commit(&self, latency: Duration) {
@@ -158,48 +158,48 @@ impl Shared {
         let interval = inner.flush_interval;
         inner.flush_interval = interval * 7 / 8;
         if let Some(remaining) = interval.checked_sub(elapsed) {
-            self.ended.wait_for(&mut inner, remaining);
+            self.stopped.wait_for(&mut inner, remaining);
         }
     }
 
     /// Lets the writer finish what is queued and end.
     pub(super) fn stop(&self) {
         self.inner.lock().stopping = true;
-        self.work.notify_all();
-        self.ended.notify_all();
+        self.has_work.notify_all();
+        self.stopped.notify_all();
     }
 
     pub(super) fn is_stopping(&self) -> bool {
         let inner = self.inner.lock();
-        inner.stopping || inner.failed.is_some()
+        inner.stopping || inner.failure.is_some()
     }
 
     pub(super) fn not_failed(&self) -> Result<(), LogError> {
-        let failure = self.inner.lock().failed.clone();
+        let failure = self.inner.lock().failure.clone();
         failure.map_or(Ok(()), |reason| Err(LogError::Failed(reason)))
     }
 
     /// Waits up to `at_most` for shutdown.
     pub(super) fn wait_for_stop(&self, timeout: Duration) {
         let mut inner = self.inner.lock();
-        if !inner.stopping && inner.failed.is_none() {
-            self.ended.wait_for(&mut inner, timeout);
+        if !inner.stopping && inner.failure.is_none() {
+            self.stopped.wait_for(&mut inner, timeout);
         }
     }
 
     /// Fails the log permanently: stops acknowledging writes and calls the fatal handler.
     pub(super) fn fail(&self, reason: &str) {
         let mut inner = self.inner.lock();
-        if inner.failed.is_some() {
+        if inner.failure.is_some() {
             return;
         }
 
-        inner.failed = Some(reason.to_owned());
+        inner.failure = Some(reason.to_owned());
         let waiting = mem::take(&mut inner.queue);
         inner.queued_bytes = 0;
         drop(inner);
 
-        for waiting in [&self.work, &self.room, &self.ended] {
+        for waiting in [&self.has_work, &self.has_capacity, &self.stopped] {
             waiting.notify_all();
         }
         tracing::error!(
@@ -208,7 +208,7 @@ impl Shared {
         );
         (self.fatal)(reason);
         for request in waiting {
-            (request.done)(Err(LogError::Failed(reason.to_owned())));
+            (request.callback)(Err(LogError::Failed(reason.to_owned())));
         }
     }
 
@@ -217,20 +217,20 @@ impl Shared {
     pub(super) fn next_batch(&self) -> Option<Vec<Request>> {
         let mut inner = self.inner.lock();
         while inner.queue.is_empty() {
-            if inner.stopping || inner.failed.is_some() {
+            if inner.stopping || inner.failure.is_some() {
                 return None;
             }
-            if !self.pulse.stats(Instant::now()).is_slow {
-                self.work.wait(&mut inner);
+            if !self.sync_monitor.stats(Instant::now()).is_slow {
+                self.has_work.wait(&mut inner);
             } else if self
-                .work
+                .has_work
                 .wait_for(&mut inner, sync_latency::PROBE_INTERVAL)
                 .timed_out()
             {
                 return Some(Vec::new());
             }
         }
-        if inner.failed.is_some() {
+        if inner.failure.is_some() {
             return None;
         }
 
@@ -247,7 +247,7 @@ impl Shared {
 
         inner.queued_bytes = inner.queued_bytes.saturating_sub(bytes);
         drop(inner);
-        self.room.notify_all();
+        self.has_capacity.notify_all();
         Some(batch)
     }
 }
@@ -276,8 +276,8 @@ impl Shared {
                 .insert(group, load_view(self.disk.as_ref(), group));
         }
         drop(inner);
-        self.room.notify_all();
-        queued.into_iter().map(|request| request.done).collect()
+        self.has_capacity.notify_all();
+        queued.into_iter().map(|request| request.callback).collect()
     }
 }
 

@@ -46,7 +46,7 @@ pub struct LogOptions {
     /// Free space probe. Defaults to the file system of `dir`.
     pub probe: Option<Probe>,
     /// Minimum interval between probes.
-    pub probe_every: Duration,
+    pub probe_interval: Duration,
     /// Shared disk space monitor. Overrides `reserve_bytes`, `probe` and `probe_every`.
     pub space: Option<Arc<DiskSpace>>,
     /// Called once, with the reason, when a write or sync failed: ends the process with exit code 1 in production.
@@ -62,7 +62,7 @@ impl LogOptions {
             file_bytes: 32 << 20,
             purge_bytes: 256 << 20,
             probe: None,
-            probe_every: PROBE_INTERVAL,
+            probe_interval: PROBE_INTERVAL,
             space: None,
             fatal,
         }
@@ -78,7 +78,11 @@ impl LogOptions {
             .probe
             .clone()
             .unwrap_or_else(|| file_system_probe(&self.dir));
-        Arc::new(DiskSpace::new(probe, self.reserve_bytes, self.probe_every))
+        Arc::new(DiskSpace::new(
+            probe,
+            self.reserve_bytes,
+            self.probe_interval,
+        ))
     }
 }
 
@@ -100,9 +104,9 @@ pub struct Log {
     shared: Arc<Shared>,
     /// Taken when the log is dropped, which ends the thread.
     reader: Option<Reader>,
-    wanted: Arc<Mutex<Vec<GroupId>>>,
+    purge_requests: Arc<Mutex<Vec<GroupId>>>,
     /// Locked during a clean-up or a rewrite, which must not overlap.
-    rewritten: Arc<Mutex<RewriteMarker>>,
+    rewrite_marker: Arc<Mutex<RewriteMarker>>,
     threads: Vec<JoinHandle<()>>,
     is_loss_accepted: bool,
 }
@@ -139,10 +143,10 @@ impl Log {
         let writer = Writer::new(
             Arc::clone(&shared),
             recovered.high_water,
-            recovered.flush,
-            recovered.cuts,
+            recovered.flush_number,
+            recovered.truncations,
         );
-        let rewrite_marker = Arc::new(Mutex::new(recovered.rewritten));
+        let rewrite_marker = Arc::new(Mutex::new(recovered.rewrite_marker));
         let marker = Arc::clone(&rewrite_marker);
         let writer_shared = Arc::clone(&shared);
         let cleaner_shared = Arc::clone(&shared);
@@ -171,8 +175,8 @@ impl Log {
         Ok(Self {
             shared,
             reader: Some(reader),
-            wanted: purge_requests,
-            rewritten: rewrite_marker,
+            purge_requests,
+            rewrite_marker,
             threads,
             is_loss_accepted: recovered.is_loss_accepted,
         })
@@ -347,17 +351,17 @@ impl GroupLog for Log {
     }
 
     fn sync_stats(&self) -> SyncStats {
-        self.shared.pulse.stats(Instant::now())
+        self.shared.sync_monitor.stats(Instant::now())
     }
 
     fn rewrite(&self) -> Result<(), LogError> {
-        let mut marker = self.rewritten.lock();
+        let mut marker = self.rewrite_marker.lock();
         self.shared.not_failed()?;
         if !self.shared.space.has_spare(self.size_bytes()) {
             return Err(LogError::Full);
         }
 
-        match self.shared.disk.rewrite(&self.shared.writing) {
+        match self.shared.disk.rewrite(&self.shared.write_lock) {
             Ok(()) => {},
             Err(WriteFailure::Full) => return Err(LogError::Full),
             Err(WriteFailure::Fatal(reason)) => {
@@ -373,6 +377,6 @@ impl GroupLog for Log {
     }
 
     fn groups_to_purge(&self) -> Vec<GroupId> {
-        self.wanted.lock().clone()
+        self.purge_requests.lock().clone()
     }
 }

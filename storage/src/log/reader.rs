@@ -25,7 +25,7 @@ struct ReadRequest {
     group: GroupId,
     range: Range<u64>,
     bytes_max: usize,
-    answer: mpsc::SyncSender<ReadResult>,
+    responder: mpsc::SyncSender<ReadResult>,
 }
 
 /// Handle to the reader thread.
@@ -43,7 +43,7 @@ impl Reader {
                         group,
                         range,
                         bytes_max,
-                        answer: responder,
+                        responder,
                     } in receiver
                     {
                         if responder
@@ -67,7 +67,7 @@ impl Reader {
                 group,
                 range,
                 bytes_max,
-                answer: responder,
+                responder,
             })
             .map_err(|mpsc::SendError(_)| reader_ended())?;
         receiver.recv().map_err(|mpsc::RecvError| reader_ended())?

@@ -28,9 +28,9 @@ struct RewriteExtent {
 /// Maintains the marker file.
 #[derive(Debug)]
 pub(super) struct RewriteMarker {
-    home: PathBuf,
-    engine: PathBuf,
-    noted: Option<RewriteExtent>,
+    dir: PathBuf,
+    engine_dir: PathBuf,
+    recorded: Option<RewriteExtent>,
 }
 
 impl RewriteMarker {
@@ -42,19 +42,19 @@ impl RewriteMarker {
             Err(error) => return Err(error),
         };
         Ok(Self {
-            home: dir.to_owned(),
-            engine: engine_dir.to_owned(),
-            noted: recorded,
+            dir: dir.to_owned(),
+            engine_dir: engine_dir.to_owned(),
+            recorded,
         })
     }
 
     /// Verifies the recovered files against the marker.
     pub(super) fn check(&self) -> Result<(), String> {
-        let Some(RewriteExtent { name, bytes }) = &self.noted else {
+        let Some(RewriteExtent { name, bytes }) = &self.recorded else {
             return Ok(());
         };
 
-        let path = self.engine.join(name);
+        let path = self.engine_dir.join(name);
         let size = fs::metadata(&path).map(|metadata| metadata.len());
         let is_replaced = || {
             self.last()
@@ -81,30 +81,30 @@ impl RewriteMarker {
         let Some(name) = self.last()? else {
             return Ok(());
         };
-        let bytes = used_length(&self.engine.join(&name))?;
+        let bytes = used_length(&self.engine_dir.join(&name))?;
         let current = Some(RewriteExtent { name, bytes });
-        if current == self.noted {
+        if current == self.recorded {
             return Ok(());
         }
         let Some(RewriteExtent { name, bytes }) = &current else {
             return Ok(());
         };
 
-        let path = self.home.join(NOTE);
-        let temporary = self.home.join("rewritten.tmp");
+        let path = self.dir.join(NOTE);
+        let temporary = self.dir.join("rewritten.tmp");
         let mut file = permissions::create(&temporary)?;
         file.write_all(format!("{bytes} {name}\n").as_bytes())?;
         file.sync_all()?;
         fs::rename(&temporary, &path)?;
-        File::open(&self.home)?.sync_all()?;
+        File::open(&self.dir)?.sync_all()?;
 
-        self.noted = current;
+        self.recorded = current;
         Ok(())
     }
 
     fn last(&self) -> io::Result<Option<String>> {
         let mut last = None;
-        for file in fs::read_dir(&self.engine)? {
+        for file in fs::read_dir(&self.engine_dir)? {
             let name = file?.file_name().into_string().unwrap_or_default();
             if name.ends_with(".rewrite") && Some(&name) > last.as_ref() {
                 last = Some(name);

@@ -41,27 +41,27 @@ pub(super) struct SyncMonitor(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    under_way: Option<InFlightSync>,
+    in_flight: Option<InFlightSync>,
     recent: VecDeque<SyncSample>,
     last_slow: Option<Instant>,
     is_slow: bool,
     /// Latency when the disk was last found slow. A few fast syncs must not lower the reported
     /// value.
-    when_slow: Duration,
+    slow_latency: Duration,
 }
 
 struct InFlightSync {
-    begun: Instant,
+    started_at: Instant,
     limit: Duration,
     /// Time at which the sync was first seen overdue.
-    suspected: Option<Instant>,
+    overdue_since: Option<Instant>,
 }
 
 /// One slow sync, or several merged fast ones.
 struct SyncSample {
-    begun: Instant,
-    ended: Instant,
-    took: Duration,
+    started_at: Instant,
+    ended_at: Instant,
+    duration: Duration,
     syncs: u32,
     slow: bool,
 }
@@ -70,17 +70,17 @@ impl SyncMonitor {
     /// Records the start of a flush.
     pub(super) fn begin(&self, bytes: usize, now: Instant) {
         let extra = Duration::from_millis((bytes.saturating_mul(1000) / BYTES_PER_SECOND) as u64);
-        self.0.lock().under_way = Some(InFlightSync {
-            begun: now,
+        self.0.lock().in_flight = Some(InFlightSync {
+            started_at: now,
             limit: SLOW + extra,
-            suspected: None,
+            overdue_since: None,
         });
     }
 
     /// Records the end of the flush.
     pub(super) fn end(&self, now: Instant) {
         let mut inner = self.0.lock();
-        if let Some(sync) = inner.under_way.take() {
+        if let Some(sync) = inner.in_flight.take() {
             inner.record(&sync, now);
         }
         inner.evaluate(now);
@@ -90,7 +90,7 @@ impl SyncMonitor {
         let mut inner = self.0.lock();
         inner.evaluate(now);
         SyncStats {
-            usual: inner.reported_latency(now),
+            average: inner.reported_latency(now),
             is_slow: inner.is_slow,
         }
     }
@@ -98,23 +98,23 @@ impl SyncMonitor {
 
 impl Inner {
     fn record(&mut self, sync: &InFlightSync, now: Instant) {
-        let duration = now.saturating_duration_since(sync.begun);
+        let duration = now.saturating_duration_since(sync.started_at);
         let slow = duration >= sync.limit;
         if let Some(last) = self.recent.back_mut()
             && !slow
             && !last.slow
-            && now.saturating_duration_since(last.begun) < MERGE_WINDOW
+            && now.saturating_duration_since(last.started_at) < MERGE_WINDOW
         {
-            last.ended = now;
-            last.took += duration;
+            last.ended_at = now;
+            last.duration += duration;
             last.syncs += 1;
             return;
         }
 
         self.recent.push_back(SyncSample {
-            begun: sync.begun,
-            ended: now,
-            took: duration,
+            started_at: sync.started_at,
+            ended_at: now,
+            duration,
             syncs: 1,
             slow,
         });
@@ -125,7 +125,7 @@ impl Inner {
 
     fn evaluate(&mut self, now: Instant) {
         while let Some(first) = self.recent.front()
-            && now.saturating_duration_since(first.ended) > WINDOW
+            && now.saturating_duration_since(first.ended_at) > WINDOW
         {
             self.recent.pop_front();
         }
@@ -136,7 +136,7 @@ impl Inner {
         }
         let is_persistent = self.is_persistently_slow(overdue, now);
         if is_persistent {
-            self.when_slow = self.average(true, now);
+            self.slow_latency = self.average(true, now);
         }
 
         let was_slow = self.is_slow;
@@ -153,25 +153,25 @@ impl Inner {
 
     /// Returns the age of an overdue sync, and whether an earlier check also saw it overdue.
     fn overdue_sync(&mut self, now: Instant) -> Option<(Duration, bool)> {
-        let sync = self.under_way.as_mut()?;
-        let age = now.saturating_duration_since(sync.begun);
+        let sync = self.in_flight.as_mut()?;
+        let age = now.saturating_duration_since(sync.started_at);
         if age < sync.limit {
             return None;
         }
-        let overdue_since = *sync.suspected.get_or_insert(now);
+        let overdue_since = *sync.overdue_since.get_or_insert(now);
         let is_confirmed = now.saturating_duration_since(overdue_since) >= CONFIRM_DELAY;
         Some((age, is_confirmed))
     }
 
     fn is_persistently_slow(&self, overdue: Option<(Duration, bool)>, now: Instant) -> bool {
         let slow = || self.recent.iter().filter(|sample| sample.slow);
-        let slow_time: Duration = slow().map(|sample| sample.took).sum();
+        let slow_time: Duration = slow().map(|sample| sample.duration).sum();
         let fast = self.recent.iter().filter(|sample| !sample.slow);
-        let fast_time: Duration = fast.map(|sample| sample.took).sum();
+        let fast_time: Duration = fast.map(|sample| sample.duration).sum();
         let current = overdue.map_or(Duration::ZERO, |(age, _)| age);
         let is_hung =
             overdue.is_some_and(|(age, is_confirmed)| is_confirmed && age >= HUNG_THRESHOLD);
-        let first_slow_at = slow().map(|sample| sample.begun).min();
+        let first_slow_at = slow().map(|sample| sample.started_at).min();
         let is_prolonged =
             first_slow_at.is_some_and(|at| now.saturating_duration_since(at) >= SLOW_FOR);
         let is_frequent = slow().count() + usize::from(overdue.is_some()) >= SLOW_SYNCS;
@@ -181,7 +181,7 @@ impl Inner {
 
     fn reported_latency(&self, now: Instant) -> Duration {
         if self.is_slow {
-            self.when_slow
+            self.slow_latency
         } else {
             self.average(false, now)
         }
@@ -189,9 +189,9 @@ impl Inner {
 
     /// Average duration of all syncs, or only of the slow ones.
     fn average(&self, only_slow: bool, now: Instant) -> Duration {
-        let age = |sync: &InFlightSync| now.saturating_duration_since(sync.begun);
+        let age = |sync: &InFlightSync| now.saturating_duration_since(sync.started_at);
         let overdue = self
-            .under_way
+            .in_flight
             .as_ref()
             .filter(|sync| age(sync) >= sync.limit);
         let samples = || {
@@ -200,7 +200,7 @@ impl Inner {
                 .filter(|sample| sample.slow || !only_slow)
         };
         let syncs: u32 = samples().map(|sample| sample.syncs).sum();
-        let duration: Duration = samples().map(|sample| sample.took).sum();
+        let duration: Duration = samples().map(|sample| sample.duration).sum();
         let total = duration + overdue.map(age).unwrap_or_default();
         total
             .checked_div(syncs + u32::from(overdue.is_some()))
@@ -249,7 +249,7 @@ mod tests {
                 world.sync(100, millis);
                 assert!(world.now - begun < Duration::from_secs(4), "{millis} ms");
             }
-            let usual = world.pulse.stats(world.now).usual;
+            let usual = world.pulse.stats(world.now).average;
             assert_eq!(usual, Duration::from_millis(millis));
         }
     }
@@ -312,7 +312,7 @@ mod tests {
             let pace = world.pulse.stats(world.now);
             assert!(pace.is_slow, "too soon");
             assert_eq!(
-                pace.usual.as_millis(),
+                pace.average.as_millis(),
                 600,
                 "peers must still see the slow latency"
             );

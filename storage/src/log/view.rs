@@ -21,7 +21,7 @@ pub(super) struct View {
     durable_end: u64,
     metas: BTreeMap<Meta, Bytes>,
     /// Truncation count. An entry requested before the last truncation may have been replaced.
-    cuts: u64,
+    truncations: u64,
 }
 
 impl View {
@@ -85,11 +85,11 @@ impl View {
     }
 
     pub(super) fn truncations(&self) -> u64 {
-        self.cuts
+        self.truncations
     }
 
     pub(super) fn truncate(&mut self, from_index: u64) {
-        self.cuts += 1;
+        self.truncations += 1;
         let removed = self.recent.split_off(&from_index);
         self.recent_bytes -= bytes_of(&removed);
         self.end = self.end.min(from_index);
@@ -106,7 +106,7 @@ impl View {
 
     /// Everything below `end` is on disk now, unless it was replaced since it was requested.
     pub(super) fn durable_below(&mut self, end: u64, truncations: u64) {
-        if truncations != self.cuts {
+        if truncations != self.truncations {
             return;
         }
         self.durable_end = self.durable_end.max(end.min(self.end));
@@ -139,7 +139,7 @@ impl View {
     /// Resets the view and counts that as a truncation.
     pub(super) fn clear(&mut self) {
         *self = Self {
-            cuts: self.cuts + 1,
+            truncations: self.truncations + 1,
             ..Self::default()
         };
     }

@@ -31,9 +31,9 @@ pub(super) fn key_of(meta: Meta) -> u8 {
 pub(super) struct Writer {
     shared: Arc<Shared>,
     high_water: HighWater,
-    flush: u64,
+    flush_number: u64,
     /// Pending truncations, as stored on disk.
-    cuts: BTreeMap<GroupId, u64>,
+    truncations: BTreeMap<GroupId, u64>,
 }
 
 /// A request in the current batch.
@@ -41,8 +41,8 @@ struct Pending {
     group: GroupId,
     /// One past the last entry it appends.
     end: Option<u64>,
-    cuts: u64,
-    done: WriteCallback,
+    truncations: u64,
+    callback: WriteCallback,
 }
 
 impl Writer {
@@ -55,8 +55,8 @@ impl Writer {
         Self {
             shared,
             high_water,
-            flush: flush_number,
-            cuts: truncations,
+            flush_number,
+            truncations,
         }
     }
 
@@ -71,11 +71,11 @@ impl Writer {
 
     fn flush(&mut self, requests: Vec<Request>) {
         let started_at = Instant::now();
-        let truncations_before = self.cuts.clone();
+        let truncations_before = self.truncations.clone();
         let mut batch = Batch::default();
         let mut pending = Vec::with_capacity(requests.len());
         let bytes = requests.iter().map(|request| request.change.bytes()).sum();
-        self.shared.pulse.begin(bytes, started_at);
+        self.shared.sync_monitor.begin(bytes, started_at);
         let prepared = self.prepare(requests, &mut batch, &mut pending);
         #[cfg(feature = "plant-ack-early")]
         planted::acknowledge(&mut pending);
@@ -83,18 +83,18 @@ impl Writer {
         crash::point("log.flush.before");
         let result = match prepared {
             Ok(()) => {
-                let guard = self.shared.writing.lock();
+                let guard = self.shared.write_lock.lock();
                 let result = self.shared.disk.write(&mut batch);
                 MutexGuard::unlock_fair(guard);
                 result
             },
             Err(reason) => Err(WriteFailure::Fatal(reason)),
         };
-        self.shared.pulse.end(Instant::now());
+        self.shared.sync_monitor.end(Instant::now());
 
         match result {
             Ok(bytes) => {
-                self.flush += 1;
+                self.flush_number += 1;
                 crash::point("log.flush.durable");
                 self.note_high_water();
                 names::flushed(started_at.elapsed(), batch.entries, bytes as u64);
@@ -102,7 +102,7 @@ impl Writer {
                 crash::point("log.flush.told");
             },
             Err(WriteFailure::Full) => {
-                self.cuts = truncations_before;
+                self.truncations = truncations_before;
                 self.roll_back(pending);
             },
             Err(WriteFailure::Fatal(reason)) => {
@@ -110,7 +110,7 @@ impl Writer {
                 // that must stop.
                 self.shared.fail(&reason);
                 for request in pending {
-                    (request.done)(Err(LogError::Failed(reason.clone())));
+                    (request.callback)(Err(LogError::Failed(reason.clone())));
                 }
             },
         }
@@ -122,13 +122,17 @@ impl Writer {
         batch: &mut Batch,
         pending: &mut Vec<Pending>,
     ) -> Result<(), String> {
-        let mut outcome = batch.put(NODE_REGION, KEY_FLUSH, &(self.flush + 1).to_le_bytes());
+        let mut outcome = batch.put(
+            NODE_REGION,
+            KEY_FLUSH,
+            &(self.flush_number + 1).to_le_bytes(),
+        );
 
         for Request {
             group,
             change,
-            cuts: truncations,
-            done: callback,
+            truncations,
+            callback,
         } in requests
         {
             let end = match &change {
@@ -141,8 +145,8 @@ impl Writer {
             pending.push(Pending {
                 group,
                 end,
-                cuts: truncations,
-                done: callback,
+                truncations,
+                callback,
             });
         }
         outcome
@@ -156,7 +160,7 @@ impl Writer {
                     return Ok(());
                 };
 
-                if let Some(from_index) = self.cuts.remove(&group) {
+                if let Some(from_index) = self.truncations.remove(&group) {
                     if from_index != *first {
                         // The new entries do not start at the truncation index, so remove all old
                         // entries first.
@@ -170,10 +174,10 @@ impl Writer {
             },
             Change::Truncate(from_index) => {
                 let from_index = self
-                    .cuts
+                    .truncations
                     .get(&group)
                     .map_or(from_index, |previous| from_index.min(*previous));
-                self.cuts.insert(group, from_index);
+                self.truncations.insert(group, from_index);
                 batch.put(region, KEY_TRUNCATION, &from_index.to_le_bytes())
             },
             Change::Purge(last_index, purged) => {
@@ -182,7 +186,7 @@ impl Writer {
             },
             Change::Meta(key, value) => batch.put(region, key_of(key), &value),
             Change::Remove => {
-                self.cuts.remove(&group);
+                self.truncations.remove(&group);
                 batch.clean(group);
                 Ok(())
             },
@@ -190,12 +194,13 @@ impl Writer {
     }
 
     fn acknowledge(&self, pending: Vec<Pending>) {
-        let appended = |request: &Pending| Some((request.group, request.end?, request.cuts));
+        let appended = |request: &Pending| Some((request.group, request.end?, request.truncations));
         self.shared
             .mark_durable(pending.iter().filter_map(appended));
         for request in pending {
             // A panicking callback must not prevent the other acknowledgments.
-            if let Err(reason) = catch_panic("an answer of the log", || (request.done)(Ok(()))) {
+            if let Err(reason) = catch_panic("an answer of the log", || (request.callback)(Ok(())))
+            {
                 self.shared.fail(&reason);
             }
         }
@@ -208,14 +213,14 @@ impl Writer {
             .roll_back(pending.iter().map(|request| request.group));
         let requests = pending.len() + queued.len();
         tracing::error!(requests, "the disk is full: requests rejected");
-        let rejected = pending.into_iter().map(|request| request.done);
+        let rejected = pending.into_iter().map(|request| request.callback);
         for callback in rejected.chain(queued) {
             callback(Err(LogError::Full));
         }
     }
 
     fn note_high_water(&self) {
-        if let Err(error) = self.high_water.raise(self.flush) {
+        if let Err(error) = self.high_water.raise(self.flush_number) {
             // The mark is a lower bound, so a stale mark is still valid.
             tracing::warn!(%error, "cannot write the high-water mark of the Raft log");
         }
@@ -231,7 +236,7 @@ mod planted {
 
     pub(super) fn acknowledge(pending: &mut [Pending]) {
         for request in pending {
-            let callback = mem::replace(&mut request.done, Box::new(|_| ()));
+            let callback = mem::replace(&mut request.callback, Box::new(|_| ()));
             callback(Ok(()));
         }
         thread::park_timeout(Duration::from_millis(20));

@@ -23,8 +23,8 @@ struct Inner {
     shards: Vec<Shard>,
     held: VecDeque<HeldProposal>,
     holding: bool,
-    refusal: Option<ProposeError>,
-    answers_lost: bool,
+    injected_error: Option<ProposeError>,
+    drops_responses: bool,
     proposals: u64,
     writes: u64,
 }
@@ -41,7 +41,7 @@ struct HeldProposal {
     shard: ShardId,
     term: Term,
     writes: Vec<Write>,
-    answer: oneshot::Sender<Result<(), ProposeError>>,
+    responder: oneshot::Sender<Result<(), ProposeError>>,
 }
 
 impl MemoryLedger {
@@ -99,7 +99,7 @@ impl MemoryLedger {
         };
         let outcome = inner.commit(proposal.shard, proposal.term, &proposal.writes);
         drop(inner);
-        if proposal.answer.send(outcome).is_err() {
+        if proposal.responder.send(outcome).is_err() {
             tracing::debug!("the proposer of a held write no longer waits");
         }
         true
@@ -112,12 +112,12 @@ impl MemoryLedger {
 
     /// Rejects all proposals with this error. `None` clears the fault.
     pub fn refuse(&self, error: Option<ProposeError>) {
-        self.0.lock().refusal = error;
+        self.0.lock().injected_error = error;
     }
 
     /// Simulates lost responses: proposals commit but resolve to [`ProposeError::Unknown`].
     pub fn drop_responses(&self, drops_responses: bool) {
-        self.0.lock().answers_lost = drops_responses;
+        self.0.lock().drops_responses = drops_responses;
     }
 
     /// Changes or ends the ownership of a shard. Held proposals of another term will be refused.
@@ -157,7 +157,7 @@ impl Inner {
 
         target.rows.apply(writes);
         self.writes += writes.len() as u64;
-        if self.answers_lost {
+        if self.drops_responses {
             Err(ProposeError::Unknown)
         } else {
             Ok(())
@@ -192,7 +192,7 @@ impl Ledger for MemoryLedger {
     fn propose(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Receipt {
         let mut inner = self.0.lock();
         inner.proposals += 1;
-        if let Some(error) = inner.refusal {
+        if let Some(error) = inner.injected_error {
             return Receipt::ready(Err(error));
         }
 
@@ -202,7 +202,7 @@ impl Ledger for MemoryLedger {
                 shard,
                 term,
                 writes,
-                answer: responder,
+                responder,
             });
             return receipt;
         }

@@ -24,11 +24,11 @@ pub struct MemoryLog(Arc<Mutex<Inner>>);
 struct Inner {
     groups: BTreeMap<GroupId, Group>,
     durable: BTreeMap<GroupId, Group>,
-    waiting: VecDeque<WriteCallback>,
+    callbacks: VecDeque<WriteCallback>,
     holding: bool,
     full: bool,
-    has_room_for_upkeep_only: bool,
-    pace: SyncStats,
+    is_maintenance_only: bool,
+    sync_stats: SyncStats,
 }
 
 #[derive(Clone, Default)]
@@ -64,7 +64,7 @@ impl MemoryLog {
         let mut inner = self.0.lock();
         inner.holding = false;
         inner.durable = inner.groups.clone();
-        let callbacks = std::mem::take(&mut inner.waiting);
+        let callbacks = std::mem::take(&mut inner.callbacks);
         drop(inner);
         for callback in callbacks {
             callback(Ok(()));
@@ -73,7 +73,7 @@ impl MemoryLog {
 
     /// Simulates a disk with space for maintenance writes only.
     pub fn set_maintenance_only(&self, is_maintenance_only: bool) {
-        self.0.lock().has_room_for_upkeep_only = is_maintenance_only;
+        self.0.lock().is_maintenance_only = is_maintenance_only;
     }
 
     /// Simulates a full disk.
@@ -82,14 +82,14 @@ impl MemoryLog {
     }
 
     pub fn set_sync_stats(&self, sync_stats: SyncStats) {
-        self.0.lock().pace = sync_stats;
+        self.0.lock().sync_stats = sync_stats;
     }
 
     fn change(&self, group: GroupId, callback: WriteCallback, change: impl Fn(&mut Group)) {
         let mut inner = self.0.lock();
         change(inner.groups.entry(group).or_default());
         if inner.holding {
-            inner.waiting.push_back(callback);
+            inner.callbacks.push_back(callback);
             return;
         }
         change(inner.durable.entry(group).or_default());
@@ -179,7 +179,7 @@ impl GroupLog for MemoryLog {
 
     fn admits(&self, purpose: WritePurpose) -> Result<(), LogError> {
         let inner = self.0.lock();
-        if inner.full || (inner.has_room_for_upkeep_only && purpose != WritePurpose::Maintenance) {
+        if inner.full || (inner.is_maintenance_only && purpose != WritePurpose::Maintenance) {
             Err(LogError::Full)
         } else {
             Ok(())
@@ -187,7 +187,7 @@ impl GroupLog for MemoryLog {
     }
 
     fn sync_stats(&self) -> SyncStats {
-        self.0.lock().pace
+        self.0.lock().sync_stats
     }
 
     fn groups_to_purge(&self) -> Vec<GroupId> {

@@ -16,7 +16,7 @@ use crate::{
 
 /// A node without peers. Its ledger determines shard ownership.
 pub struct OneNode {
-    me: NodeId,
+    node_id: NodeId,
     boot: Boot,
     ledger: Arc<dyn Ledger>,
     changes: watch::Sender<u64>,
@@ -29,7 +29,7 @@ impl OneNode {
 
     pub fn with_boot(node_id: NodeId, boot: Boot, ledger: Arc<dyn Ledger>) -> Self {
         Self {
-            me: node_id,
+            node_id,
             boot,
             ledger,
             changes: watch::Sender::new(0),
@@ -39,7 +39,7 @@ impl OneNode {
 
 impl Nodes for OneNode {
     fn me(&self) -> NodeId {
-        self.me
+        self.node_id
     }
 
     fn boot(&self) -> Boot {
@@ -49,7 +49,7 @@ impl Nodes for OneNode {
     fn owner(&self, shard: ShardId) -> Option<Owner> {
         let term = self.ledger.term(shard)?;
         Some(Owner {
-            node: self.me,
+            node: self.node_id,
             term,
         })
     }
@@ -69,9 +69,9 @@ impl Nodes for OneNode {
 
 /// One node's view of a cluster, set by the test.
 pub struct MemoryNodes {
-    me: NodeId,
+    node_id: NodeId,
     boot: Boot,
-    known: Mutex<Known>,
+    state: Mutex<Known>,
     changes: watch::Sender<u64>,
 }
 
@@ -86,15 +86,15 @@ impl MemoryNodes {
     /// Creates a view without peers or owners.
     pub fn new(node_id: NodeId, boot: Boot) -> Self {
         Self {
-            me: node_id,
+            node_id,
             boot,
-            known: Mutex::default(),
+            state: Mutex::default(),
             changes: watch::Sender::new(0),
         }
     }
 
     pub fn set_owner(&self, shard: ShardId, owner: Option<Owner>) {
-        let mut state = self.known.lock();
+        let mut state = self.state.lock();
         match owner {
             Some(owner) => state.owners.insert(shard, owner),
             None => state.owners.remove(&shard),
@@ -104,17 +104,17 @@ impl MemoryNodes {
     }
 
     pub fn set_peer(&self, peer: Peer) {
-        self.known.lock().peers.insert(peer.node, peer);
+        self.state.lock().peers.insert(peer.node, peer);
         self.changed();
     }
 
     pub fn forget_peer(&self, peer: NodeId) {
-        self.known.lock().peers.remove(&peer);
+        self.state.lock().peers.remove(&peer);
         self.changed();
     }
 
     pub fn set_oldest_release(&self, release: Release) {
-        self.known.lock().oldest_release = Some(release);
+        self.state.lock().oldest_release = Some(release);
         self.changed();
     }
 
@@ -125,7 +125,7 @@ impl MemoryNodes {
 
 impl Nodes for MemoryNodes {
     fn me(&self) -> NodeId {
-        self.me
+        self.node_id
     }
 
     fn boot(&self) -> Boot {
@@ -133,15 +133,15 @@ impl Nodes for MemoryNodes {
     }
 
     fn owner(&self, shard: ShardId) -> Option<Owner> {
-        self.known.lock().owners.get(&shard).copied()
+        self.state.lock().owners.get(&shard).copied()
     }
 
     fn peers(&self) -> Vec<Peer> {
-        self.known.lock().peers.values().copied().collect()
+        self.state.lock().peers.values().copied().collect()
     }
 
     fn oldest_release(&self) -> Release {
-        let release = self.known.lock().oldest_release;
+        let release = self.state.lock().oldest_release;
         release.unwrap_or(Release::THIS)
     }
 

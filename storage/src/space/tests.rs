@@ -43,7 +43,7 @@ fn a_rejected_write_blocks_writes_until_a_trial_succeeds() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let home = dir.path().join("not there yet");
     let space = DiskSpace {
-        every: Duration::ZERO,
+        probe_interval: Duration::ZERO,
         ..DiskSpace::for_dir(&home, 0)
     };
     let space = DiskSpace {
@@ -110,11 +110,11 @@ fn linked_directories_on_other_disks_are_monitored() {
     let stands_in = other.path().join(TRIAL_FILE);
     fs::create_dir(&stands_in).expect("created");
     let begun = Instant::now();
-    while space.looked.lock().trial.is_none() {
+    while space.probe_state.lock().trial.is_none() {
         assert!(begun.elapsed() < Duration::from_mins(1), "it is tried");
         assert_eq!(admitted(&space), 0);
     }
-    while space.looked.lock().trial.is_some() {
+    while space.probe_state.lock().trial.is_some() {
         assert_eq!(admitted(&space), 0);
     }
     fs::remove_dir(stands_in).expect("removed");

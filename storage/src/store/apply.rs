@@ -26,8 +26,8 @@ pub(super) type Plan = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 #[derive(Clone, Copy)]
 struct Change<'a> {
     row_key: &'a [u8],
-    before: Option<u128>,
-    after: Option<(&'a [u8], u128)>,
+    old_hash: Option<u128>,
+    new_row: Option<(&'a [u8], u128)>,
 }
 
 /// Applies the changes up to entry `index`; `applied` is brought up to date as far as rows were written. Returns how many
@@ -48,7 +48,7 @@ pub(super) fn apply(
     loop {
         let chunk: Vec<_> = rest.by_ref().take(TOUCHED_MAX).collect();
         let has_more = rest.peek().is_some();
-        let untouched_digest = chunk.iter().filter_map(|change| change.before);
+        let untouched_digest = chunk.iter().filter_map(|change| change.old_hash);
         let untouched_digest = untouched_digest.fold(applied.mark.digest, Digest::minus);
         let intent = Intent {
             index,
@@ -143,8 +143,8 @@ fn changes<'a>(
         });
         changes.push(Change {
             row_key,
-            before: old_hash,
-            after: new_row,
+            old_hash,
+            new_row,
         });
     }
     Ok(changes)
@@ -153,10 +153,10 @@ fn changes<'a>(
 fn touched(change: &Change<'_>) -> Touched {
     // Strip the shard prefix, which the progress record's key already has.
     let key = change.row_key.get(2..).unwrap_or_default().to_vec();
-    let after = change.after.as_ref().map(|(_, hash)| *hash);
+    let after = change.new_row.as_ref().map(|(_, hash)| *hash);
     Touched {
         key,
-        before: change.before,
+        before: change.old_hash,
         after,
     }
 }
@@ -164,8 +164,8 @@ fn touched(change: &Change<'_>) -> Touched {
 fn write(rows: &Rows, applied: &mut Applied, change: Change<'_>) -> Result<(), RowError> {
     let Change {
         row_key,
-        before: old_hash,
-        after: new_row,
+        old_hash,
+        new_row,
     } = change;
     let hash = new_row.as_ref().map(|(_, hash)| *hash);
     crash::point("state.row.before");

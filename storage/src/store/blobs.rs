@@ -27,7 +27,7 @@ pub(super) struct LargePages {
 #[derive(Debug, Default)]
 struct Synced {
     /// The directory's mtime before the last scan.
-    changed: Option<SystemTime>,
+    modified_at: Option<SystemTime>,
     names: BTreeSet<OsString>,
 }
 
@@ -43,7 +43,7 @@ impl LargePages {
     pub(super) fn sync(&self) -> io::Result<()> {
         let mut synced = self.synced.lock();
         let modified_at = fs::metadata(&self.dir)?.modified()?;
-        if synced.changed == Some(modified_at) {
+        if synced.modified_at == Some(modified_at) {
             return Ok(());
         }
 
@@ -69,7 +69,7 @@ impl LargePages {
 
         let is_settled = modified_at.elapsed().is_ok_and(|age| age > CLOCK_STEP);
         *synced = Synced {
-            changed: is_settled.then_some(modified_at),
+            modified_at: is_settled.then_some(modified_at),
             names,
         };
         Ok(())

@@ -62,7 +62,7 @@ impl StateStore {
         id: ShardId,
         on_pinned: impl FnOnce(),
     ) -> Result<Snapshot, StateError> {
-        let _snapshotting = self.shard(id)?.snapshotting.lock();
+        let _snapshotting = self.shard(id)?.snapshot_lock.lock();
         let shard = self.intact_shard(id)?;
         let mut applied = shard.applied.lock();
         self.flush_shard(id, &mut applied)?;

@@ -64,8 +64,8 @@ impl Progress {
 pub(super) struct IntentVerifier {
     intent: Intent,
     /// Hash found for each touched row.
-    found: BTreeMap<Vec<u8>, Option<u128>>,
-    others: Digest,
+    hashes: BTreeMap<Vec<u8>, Option<u128>>,
+    untouched_digest: Digest,
 }
 
 impl IntentVerifier {
@@ -77,22 +77,22 @@ impl IntentVerifier {
             .collect();
         Self {
             intent,
-            found: hashes,
-            others: Digest::default(),
+            hashes,
+            untouched_digest: Digest::default(),
         }
     }
 
     /// Adds a row. `key` includes the table number.
     pub(super) fn row(&mut self, key: &[u8], hash: u128) {
-        match self.found.get_mut(key) {
+        match self.hashes.get_mut(key) {
             Some(slot) => *slot = Some(hash),
-            None => self.others = self.others.plus(hash),
+            None => self.untouched_digest = self.untouched_digest.plus(hash),
         }
     }
 
     /// Returns the applied position if the rows match the intent.
     pub(super) fn finish(self) -> Result<AppliedMark, String> {
-        if self.others.0 != self.intent.others {
+        if self.untouched_digest.0 != self.intent.others {
             return Err(
                 "rows are missing, stale or from another store: the digest does not match"
                     .to_owned(),
@@ -101,7 +101,7 @@ impl IntentVerifier {
 
         let mut is_complete = true;
         for Touched { key, before, after } in &self.intent.touched {
-            let hash = self.found.get(key).copied().flatten();
+            let hash = self.hashes.get(key).copied().flatten();
             if hash != *before && hash != *after {
                 return Err("a row of the last batch is neither old nor new".to_owned());
             }
@@ -109,10 +109,10 @@ impl IntentVerifier {
         }
 
         let digest = self
-            .found
+            .hashes
             .values()
             .flatten()
-            .fold(self.others, |sum, row| sum.plus(*row));
+            .fold(self.untouched_digest, |sum, row| sum.plus(*row));
         let Intent {
             index,
             meta,

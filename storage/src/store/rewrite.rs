@@ -79,7 +79,7 @@ fn failure(detail: &str) -> RowError {
 
 impl StateStore {
     pub(super) fn rewrite_rows(&self, is_cancelled: &dyn Fn() -> bool) -> Result<(), StateError> {
-        let _rewriting = self.rewriting.lock();
+        let _rewriting = self.rewrite_lock.lock();
         let state_dir = &self.options.dir;
         remove_spare(state_dir).map_err(to_state_error)?;
         self.snapshots.remove_abandoned().map_err(to_state_error)?;
@@ -237,7 +237,7 @@ impl<'a> Rewrite<'a> {
         let busy = || failure("a slow read or sync prevented the switch to the copy");
         let _switching = self
             .store
-            .switching
+            .switch_lock
             .try_write_for(4 * LOCK_TIMEOUT)
             .ok_or_else(busy)?;
         let mut rows = self

@@ -112,12 +112,12 @@ pub(super) struct Rows {
     /// Exposes sled's background errors.
     config: sled::Config,
     dir: PathBuf,
-    large: LargePages,
+    large_pages: LargePages,
     space: Arc<DiskSpace>,
     /// A blob file write was rejected, and sled is still waiting for it.
     is_stuck: AtomicBool,
     /// The keys that a running rewrite must copy again.
-    changed: Mutex<Option<BTreeSet<Vec<u8>>>>,
+    changed_keys: Mutex<Option<BTreeSet<Vec<u8>>>>,
 }
 
 impl Rows {
@@ -136,10 +136,10 @@ impl Rows {
             db: Some(db),
             config,
             dir: dir.to_owned(),
-            large: LargePages::new(dir),
+            large_pages: LargePages::new(dir),
             space: Arc::clone(space),
             is_stuck: AtomicBool::new(false),
-            changed: Mutex::new(None),
+            changed_keys: Mutex::new(None),
         })
     }
 
@@ -164,12 +164,12 @@ impl Rows {
     }
 
     pub(super) fn track_changes(&self, is_enabled: bool) {
-        *self.changed.lock() = is_enabled.then(BTreeSet::new);
+        *self.changed_keys.lock() = is_enabled.then(BTreeSet::new);
     }
 
     /// Returns the keys that have changed since the last call. Fails if any can be missing.
     pub(super) fn take_changes(&self) -> Result<BTreeSet<Vec<u8>>, RowError> {
-        let keys = self.changed.lock().as_mut().map(std::mem::take);
+        let keys = self.changed_keys.lock().as_mut().map(std::mem::take);
         keys.ok_or_else(|| {
             RowError::Store("too many rows changed, or the store was reopened".to_owned())
         })
@@ -177,7 +177,7 @@ impl Rows {
 
     /// Must follow the write, so that a rewrite that takes the key reads the new value.
     fn record_change(&self, row_key: &[u8]) {
-        let mut changed = self.changed.lock();
+        let mut changed = self.changed_keys.lock();
         changed.take_if(|keys| keys.len() >= CHANGED_KEYS_MAX);
         if let Some(keys) = changed.as_mut() {
             keys.insert(row_key.to_vec());
@@ -323,14 +323,14 @@ impl Rows {
     /// Syncs new blob files. Otherwise a power cut could keep a pointer to a blob but lose its
     /// contents. Cheap if there are none.
     pub(super) fn sync_large_pages(&self) -> Result<(), RowError> {
-        self.large
+        self.large_pages
             .sync()
             .map_err(|error| RowError::Store(format!("fsync of large pages: {error}")))
     }
 
     #[cfg(test)]
     pub(super) fn synced_large_pages(&self) -> usize {
-        self.large.synced()
+        self.large_pages.synced()
     }
 
     /// Flushes sled and fsyncs its files, because sled's flush alone is not durable.

@@ -16,7 +16,7 @@ pub(super) struct Shard {
     /// Changes after the position in `applied`. Modified only under that lock.
     pub(super) buffer: RwLock<WriteBuffer>,
     /// Held while a snapshot is written or all rows are replaced. Locked before `applied`.
-    pub(super) snapshotting: Mutex<()>,
+    pub(super) snapshot_lock: Mutex<()>,
     damaged: AtomicBool,
     damage: Mutex<Option<String>>,
     /// The shard lost applied writes when the store was reopened. See [`super::resume`].
@@ -27,7 +27,7 @@ pub(super) struct Shard {
 #[derive(Debug, Default)]
 pub(super) struct Applied {
     pub(super) mark: AppliedMark,
-    pub(super) pass: Option<ScrubPass>,
+    pub(super) scrub_pass: Option<ScrubPass>,
     pub(super) pinned: Option<Pinned>,
 }
 
@@ -54,7 +54,7 @@ impl Applied {
         };
         self.mark.digest = change(self.mark.digest);
         if let Some(pass) = self
-            .pass
+            .scrub_pass
             .as_mut()
             .filter(|pass| row_key <= pass.after.as_slice())
         {

@@ -54,13 +54,12 @@ fn start_proxy(to: SocketAddr, cut: PathBuf) -> u16 {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "one scenario, to share one node")]
 fn a_device_confirms_a_good_configuration_and_rolls_back_each_kind_of_bad_one() {
     let fleet = Fleet::start();
     fleet.provision("cam");
     fleet.write("apply", APPLY);
     fleet.write("health", HEALTH);
-    let port = start_proxy(fleet.node.at.mqtts, fleet.path("cut"));
+    let port = start_proxy(fleet.node.endpoints.mqtts, fleet.path("cut"));
 
     // The deadline is short only where it is meant to expire.
     let start = |deadline: &str| {

@@ -55,7 +55,7 @@ impl Fleet {
     /// Builds a shell command. `$TO` holds the options that point a new device to the node.
     /// `$NOWHERE` closes every connection.
     fn shell(&self, line: &str) -> Command {
-        let at = &self.node.at;
+        let at = &self.node.endpoints;
         let programs = program("umbel-edge").with_file_name("");
         let mut command = Command::new("sh");
         command

@@ -62,7 +62,6 @@ fn with_factories() -> Fleet {
 
 #[test]
 #[ignore = "system: needs OpenSSL"]
-#[expect(clippy::too_many_lines, reason = "one scenario, to share one node")]
 fn every_provisioning_method_yields_an_identity_that_connects_and_renews() {
     let fleet = with_factories();
     let methods = [

@@ -15,7 +15,6 @@ fn arrivals(fleet: &Fleet, device: &str) -> Vec<Value> {
 
 #[test]
 #[ignore = "system: needs libfaketime"]
-#[expect(clippy::too_many_lines, reason = "one scenario, to share one node")]
 fn offline_items_arrive_in_order_and_rejected_items_do_not_block() {
     let fleet = Fleet::start();
     fleet.provision("box");

@@ -48,7 +48,8 @@ fn receive_job(pair: &SiteFixture) -> (Session, Value) {
 #[test]
 fn a_site_can_configure_the_origin_of_its_download_urls() {
     let mut options = plan(1);
-    options.more = "[api]\nbind = \"127.0.0.1:0\"\ndownload_origin = \"https://plant:443\"\n";
+    options.extra_config =
+        "[api]\nbind = \"127.0.0.1:0\"\ndownload_origin = \"https://plant:443\"\n";
     let pair = SiteFixture::new(Cluster::with(plan(1)), Cluster::with(options));
     let (_, job) = receive_job(&pair);
     let url = job["execution"]["jobDocument"]["url"].as_str().unwrap();

@@ -26,7 +26,6 @@ fn for_each_device(work: impl Fn(usize, &str) + Sync) {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "one scenario")]
 #[ignore = "slow, system: needs libfaketime"]
 fn a_thousand_devices_converge_after_a_month_offline_and_only_changes_are_sent() {
     let mut ends = [(); 2].map(|()| Cluster::with(plan(1)));

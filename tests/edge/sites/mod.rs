@@ -28,7 +28,7 @@ fn plan(nodes: usize) -> ClusterOptions {
         nodes,
         shards: 4,
         has_certificates: true,
-        more: "[api]\nbind = \"127.0.0.1:0\"\n",
+        extra_config: "[api]\nbind = \"127.0.0.1:0\"\n",
         ..ClusterOptions::default()
     }
 }

@@ -27,7 +27,7 @@ fn call(cluster: &Cluster, method: &str, path: &str, body: &Value) {
 fn changed_records_reach_the_connections_of_a_node_that_was_paused() {
     let cluster = Cluster::with(ClusterOptions {
         has_certificates: true,
-        more: "[[listener]]\nname = 'registered'\nkind = 'tls'\nbind = '127.0.0.1:0'\nidentity = 'registered-certificate'",
+        extra_config: "[[listener]]\nname = 'registered'\nkind = 'tls'\nbind = '127.0.0.1:0'\nidentity = 'registered-certificate'",
         ..ClusterOptions::default()
     });
     let api = |method, path: &str, body: &Value| call(&cluster, method, path, body);
@@ -101,7 +101,7 @@ fn changed_records_reach_the_connections_of_a_node_that_was_paused() {
 fn a_changed_inline_policy_reaches_the_connections_of_all_nodes() {
     let cluster = Cluster::with(ClusterOptions {
         has_certificates: true,
-        more: "[[listener]]\nname = 'registered'\nkind = 'tls'\nbind = '127.0.0.1:0'\nidentity = 'registered-certificate'",
+        extra_config: "[[listener]]\nname = 'registered'\nkind = 'tls'\nbind = '127.0.0.1:0'\nidentity = 'registered-certificate'",
         ..ClusterOptions::default()
     });
     let folder = cluster.issue("unused");

@@ -104,7 +104,7 @@ impl Client {
             ""
         };
         let target = format!("/topics/{}{suffix}", self.name);
-        let (date, authorization) = signature((&self.name, &self.secret), ("POST", &target), "{}");
+        let (date, authorization) = signature(&self.name, &self.secret, ("POST", &target), "{}");
         let mut headers = Vec::new();
         if self.credential == C::Token {
             headers.extend([

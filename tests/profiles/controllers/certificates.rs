@@ -19,7 +19,6 @@ fn credentials(service: SocketAddr) -> Value {
 
 #[test]
 #[ignore = "system: needs OpenSSL"]
-#[expect(clippy::too_many_lines, reason = "one scenario")]
 fn a_controller_gets_the_same_certificate_until_it_is_revoked() {
     let dev = Dev::start(&[]);
     let (api, service) = (dev.api(), dev.at("f2_certificates"));
@@ -141,7 +140,7 @@ fn an_expired_certificate_is_replaced_and_an_unlisted_controller_gets_none() {
 fn all_nodes_return_the_same_certificate_and_decode_with_the_latest_metadata() {
     let mut cluster = Cluster::with(ClusterOptions {
         has_certificates: true,
-        more: "[f2_certificates]\nbind = \"127.0.0.1:0\"\n",
+        extra_config: "[f2_certificates]\nbind = \"127.0.0.1:0\"\n",
         ..ClusterOptions::default()
     });
 

@@ -9,7 +9,6 @@ fn export(api: Api) -> Value {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "one scenario")]
 fn tables_import_from_common_export_formats_and_round_trip() {
     let dev = Dev::start(&[]);
     let (api, empty) = (dev.api(), export(dev.api()));

@@ -114,7 +114,6 @@ fn unknown(api: Api, what: &str) -> f64 {
 
 #[test]
 #[ignore = "system: needs Postgres"]
-#[expect(clippy::too_many_lines, reason = "one scenario")]
 fn a_frame_reaches_both_topics_the_table_and_the_sensors_device() {
     let (dev, postgres, [at]) = (
         Dev::start(&[]),

@@ -45,7 +45,7 @@ impl Disk {
             self.written.notified().await;
             let count = self.unsynced.lock().len();
             if count > 0 {
-                sleep(self.sync_stats().usual + trace::random_millis(1..8)).await;
+                sleep(self.sync_stats().average + trace::random_millis(1..8)).await;
             }
             let synced: Vec<_> = self.unsynced.lock().drain(..count).collect();
             for (change, done) in synced {
@@ -56,7 +56,10 @@ impl Disk {
 
     pub(crate) fn set_sync_delay(&self, usual: Duration) {
         let is_slow = usual > Duration::from_secs(1);
-        self.visible.set_sync_stats(SyncStats { usual, is_slow });
+        self.visible.set_sync_stats(SyncStats {
+            average: usual,
+            is_slow,
+        });
     }
 
     /// Keeps a random prefix of the unsynced writes, and either the current state or its checkpoint.

@@ -32,7 +32,7 @@ impl Invariants {
             for status in process.enter(|| node.shards.status()) {
                 let shard = status.shard;
                 if let Some(term) = status.term {
-                    self.check_owner(shard, (term, id));
+                    self.check_owner(shard, term, id);
                     if let Some(other) = leases.insert(shard, id) {
                         trace::violation(format_args!(
                             "G2: nodes {other} and {id} hold a lease for shard {shard}"
@@ -64,7 +64,7 @@ impl Invariants {
         self.digests.clear();
     }
 
-    fn check_owner(&mut self, shard: ShardId, (term, node): (Term, NodeId)) {
+    fn check_owner(&mut self, shard: ShardId, term: Term, node: NodeId) {
         match self.owners.insert(shard, (term, node)) {
             Some(previous) if previous == (term, node) => {},
             Some((newer, other)) if newer >= term => trace::violation(format_args!(

@@ -77,13 +77,14 @@ pub(crate) async fn run(
         profile: profile(id),
         moving_max: 4,
         clock: Arc::new(move || shared.shared()),
-        fatal,
+        on_fatal: fatal,
     };
     let member = Member::start(
         &shards,
         &transport,
         &control,
-        (&clock, Arc::clone(&process.shared_time)),
+        &clock,
+        Arc::clone(&process.shared_time),
         config,
     )?;
     let mut maps = member.meta.watch();
@@ -203,7 +204,7 @@ impl Authenticator for ByClientId {
                 principal: client.to_string(),
                 policy: Policy::open().compile(&Context::new(client.clone())),
                 client,
-                until: None,
+                expires_at: None,
                 profile: None,
                 claim: umbel_core::device::IdClaim::Listener,
                 legacy_principal: None,

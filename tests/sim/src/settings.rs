@@ -72,7 +72,7 @@ impl Settings {
         let mut config = EngineConfig::default();
         config.fleet.rules.grace = GRACE;
         // No clock jump may expire a cursor.
-        config.fleet.changes.keep = Duration::MAX;
+        config.fleet.changes.retention = Duration::MAX;
         if self.small_change_log {
             config.fleet.changes.bytes_max = 24 << 10;
         }

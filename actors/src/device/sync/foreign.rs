@@ -62,7 +62,7 @@ impl CommandContext<'_> {
         if was_moved && (is_record || matches!(item, SyncItem::Shadow(..))) {
             let retracted = reconcile_moved(&stored.replica, remote, now);
             stored.replica = retracted.replica;
-            changes.log_conflicts(item, retracted.clashes)?;
+            changes.log_conflicts(item, retracted.conflicts)?;
             if is_record && is_leaving {
                 changes.store_moved(stored)?;
             } else {

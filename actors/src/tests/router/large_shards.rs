@@ -32,15 +32,15 @@ async fn g7_recovery_time_does_not_count_toward_the_resync_timeout() {
         .expect("a shard");
     let (term, within) = (
         shard.term().expect("served"),
-        shard.common.config.resync_within,
+        shard.common.config.resync_timeout,
     );
     let now = || shard.common.clock.tick();
     let before = shard.begin_recovery(term);
-    shard.rolls.open(GATEWAY, now() + within);
+    shard.sweeps.open(GATEWAY, now() + within);
     net.clock.advance(within * 2);
     shard.end_recovery(term, before);
-    assert!(shard.rolls.due(now()).is_empty());
-    assert_eq!(shard.rolls.due(now() + within).len(), 1);
+    assert!(shard.sweeps.due(now()).is_empty());
+    assert_eq!(shard.sweeps.due(now() + within).len(), 1);
 }
 
 #[tokio::test]
@@ -136,8 +136,8 @@ async fn the_scan_is_skipped_only_when_a_gateway_has_confirmed_all_its_clients()
         boot: 99,
         ..GATEWAY
     };
-    let deadline = shard.common.clock.tick() + shard.common.config.resync_within;
-    let sweep = shard.rolls.open(unknown_gateway, deadline);
+    let deadline = shard.common.clock.tick() + shard.common.config.resync_timeout;
+    let sweep = shard.sweeps.open(unknown_gateway, deadline);
     for (id, is_complete) in ids.iter().zip([false, false, true]) {
         sweep.confirm(client(id));
         assert_eq!(

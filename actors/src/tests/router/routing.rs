@@ -295,7 +295,7 @@ async fn one_shard_can_use_the_request_ids_of_the_whole_node() {
     let net = TestCluster::new(2).await;
     let owner = net.router(2);
     let fleet = &owner.0.fleet;
-    let applied = &fleet.shard(&client("d")).applied;
+    let applied = &fleet.shard(&client("d")).dedup;
     for _ in 0..50_000 {
         applied.insert(owner.0.new_call().id, fleet.common.clock.tick());
     }
@@ -613,7 +613,7 @@ async fn activity_reaches_the_owner_in_batches() {
         .expect("admitted");
     net.clock.advance(Duration::from_secs(9));
     opened
-        .pulse
+        .activity
         .touch(crate::ports::Clock::tick(net.clock.as_ref()));
     let until = tokio::time::Instant::now() + super::super::TEST_TIMEOUT;
     let seen = loop {

@@ -307,7 +307,7 @@ async fn random_faults_leave_presence_converged_and_wills_published_once() {
                     totals.0 + counts.0,
                     totals.1 + counts.1,
                     totals.2 + counts.2,
-                )
+                );
             },
             Err(error) => panic!("seed {seed}: {error}\n{}", log.join("\n")),
         }

@@ -88,8 +88,8 @@ async fn g7_a_check_from_an_earlier_term_does_not_mark_a_connected_client_as_los
         node: NodeId(1),
         boot: 1,
     };
-    shard.rolls.sweep_gone(gateway);
-    let sweep = Arc::clone(shard.rolls.due(net.clock.tick()).last().unwrap());
+    shard.sweeps.sweep_gone(gateway);
+    let sweep = Arc::clone(shard.sweeps.due(net.clock.tick()).last().unwrap());
     sweep.set_cursor(None, true);
 
     net.set_owner(shard.id, Some(2));

@@ -44,7 +44,7 @@ pub(super) struct DataLoad {
     webhook: Webhook,
     devices: u16,
     uses_clickhouse: bool,
-    heals_within: Duration,
+    heal_timeout: Duration,
 }
 
 impl DataLoad {
@@ -73,14 +73,14 @@ impl DataLoad {
 
         let journal = Arc::new(Journal::new(Arc::clone(history)));
         for (n, writer) in (0..).zip(Writer::all(devices, &journal)) {
-            load.spawn(|stop| writer.run(seed, n, nodes.sites.clone(), stop));
+            load.spawn(|stop| writer.run(seed, n, nodes.handles.clone(), stop));
         }
         Ok(Self {
             journal,
             webhook,
             devices,
             uses_clickhouse: options.clickhouse.is_some(),
-            heals_within: heal_timeout,
+            heal_timeout,
         })
     }
 
@@ -115,7 +115,7 @@ impl DataLoad {
                 let is_complete = finding
                     .as_ref()
                     .is_ok_and(|finding| finding.lost.is_empty());
-                if is_complete || started_at.elapsed() > self.heals_within {
+                if is_complete || started_at.elapsed() > self.heal_timeout {
                     break finding;
                 }
                 sleep(RETRY_DELAY).await;

@@ -30,7 +30,7 @@ impl Reader<'_> {
     pub(super) async fn read(&self, kind: DataKind) -> Result<Keys> {
         let live: Vec<_> = self
             .nodes
-            .sites
+            .handles
             .iter()
             .filter_map(NodeHandle::live)
             .collect();

@@ -79,19 +79,19 @@ struct SenderInstance {
 
 /// Anti-replay state of a sender.
 struct Sender {
-    life: SenderInstance,
+    instance: SenderInstance,
     window: ReplayWindow,
-    heard: Duration,
+    last_seen: Duration,
 }
 
 /// Encrypts outgoing packets and decrypts incoming ones.
 pub(super) struct PacketCipher {
     cluster: String,
     me: NodeId,
-    life: SenderInstance,
+    instance: SenderInstance,
     keys: Keys,
-    own: (u32, LessSafeKey),
-    number: u64,
+    own_key: (u32, LessSafeKey),
+    packet_number: u64,
     senders: BTreeMap<NodeId, Sender>,
 }
 
@@ -116,39 +116,39 @@ impl PacketCipher {
         Ok(Self {
             cluster: cluster.to_owned(),
             me,
-            life: instance,
+            instance,
             keys,
-            own: key,
-            number: 0,
+            own_key: key,
+            packet_number: 0,
             senders: BTreeMap::new(),
         })
     }
 
     /// Replaces the keys. The packet counter continues, so returning to an old key reuses no nonce.
     pub(super) fn set_keys(&mut self, keys: Keys) {
-        if let Some(key) = own_key(&self.cluster, self.me, self.life, &keys) {
-            self.own = key;
+        if let Some(key) = own_key(&self.cluster, self.me, self.instance, &keys) {
+            self.own_key = key;
             self.keys = keys;
         }
     }
 
     /// Encrypts `content` into a packet. Returns `None` after 2^64 packets.
     pub(super) fn encrypt(&mut self, content: &[u8]) -> Option<Vec<u8>> {
-        self.number = self.number.checked_add(1)?;
+        self.packet_number = self.packet_number.checked_add(1)?;
         let header = PacketHeader {
-            key: self.own.0,
+            key_id: self.own_key.0,
             cluster: tag(&self.cluster),
             sender: self.me,
-            life: self.life,
-            number: self.number,
+            instance: self.instance,
+            number: self.packet_number,
         }
         .bytes();
 
         let mut body = content.to_vec();
         let aad = Aad::from(self.associated(&header));
-        self.own
+        self.own_key
             .1
-            .seal_in_place_append_tag(nonce(self.number), aad, &mut body)
+            .seal_in_place_append_tag(nonce(self.packet_number), aad, &mut body)
             .ok()?;
 
         let mut packet = header;
@@ -171,8 +171,8 @@ impl PacketCipher {
             return Err(PacketError::Cluster);
         }
 
-        let secret = self.keys.accepts(header.key).ok_or(PacketError::Key)?;
-        let key = derive_key(&self.cluster, header.sender, header.life, secret)
+        let secret = self.keys.accepts(header.key_id).ok_or(PacketError::Key)?;
+        let key = derive_key(&self.cluster, header.sender, header.instance, secret)
             .ok_or(PacketError::Key)?;
         let aad = Aad::from(self.associated(header_bytes));
         let content = key
@@ -184,26 +184,29 @@ impl PacketCipher {
             return Err(PacketError::Mirrored);
         }
         self.remember(&header, now)?;
-        Ok((header.sender, header.life.boot, content))
+        Ok((header.sender, header.instance.boot, content))
     }
 
     fn remember(&mut self, header: &PacketHeader, now: Duration) -> Result<(), PacketError> {
         let new_sender = || Sender {
-            life: header.life,
+            instance: header.instance,
             window: ReplayWindow::default(),
-            heard: now,
+            last_seen: now,
         };
         if !self.senders.contains_key(&header.sender) && self.senders.len() >= SENDERS_MAX {
-            let least_recent = self.senders.iter().min_by_key(|(_, sender)| sender.heard);
+            let least_recent = self
+                .senders
+                .iter()
+                .min_by_key(|(_, sender)| sender.last_seen);
             if let Some(node) = least_recent.map(|(node, _)| *node) {
                 self.senders.remove(&node);
             }
         }
 
         let sender = self.senders.entry(header.sender).or_insert_with(new_sender);
-        if header.life.boot > sender.life.boot {
+        if header.instance.boot > sender.instance.boot {
             *sender = new_sender();
-        } else if header.life != sender.life {
+        } else if header.instance != sender.instance {
             return Err(PacketError::Stale);
         }
 
@@ -211,7 +214,7 @@ impl PacketCipher {
             return Err(PacketError::Replayed);
         }
         sender.window.accept(header.number);
-        sender.heard = now;
+        sender.last_seen = now;
         Ok(())
     }
 
@@ -222,10 +225,10 @@ impl PacketCipher {
 
 /// The plaintext packet header.
 struct PacketHeader {
-    key: u32,
+    key_id: u32,
     cluster: u32,
     sender: NodeId,
-    life: SenderInstance,
+    instance: SenderInstance,
     number: u64,
 }
 
@@ -233,11 +236,11 @@ impl PacketHeader {
     fn bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES);
         bytes.push(FORMAT);
-        bytes.extend(self.key.to_be_bytes());
+        bytes.extend(self.key_id.to_be_bytes());
         bytes.extend(self.cluster.to_be_bytes());
         bytes.extend(self.sender.0.to_be_bytes());
-        bytes.extend(self.life.boot.0.to_be_bytes());
-        bytes.extend(self.life.salt.to_be_bytes());
+        bytes.extend(self.instance.boot.0.to_be_bytes());
+        bytes.extend(self.instance.salt.to_be_bytes());
         bytes.extend(self.number.to_be_bytes());
         bytes
     }
@@ -249,10 +252,10 @@ impl PacketHeader {
         }
 
         Ok(Self {
-            key: u32::from_be_bytes(word(&mut bytes)?),
+            key_id: u32::from_be_bytes(word(&mut bytes)?),
             cluster: u32::from_be_bytes(word(&mut bytes)?),
             sender: NodeId(u64::from_be_bytes(word(&mut bytes)?)),
-            life: SenderInstance {
+            instance: SenderInstance {
                 boot: Boot(u64::from_be_bytes(word(&mut bytes)?)),
                 salt: u64::from_be_bytes(word(&mut bytes)?),
             },

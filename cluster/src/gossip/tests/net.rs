@@ -184,10 +184,10 @@ impl Net {
 
     fn collect(&mut self, n: usize) {
         let effects = self.hosts[n].core.effects();
-        for (what, whom) in effects.noticed {
+        for (what, whom) in effects.events {
             self.notices.push((n, what, whom));
         }
-        for (to, packet) in effects.send {
+        for (to, packet) in effects.packets {
             let to = usize::from(to.port() - 7000);
             let is_lost = self.rng.random_bool(self.loss);
             if !is_lost && !self.blocked.contains(&(n, to)) && to < self.hosts.len() {
@@ -294,8 +294,8 @@ impl Net {
     fn collect_from_stranger(&mut self, to: usize) {
         // Responses go to an address outside the simulation.
         let mut effects = self.hosts[to].core.effects();
-        effects.send.retain(|(to, _)| to.port() >= 7000);
-        for (what, whom) in effects.noticed {
+        effects.packets.retain(|(to, _)| to.port() >= 7000);
+        for (what, whom) in effects.events {
             self.notices.push((to, what, whom));
         }
     }

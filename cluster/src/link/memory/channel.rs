@@ -28,10 +28,10 @@ type ResponseReceiver = oneshot::Receiver<Result<Bytes, PeerError>>;
 
 /// An in-flight message.
 struct Item {
-    sent: Instant,
+    sent_at: Instant,
     body: Bytes,
     /// The timeout and response channel of a request.
-    asked: Option<(Duration, oneshot::Sender<Result<Bytes, PeerError>>)>,
+    request: Option<(Duration, oneshot::Sender<Result<Bytes, PeerError>>)>,
 }
 
 /// The queue of one service.
@@ -44,7 +44,7 @@ struct ServiceQueue {
 pub(super) struct MemoryConnection {
     to: NodeId,
     bytes_max: usize,
-    tracks: Vec<ServiceQueue>,
+    queues: Vec<ServiceQueue>,
     broken: watch::Sender<bool>,
 }
 
@@ -64,7 +64,7 @@ impl MemoryConnection {
                 to: Arc::clone(to),
                 service: *service,
                 bytes: Arc::clone(&bytes),
-                places: Arc::new(Semaphore::new(shared.limits.requests_max)),
+                permits: Arc::new(Semaphore::new(shared.limits.requests_max)),
                 broken: broken.subscribe(),
             };
             drop(tokio::spawn(task.run(receiver)));
@@ -74,7 +74,7 @@ impl MemoryConnection {
         Arc::new(Self {
             to: to.node,
             bytes_max: shared.limits.queue_bytes_max,
-            tracks: queues.collect(),
+            queues: queues.collect(),
             broken,
         })
     }
@@ -105,15 +105,15 @@ impl MemoryConnection {
         body: Bytes,
         request: Option<(Duration, oneshot::Sender<Result<Bytes, PeerError>>)>,
     ) -> Result<(), PeerError> {
-        let queue = self.tracks.get(service_index(service));
+        let queue = self.queues.get(service_index(service));
         let queue = queue.ok_or(PeerError::NotConnected(self.to))?;
 
         let size = body.len();
         let queued_bytes = queue.bytes.fetch_add(size, Ordering::Relaxed);
         let item = Item {
-            sent: Instant::now(),
+            sent_at: Instant::now(),
             body,
-            asked: request,
+            request,
         };
 
         let result = if queued_bytes > 0 && queued_bytes + size > self.bytes_max {
@@ -138,7 +138,7 @@ struct DeliveryTask {
     to: Arc<NodeInstance>,
     service: Service,
     bytes: Arc<AtomicUsize>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     broken: watch::Receiver<bool>,
 }
 
@@ -158,8 +158,8 @@ impl DeliveryTask {
 
     async fn carry(&self, item: Item) {
         let size = item.body.len();
-        travel(&self.shared, (self.from, self.to.node), item.sent).await;
-        match item.asked {
+        travel(&self.shared, (self.from, self.to.node), item.sent_at).await;
+        match item.request {
             Some((timeout, sender)) => self.deliver_request(item.body, timeout, sender).await,
             None => drop(self.to.dispatch.notice(self.from, self.service, item.body)),
         }
@@ -172,7 +172,7 @@ impl DeliveryTask {
         timeout: Duration,
         sender: oneshot::Sender<Result<Bytes, PeerError>>,
     ) {
-        let Ok(permit) = Arc::clone(&self.places).acquire_owned().await else {
+        let Ok(permit) = Arc::clone(&self.permits).acquire_owned().await else {
             return;
         };
 
@@ -185,9 +185,12 @@ impl DeliveryTask {
         match first_poll {
             FirstPoll::Ended(outcome) => reply.send(outcome),
             FirstPoll::Running(future) => {
-                let grace_period = self.shared.upgrade().map(|shared| shared.limits.overtime);
+                let grace_period = self
+                    .shared
+                    .upgrade()
+                    .map(|shared| shared.limits.grace_period);
                 let time_limit = timeout + grace_period.unwrap_or_default();
-                let stopped = self.to.over.subscribe();
+                let stopped = self.to.stopped.subscribe();
                 drop(tokio::spawn(finish(future, time_limit, stopped, reply)));
             },
         }
@@ -250,7 +253,7 @@ async fn travel(shared: &Weak<Shared>, route: Route, sent_at: Instant) {
         let Some(strong) = shared.upgrade() else {
             return;
         };
-        let mut route_changes = strong.ways.subscribe();
+        let mut route_changes = strong.route_changes.subscribe();
         let latency = strong.net.lock().latency(route);
         drop(strong);
 

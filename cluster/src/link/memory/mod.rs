@@ -42,7 +42,7 @@ pub struct MemoryNet(Arc<Shared>);
 struct Shared {
     net: Mutex<Net>,
     /// Signals that a route may have been unblocked.
-    ways: watch::Sender<()>,
+    route_changes: watch::Sender<()>,
     limits: Limits,
     timing: Timing,
 }
@@ -52,7 +52,7 @@ struct NodeInstance {
     node: NodeId,
     boot: Boot,
     dispatch: Dispatch,
-    over: watch::Sender<bool>,
+    stopped: watch::Sender<bool>,
     peers: watch::Sender<Vec<Peer>>,
     election_timeout: Mutex<Duration>,
 }
@@ -68,7 +68,7 @@ impl MemoryNet {
     /// and peers are gone after 600 ms.
     pub fn new() -> Self {
         let timing = Timing {
-            silence: Duration::from_millis(200),
+            silence_timeout: Duration::from_millis(200),
             gone_after: Duration::from_millis(600),
             gone_after_refused: Duration::from_millis(200),
         };
@@ -78,7 +78,7 @@ impl MemoryNet {
     pub fn with(limits: Limits, timing: Timing) -> Self {
         Self(Arc::new(Shared {
             net: Mutex::default(),
-            ways: watch::Sender::new(()),
+            route_changes: watch::Sender::new(()),
             limits,
             timing,
         }))
@@ -91,7 +91,7 @@ impl MemoryNet {
             node,
             boot,
             dispatch: Dispatch::default(),
-            over: watch::Sender::new(false),
+            stopped: watch::Sender::new(false),
             peers: watch::Sender::new(Vec::new()),
             election_timeout: Mutex::new(ELECTION_TIMEOUT),
         });
@@ -99,7 +99,7 @@ impl MemoryNet {
 
         Arc::new(MemoryTransport {
             shared: Arc::clone(&self.0),
-            life: instance,
+            instance,
             local_health: LocalHealth::default(),
         })
     }
@@ -127,7 +127,7 @@ impl MemoryNet {
     /// Partitions the network into groups. A node in no group is isolated.
     pub fn partition(&self, groups: &[&[NodeId]]) {
         self.change(|net| {
-            let nodes: BTreeSet<NodeId> = net.known.clone();
+            let nodes: BTreeSet<NodeId> = net.known_nodes.clone();
             let in_same_group = |a: &NodeId, b: &NodeId| {
                 groups
                     .iter()
@@ -170,7 +170,7 @@ impl MemoryNet {
         change(&mut net);
         Shared::settle(&self.0, &mut net);
         drop(net);
-        self.0.ways.send_replace(());
+        self.0.route_changes.send_replace(());
     }
 }
 
@@ -186,7 +186,7 @@ impl Shared {
 
     /// Fires a link timeout unless it was canceled.
     async fn fire_timeout(shared: Weak<Self>, scheduled: net::ScheduledTimeout) {
-        sleep(scheduled.after).await;
+        sleep(scheduled.delay).await;
         let Some(shared) = shared.upgrade() else {
             return;
         };
@@ -199,24 +199,24 @@ impl Shared {
 /// One node's end of a [`MemoryNet`].
 pub struct MemoryTransport {
     shared: Arc<Shared>,
-    life: Arc<NodeInstance>,
+    instance: Arc<NodeInstance>,
     local_health: LocalHealth,
 }
 
 impl MemoryTransport {
     pub fn boot(&self) -> Boot {
-        self.life.boot
+        self.instance.boot
     }
 
     /// Sets the election timeout that this node advertises.
     pub fn set_election_timeout(&self, timeout: Duration) {
-        *self.life.election_timeout.lock() = timeout;
+        *self.instance.election_timeout.lock() = timeout;
     }
 
     fn line(&self, to: NodeId) -> Result<Arc<MemoryConnection>, PeerError> {
         let net = self.shared.net.lock();
-        let is_stopped = *self.life.over.borrow();
-        let connection = net.line(self.life.node, to).filter(|_| !is_stopped);
+        let is_stopped = *self.instance.stopped.borrow();
+        let connection = net.line(self.instance.node, to).filter(|_| !is_stopped);
         connection.ok_or(PeerError::NotConnected(to))
     }
 
@@ -227,7 +227,7 @@ impl MemoryTransport {
 
 impl Transport for MemoryTransport {
     fn me(&self) -> NodeId {
-        self.life.node
+        self.instance.node
     }
 
     fn local_health(&self) -> &LocalHealth {
@@ -235,7 +235,7 @@ impl Transport for MemoryTransport {
     }
 
     fn serve(&self, service: Service, handler: Arc<dyn Handler>) {
-        self.life.dispatch.serve(service, handler);
+        self.instance.dispatch.serve(service, handler);
     }
 
     fn request(
@@ -264,7 +264,7 @@ impl Transport for MemoryTransport {
     }
 
     fn peers(&self) -> watch::Receiver<Vec<Peer>> {
-        self.life.peers.subscribe()
+        self.instance.peers.subscribe()
     }
 
     fn election_timeout(&self, node: NodeId) -> Duration {

@@ -17,9 +17,9 @@ pub(super) type Route = (NodeId, NodeId);
 #[derive(Default)]
 pub(super) struct Net {
     /// Running nodes.
-    lives: BTreeMap<NodeId, Arc<NodeInstance>>,
+    instances: BTreeMap<NodeId, Arc<NodeInstance>>,
     /// All nodes ever started. This is every node's address book.
-    pub(super) known: BTreeSet<NodeId>,
+    pub(super) known_nodes: BTreeSet<NodeId>,
     /// Blocked routes.
     pub(super) cuts: BTreeSet<Route>,
     /// Latency of routes that are not in `delays`.
@@ -30,12 +30,12 @@ pub(super) struct Net {
 
 /// One node's view of a peer.
 struct Link {
-    line: Option<Arc<MemoryConnection>>,
+    connection: Option<Arc<MemoryConnection>>,
     boot: Option<Boot>,
     reach: Reachability,
     /// The pending timeout. Scheduling another cancels it.
-    plan: Option<TimeoutKind>,
-    plans: u64,
+    pending_timeout: Option<TimeoutKind>,
+    generation: u64,
 }
 
 /// The kind of a link timeout.
@@ -50,20 +50,20 @@ pub(super) enum TimeoutKind {
 /// A scheduled link timeout.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ScheduledTimeout {
-    way: Route,
-    next: TimeoutKind,
-    plan: u64,
-    pub(super) after: Duration,
+    route: Route,
+    kind: TimeoutKind,
+    generation: u64,
+    pub(super) delay: Duration,
 }
 
 impl Default for Link {
     fn default() -> Self {
         Self {
-            line: None,
+            connection: None,
             boot: None,
             reach: Reachability::Unreachable,
-            plan: None,
-            plans: 0,
+            pending_timeout: None,
+            generation: 0,
         }
     }
 }
@@ -76,26 +76,26 @@ impl Link {
         kind: TimeoutKind,
         delay: Duration,
     ) -> Option<ScheduledTimeout> {
-        if self.plan == Some(kind) {
+        if self.pending_timeout == Some(kind) {
             return None;
         }
-        self.plan = Some(kind);
-        self.plans += 1;
+        self.pending_timeout = Some(kind);
+        self.generation += 1;
         Some(ScheduledTimeout {
-            way: route,
-            next: kind,
-            plan: self.plans,
-            after: delay,
+            route,
+            kind,
+            generation: self.generation,
+            delay,
         })
     }
 
     fn forget_plan(&mut self) {
-        self.plan = None;
-        self.plans += 1;
+        self.pending_timeout = None;
+        self.generation += 1;
     }
 
     fn break_off(&mut self) {
-        if let Some(connection) = self.line.take() {
+        if let Some(connection) = self.connection.take() {
             connection.break_off();
         }
         self.reach = self.reach.max(Reachability::Unreachable);
@@ -104,16 +104,16 @@ impl Link {
 
 impl Net {
     pub(super) fn start(&mut self, instance: Arc<NodeInstance>) {
-        self.known.insert(instance.node);
+        self.known_nodes.insert(instance.node);
         self.links.retain(|route, _| route.0 != instance.node);
-        self.lives.insert(instance.node, instance);
+        self.instances.insert(instance.node, instance);
     }
 
     pub(super) fn stop(&mut self, node: NodeId) {
-        let Some(instance) = self.lives.remove(&node) else {
+        let Some(instance) = self.instances.remove(&node) else {
             return;
         };
-        instance.over.send_replace(true);
+        instance.stopped.send_replace(true);
         for (_, link) in self
             .links
             .iter_mut()
@@ -124,17 +124,17 @@ impl Net {
     }
 
     pub(super) fn forget(&mut self, node: NodeId) {
-        self.known.remove(&node);
+        self.known_nodes.remove(&node);
         self.links.retain(|route, _| !touches(route, node));
     }
 
     pub(super) fn instance(&self, node: NodeId) -> Option<Arc<NodeInstance>> {
-        self.lives.get(&node).map(Arc::clone)
+        self.instances.get(&node).map(Arc::clone)
     }
 
     /// The connection to a peer, if the link is up.
     pub(super) fn line(&self, from: NodeId, to: NodeId) -> Option<Arc<MemoryConnection>> {
-        self.links.get(&(from, to))?.line.clone()
+        self.links.get(&(from, to))?.connection.clone()
     }
 
     /// The latency of a route, or `None` if it is cut.
@@ -146,25 +146,25 @@ impl Net {
     /// Connects unblocked routes and returns the timeouts to schedule for the others.
     pub(super) fn settle(&mut self, shared: &Arc<Shared>) -> Vec<ScheduledTimeout> {
         let mut scheduled = Vec::new();
-        for (from, instance) in &self.lives {
-            for to in self.known.iter().filter(|to| *to != from) {
+        for (from, instance) in &self.instances {
+            for to in self.known_nodes.iter().filter(|to| *to != from) {
                 let route = (*from, *to);
                 let is_open = !self.cuts.contains(&route) && !self.cuts.contains(&(*to, *from));
-                let peer = self.lives.get(to);
+                let peer = self.instances.get(to);
                 let link = self.links.entry(route).or_default();
 
                 scheduled.extend(match (peer, is_open) {
                     (Some(peer), true) => {
-                        if link.line.is_none() {
-                            link.line = Some(MemoryConnection::new(shared, instance, peer));
+                        if link.connection.is_none() {
+                            link.connection = Some(MemoryConnection::new(shared, instance, peer));
                             link.boot = Some(peer.boot);
                             link.reach = Reachability::Connected;
                         }
                         link.forget_plan();
                         None
                     },
-                    (Some(_), false) if link.line.is_some() => {
-                        link.plan(route, TimeoutKind::Silent, shared.timing.silence)
+                    (Some(_), false) if link.connection.is_some() => {
+                        link.plan(route, TimeoutKind::Silent, shared.timing.silence_timeout)
                     },
                     _ if link.reach == Reachability::Gone => None,
                     (None, true) => {
@@ -179,13 +179,14 @@ impl Net {
 
     /// Applies a timeout unless it was canceled.
     pub(super) fn apply_timeout(&mut self, scheduled: &ScheduledTimeout) {
-        let link = self.links.get_mut(&scheduled.way);
-        let Some(link) = link.filter(|link| link.plan.is_some() && link.plans == scheduled.plan)
-        else {
+        let link = self.links.get_mut(&scheduled.route);
+        let Some(link) = link.filter(|link| {
+            link.pending_timeout.is_some() && link.generation == scheduled.generation
+        }) else {
             return;
         };
         link.forget_plan();
-        match scheduled.next {
+        match scheduled.kind {
             TimeoutKind::Silent => link.break_off(),
             TimeoutKind::Gone => link.reach = Reachability::Gone,
         }
@@ -193,15 +194,15 @@ impl Net {
 
     /// Publishes each node's peer list if it changed.
     pub(super) fn publish(&self) {
-        for (from, instance) in &self.lives {
-            let others = self.known.iter().filter(|to| *to != from);
+        for (from, instance) in &self.instances {
+            let others = self.known_nodes.iter().filter(|to| *to != from);
             let peers: Vec<Peer> = others
                 .map(|to| {
                     let link = self.links.get(&(*from, *to));
                     Peer {
                         node: *to,
                         boot: link.and_then(|link| link.boot),
-                        reach: link.map_or(Reachability::Unreachable, |link| link.reach),
+                        reachability: link.map_or(Reachability::Unreachable, |link| link.reach),
                     }
                 })
                 .collect();

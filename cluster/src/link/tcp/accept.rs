@@ -73,7 +73,7 @@ async fn admit(
     let mut phase = shared.phase();
     let handshake = tokio::select! {
         _ = phase.wait_for(|phase| *phase != Phase::Running) => return,
-        greeted = timeout(shared.handshake, Box::pin(accept_handshake(&shared, Socket::new(stream)))) => greeted,
+        greeted = timeout(shared.handshake_timeout, Box::pin(accept_handshake(&shared, Socket::new(stream)))) => greeted,
     };
 
     let timed_out = |_| {
@@ -97,11 +97,11 @@ async fn admit(
             if hello.lane == Lane::Control {
                 return Box::pin(serve(&shared, stream, &hello)).await;
             }
-            let runtime = shared.work.clone();
+            let runtime = shared.work_runtime.clone();
             drop(runtime.spawn(serve_on_work_runtime(shared, stream, hello)));
         },
         // A joining node is unauthenticated, so it keeps its handshake slot.
-        Accepted::Joiner(stream) => match shared.joins.get() {
+        Accepted::Joiner(stream) => match shared.on_join.get() {
             Some(on_join) => Box::pin(join::serve(on_join, stream, address)).await,
             None => shared.meters.refused(RejectReason::Rubbish),
         },
@@ -260,7 +260,7 @@ impl Shared {
             | RejectReason::Removed
             | RejectReason::Regressed => {
                 let entry = (address.ip(), detail);
-                let mut last_logged = self.turned.lock();
+                let mut last_logged = self.last_rejection.lock();
                 if last_logged.as_ref() != Some(&entry) {
                     warn!(%address, reason = entry.1, "rejected a cluster connection");
                     *last_logged = Some(entry);

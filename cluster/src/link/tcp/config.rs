@@ -32,10 +32,10 @@ pub struct TcpConfig {
     /// Time for which local groups withhold votes after hearing from a leader. Advertised to peers.
     pub election_timeout: Duration,
     /// Timeout for TLS and the hello exchange, sized for a fully loaded machine.
-    pub handshake: Duration,
+    pub handshake_timeout: Duration,
     /// Runtime for connections with device and user traffic. Defaults to the current one. A
     /// separate runtime keeps that traffic from delaying Raft heartbeats.
-    pub work: Option<Handle>,
+    pub work_runtime: Option<Handle>,
 }
 
 impl TcpConfig {
@@ -58,8 +58,8 @@ impl TcpConfig {
             timing: Timing::default(),
             timeout_scale: TimeoutScale::default(),
             election_timeout: ELECTION_TIMEOUT,
-            handshake: Duration::from_secs(5),
-            work: None,
+            handshake_timeout: Duration::from_secs(5),
+            work_runtime: None,
         }
     }
 }

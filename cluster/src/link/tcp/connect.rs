@@ -143,9 +143,9 @@ async fn handshake_with_timeout(
 ) -> Result<Established, DialError> {
     socket::prepare(&stream);
     let handshake = Box::pin(dial_handshake(shared, peer, lane, stream));
-    let result = timeout(shared.handshake, handshake).await;
+    let result = timeout(shared.handshake_timeout, handshake).await;
     result.unwrap_or_else(|_| {
-        let reason = format!("no handshake within {:?}", shared.handshake);
+        let reason = format!("no handshake within {:?}", shared.handshake_timeout);
         Err(DialError::Unreachable(reason))
     })
 }

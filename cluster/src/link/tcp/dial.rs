@@ -94,7 +94,7 @@ async fn run_control_lane(shared: &Arc<Shared>, peer: &Arc<Remote>) {
                 peer.failed(is_refused);
                 shared.report_dial_error(peer.node, failure, &mut last_logged);
                 // Gateways can retry slowly, because a restarted node dials them.
-                let is_urgent = shared.is_watchful.load(Ordering::Relaxed);
+                let is_urgent = shared.fast_detection.load(Ordering::Relaxed);
                 if is_refused && is_urgent {
                     REFUSED_BACKOFF
                 } else {
@@ -106,7 +106,7 @@ async fn run_control_lane(shared: &Arc<Shared>, peer: &Arc<Remote>) {
         let delay = delay(backoff, attempt);
         tokio::select! {
             () = sleep(delay) => {},
-            () = peer.kick.notified() => {},
+            () = peer.reconnect.notified() => {},
             _ = phase.wait_for(|phase| *phase != Phase::Running) => return,
         }
     }
@@ -127,7 +127,7 @@ async fn link(
     let mut lanes = JoinSet::new();
     for lane in [Lane::Work, Lane::Bulk] {
         let task = run_secondary_lane(Arc::clone(shared), Arc::clone(peer), lane, instance);
-        lanes.spawn_on(critical("link_lane", task), &shared.work);
+        lanes.spawn_on(critical("link_lane", task), &shared.work_runtime);
     }
 
     shared.meters.ups.increment(1);
@@ -180,12 +180,12 @@ struct LaneGuard<'a> {
     peer: &'a Remote,
     lane: Lane,
     conn: Arc<Conn>,
-    end: CloseReason,
+    close_reason: CloseReason,
 }
 
 impl Drop for LaneGuard<'_> {
     fn drop(&mut self) {
-        self.peer.down(self.lane, &self.conn, &self.end);
+        self.peer.down(self.lane, &self.conn, &self.close_reason);
     }
 }
 
@@ -207,7 +207,7 @@ async fn run_connection(
         peer,
         lane,
         conn: Arc::clone(&conn),
-        end: CloseReason::Cut("stopping"),
+        close_reason: CloseReason::Cut("stopping"),
     };
     peer.up(lane, welcome.boot, &conn);
 
@@ -219,20 +219,20 @@ async fn run_connection(
     };
     let is_idle = || {
         let was_used = peer.take_used();
-        !was_used && !shared.is_watchful.load(Ordering::Relaxed)
+        !was_used && !shared.fast_detection.load(Ordering::Relaxed)
     };
     let (interval, is_idle): (_, &(dyn Fn() -> bool + Sync)) = match lane {
-        Lane::Control => (shared.timing.silence / PINGS, &is_idle),
+        Lane::Control => (shared.timing.silence_timeout / PINGS, &is_idle),
         Lane::Work | Lane::Bulk => (idle_interval, &|| false),
     };
     let keepalive = Keepalive::Ping {
         every: interval,
-        since: shared.started,
+        since: shared.started_at,
         missed_max: PINGS,
         health: &shared.local_health,
         rest: idle_interval,
         is_at_rest: is_idle,
-        roused: &peer.roused,
+        roused: &peer.wakeup,
     };
 
     let io = ConnectionIo::new(&conn.outbox, &shared.meters, limits.body_bytes_max);
@@ -254,12 +254,12 @@ async fn run_connection(
         std::future::ready(result)
     };
 
-    guard.end = tokio::select! {
+    guard.close_reason = tokio::select! {
         biased;
         end = conn.wait_for_cut() => end,
         end = io.run(stream, keepalive, on_frame) => end,
     };
-    guard.end.clone()
+    guard.close_reason.clone()
 }
 
 impl Shared {

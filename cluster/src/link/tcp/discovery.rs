@@ -45,7 +45,7 @@ pub(super) async fn seek(shared: Arc<Shared>, seeds: Vec<String>) {
 fn missing(peers: &[Peer]) -> BTreeSet<NodeId> {
     let missing = peers
         .iter()
-        .filter(|peer| peer.reach != Reachability::Connected);
+        .filter(|peer| peer.reachability != Reachability::Connected);
     missing.map(|peer| peer.node).collect()
 }
 
@@ -78,14 +78,18 @@ async fn rounds(shared: &Shared, seeds: &[String]) {
             // Seeds often list all nodes. Skip connected ones, or one dead node would cause
             // all-to-all handshakes in every round.
             if shared
-                .book
+                .remotes
                 .read()
                 .values()
                 .any(|peer| peer.occupies(socket))
             {
                 continue;
             }
-            let result = timeout(shared.handshake, Box::pin(identify_node(shared, socket))).await;
+            let result = timeout(
+                shared.handshake_timeout,
+                Box::pin(identify_node(shared, socket)),
+            )
+            .await;
             match result {
                 Ok(Ok(node)) => found(shared, node, socket),
                 Ok(Err(error)) => debug!(%socket, %error, "no node answers at this seed"),
@@ -115,7 +119,7 @@ async fn identify_node(shared: &Shared, socket: SocketAddr) -> std::io::Result<N
     let stream = timeout(time_limit, TcpStream::connect(socket)).await??;
     let name =
         tls::role_server_name(&shared.cluster_id).ok_or_else(|| invalid("no name".to_owned()))?;
-    let connector = TlsConnector::from(Arc::clone(&shared.tls_configs().seek));
+    let connector = TlsConnector::from(Arc::clone(&shared.tls_configs().discovery));
     let mut stream = connector.connect(name, stream).await?;
 
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();

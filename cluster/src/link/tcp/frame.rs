@@ -119,8 +119,8 @@ impl Frame {
             Self::Response {
                 outcome: Outcome::Refused(reason),
                 ..
-            } => reason.len(),
-            Self::Goaway(reason) => reason.len(),
+            }
+            | Self::Goaway(reason) => reason.len(),
             Self::Response {
                 outcome: Outcome::Busy | Outcome::Unknown,
                 ..

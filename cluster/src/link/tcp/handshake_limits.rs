@@ -20,8 +20,8 @@ pub(in crate::link) struct HandshakeLimits(Mutex<PendingHandshakes>);
 
 #[derive(Default)]
 struct PendingHandshakes {
-    all: usize,
-    of: BTreeMap<IpAddr, usize>,
+    total: usize,
+    by_host: BTreeMap<IpAddr, usize>,
 }
 
 /// A handshake slot, released on drop.
@@ -38,14 +38,14 @@ impl HandshakeLimits {
     ) -> Option<HandshakePermit> {
         let address = host(address);
         let mut pending = self.0.lock();
-        let host_count = pending.of.get(&address).copied().unwrap_or_default();
+        let host_count = pending.by_host.get(&address).copied().unwrap_or_default();
         let is_host_full = host_count >= HANDSHAKES_PER_HOST_MAX && !address.is_loopback();
-        if is_host_full || pending.all >= HANDSHAKES_MAX {
+        if is_host_full || pending.total >= HANDSHAKES_MAX {
             return None;
         }
 
-        pending.all += 1;
-        pending.of.insert(address, host_count + 1);
+        pending.total += 1;
+        pending.by_host.insert(address, host_count + 1);
         Some(HandshakePermit {
             limits: Arc::clone(self),
             address,
@@ -68,15 +68,15 @@ fn host(address: IpAddr) -> IpAddr {
 impl Drop for HandshakePermit {
     fn drop(&mut self) {
         let mut pending = self.limits.0.lock();
-        pending.all = pending.all.saturating_sub(1);
+        pending.total = pending.total.saturating_sub(1);
         let remaining = pending
-            .of
+            .by_host
             .get(&self.address)
             .map_or(0, |count| count.saturating_sub(1));
         if remaining == 0 {
-            pending.of.remove(&self.address);
+            pending.by_host.remove(&self.address);
         } else {
-            pending.of.insert(self.address, remaining);
+            pending.by_host.insert(self.address, remaining);
         }
     }
 }
@@ -100,7 +100,7 @@ mod tests {
         drop(taken);
         assert!(limits.try_acquire(stranger).is_some());
         assert!(
-            limits.0.lock().of.is_empty(),
+            limits.0.lock().by_host.is_empty(),
             "released slots leave no entry"
         );
     }
@@ -118,7 +118,7 @@ mod tests {
         assert!(limits.try_acquire(peer).is_some() && limits.try_acquire(mapped).is_some());
         drop(taken);
         assert!(
-            limits.0.lock().of.is_empty(),
+            limits.0.lock().by_host.is_empty(),
             "released slots leave no entry"
         );
     }

@@ -116,7 +116,7 @@ impl TcpTransport {
             return;
         }
 
-        let mut remotes = self.shared.book.write();
+        let mut remotes = self.shared.remotes.write();
         let banned = self.shared.banned.read();
         let is_peer = |node: &NodeId| *node != self.shared.me && !banned.contains(node);
         remotes.retain(|node, remote| {
@@ -136,7 +136,11 @@ impl TcpTransport {
             let remote = Remote::new(*node, addresses.clone(), changed);
             remotes.insert(*node, Arc::clone(&remote));
             let dialer = dial::maintain_link(Arc::clone(&self.shared), remote);
-            drop(self.shared.home.spawn(critical("link_dialer", dialer)));
+            drop(
+                self.shared
+                    .main_runtime
+                    .spawn(critical("link_dialer", dialer)),
+            );
         }
 
         self.shared.changed.notify_one();
@@ -146,11 +150,11 @@ impl TcpTransport {
     pub fn ban(&self, node: NodeId) {
         self.shared.banned.write().insert(node);
         self.shared.election_timeouts.write().remove(&node);
-        let removed = self.shared.book.write().remove(&node);
+        let removed = self.shared.remotes.write().remove(&node);
         if let Some(remote) = removed {
             remote.leave("the node was removed");
         }
-        let inbound = self.shared.served.lock();
+        let inbound = self.shared.inbound.lock();
         for (_, inbound) in inbound.iter().filter(|((from, _), _)| *from == node) {
             inbound.conn.cut("the node was removed");
         }
@@ -177,12 +181,12 @@ impl TcpTransport {
     /// Watches for a peer reporting that this node was removed from the cluster. The value is
     /// final, because node IDs are never reused.
     pub fn watch_removal(&self) -> watch::Receiver<Option<NodeId>> {
-        self.shared.removed.subscribe()
+        self.shared.removed_by.subscribe()
     }
 
     /// Registers the join handler. Only the first call has an effect.
     pub fn serve_join(&self, on_join: JoinCallback) {
-        self.shared.joins.get_or_init(|| on_join);
+        self.shared.on_join.get_or_init(|| on_join);
     }
 
     /// Number of inbound and outbound connections that failed for `reason`.
@@ -195,12 +199,12 @@ impl TcpTransport {
         let shared = &self.shared;
         shared.phase.send_replace(Phase::Leaving);
 
-        let remotes: Vec<Arc<Remote>> = shared.book.read().values().map(Arc::clone).collect();
+        let remotes: Vec<Arc<Remote>> = shared.remotes.read().values().map(Arc::clone).collect();
         for conn in remotes.iter().flat_map(|remote| remote.conns()) {
             conn.outbox.signal(Frame::Goaway("stopping".to_owned()));
         }
         let inbound: Vec<Arc<InboundConnection>> =
-            shared.served.lock().values().map(Arc::clone).collect();
+            shared.inbound.lock().values().map(Arc::clone).collect();
         for inbound in inbound {
             let goaway = Frame::Goaway("stopping".to_owned());
             inbound.conn.outbox.signal(goaway);
@@ -295,10 +299,13 @@ impl Transport for TcpTransport {
     }
 
     fn set_fast_failure_detection(&self, is_needed: bool) {
-        let was_needed = self.shared.is_watchful.swap(is_needed, Ordering::Relaxed);
+        let was_needed = self
+            .shared
+            .fast_detection
+            .swap(is_needed, Ordering::Relaxed);
         if is_needed && !was_needed {
-            let remotes = self.shared.book.read();
-            remotes.values().for_each(|peer| peer.roused.notify_one());
+            let remotes = self.shared.remotes.read();
+            remotes.values().for_each(|peer| peer.wakeup.notify_one());
         }
     }
 }

@@ -39,30 +39,30 @@ pub(super) struct Outbox {
 }
 
 struct State {
-    open: bool,
+    is_open: bool,
     /// Pings, pongs and `Goaway`, which are sent first.
     signals: VecDeque<Frame>,
     queues: [Queue; Service::ALL.len()],
-    asked: HashMap<u64, InFlightRequest>,
+    in_flight: HashMap<u64, InFlightRequest>,
     next_id: u64,
     /// Round-robin cursor over the normal-priority services.
-    turn: usize,
+    next_service: usize,
 }
 
 #[derive(Default)]
 struct Queue {
     waiting: VecDeque<QueuedFrame>,
     bytes: usize,
-    under_way: usize,
-    under_way_bytes: usize,
+    in_flight: usize,
+    in_flight_bytes: usize,
 }
 
 /// A queued frame, with the response channel if it is a request.
 struct QueuedFrame {
     frame: Frame,
-    since: Instant,
+    queued_at: Instant,
     weight: usize,
-    asker: Option<oneshot::Sender<RpcResult>>,
+    responder: Option<oneshot::Sender<RpcResult>>,
 }
 
 /// A sent request. It occupies the window until the response arrives, even after a timeout, because
@@ -70,13 +70,13 @@ struct QueuedFrame {
 struct InFlightRequest {
     service: Service,
     weight: usize,
-    asker: oneshot::Sender<RpcResult>,
+    responder: oneshot::Sender<RpcResult>,
 }
 
 /// Handle to a queued or in-flight request.
 pub(super) struct Ticket {
     id: u64,
-    answer: oneshot::Receiver<RpcResult>,
+    response: oneshot::Receiver<RpcResult>,
 }
 
 impl Outbox {
@@ -88,12 +88,12 @@ impl Outbox {
             window,
             meters,
             state: Mutex::new(State {
-                open: true,
+                is_open: true,
                 signals: VecDeque::new(),
                 queues: Default::default(),
-                asked: HashMap::new(),
+                in_flight: HashMap::new(),
                 next_id: 1,
-                turn: 0,
+                next_service: 0,
             }),
             ready: Notify::new(),
         }
@@ -118,10 +118,7 @@ impl Outbox {
             body,
         };
         self.queue(&mut state, service, frame, Some(responder))?;
-        Ok(Ticket {
-            id,
-            answer: response,
-        })
+        Ok(Ticket { id, response })
     }
 
     /// Queues a notice.
@@ -135,7 +132,7 @@ impl Outbox {
     pub(super) fn respond(&self, service: Service, id: u64, outcome: Outcome) {
         let mut state = self.state.lock();
         let frame = Frame::Response { id, outcome };
-        if self.queue(&mut state, service, frame, None).is_ok() || !state.open {
+        if self.queue(&mut state, service, frame, None).is_ok() || !state.is_open {
             return;
         }
 
@@ -147,10 +144,10 @@ impl Outbox {
         state.push(
             service,
             QueuedFrame {
-                since: Instant::now(),
+                queued_at: Instant::now(),
                 frame,
                 weight,
-                asker: None,
+                responder: None,
             },
         );
         drop(state);
@@ -162,7 +159,7 @@ impl Outbox {
     /// Queues a control frame. Returns `false` if the queue is full or closed.
     pub(super) fn signal(&self, frame: Frame) -> bool {
         let mut state = self.state.lock();
-        if !state.open || state.signals.len() >= SIGNALS_MAX {
+        if !state.is_open || state.signals.len() >= SIGNALS_MAX {
             return false;
         }
         state.signals.push_back(frame);
@@ -178,7 +175,7 @@ impl Outbox {
         frame: Frame,
         responder: Option<oneshot::Sender<RpcResult>>,
     ) -> Result<(), PeerError> {
-        if !state.open {
+        if !state.is_open {
             return Err(PeerError::NotConnected(self.peer));
         }
 
@@ -197,10 +194,10 @@ impl Outbox {
         state.push(
             service,
             QueuedFrame {
-                since: Instant::now(),
+                queued_at: Instant::now(),
                 frame,
                 weight,
-                asker: responder,
+                responder,
             },
         );
         self.meters.queued.increment(1.0);
@@ -210,10 +207,7 @@ impl Outbox {
 
     /// Waits up to `within` for the response. A request that is still queued then is canceled.
     pub(super) async fn wait(&self, ticket: Ticket, timeout: Duration) -> RpcResult {
-        let Ticket {
-            id,
-            answer: mut response,
-        } = ticket;
+        let Ticket { id, mut response } = ticket;
         match tokio::time::timeout(timeout, &mut response).await {
             Ok(Ok(response)) => return response,
             Ok(Err(_)) => return Err(PeerError::Unknown(self.peer)),
@@ -225,7 +219,7 @@ impl Outbox {
         if let Ok(response) = response.try_recv() {
             return response;
         }
-        if self.state.lock().asked.contains_key(&id) {
+        if self.state.lock().in_flight.contains_key(&id) {
             return Err(PeerError::Unknown(self.peer));
         }
         Err(PeerError::Busy(self.peer))
@@ -234,14 +228,14 @@ impl Outbox {
     /// Completes a request. Returns `false` for an unknown ID.
     pub(super) fn complete(&self, id: u64, outcome: Outcome) -> bool {
         let mut state = self.state.lock();
-        let Some(request) = state.asked.remove(&id) else {
+        let Some(request) = state.in_flight.remove(&id) else {
             return false;
         };
 
         let mut has_waiting = false;
         if let Some(queue) = state.queues.get_mut(service_index(request.service)) {
-            queue.under_way = queue.under_way.saturating_sub(1);
-            queue.under_way_bytes = queue.under_way_bytes.saturating_sub(request.weight);
+            queue.in_flight = queue.in_flight.saturating_sub(1);
+            queue.in_flight_bytes = queue.in_flight_bytes.saturating_sub(request.weight);
             has_waiting = !queue.waiting.is_empty();
         }
         drop(state);
@@ -251,7 +245,7 @@ impl Outbox {
 
         let node = self.peer;
         // The caller may have stopped waiting.
-        drop(request.asker.send(match outcome {
+        drop(request.responder.send(match outcome {
             Outcome::Done(body) => Ok(body),
             Outcome::Refused(reason) => Err(PeerError::Refused { node, why: reason }),
             Outcome::Busy => Err(PeerError::Busy(node)),
@@ -286,8 +280,8 @@ impl Outbox {
 
         let mut empty_queues = 0;
         while bytes < bytes_max && empty_queues < NORMAL_PRIORITY.len() {
-            let service = NORMAL_PRIORITY.get(state.turn % NORMAL_PRIORITY.len());
-            state.turn = (state.turn + 1) % NORMAL_PRIORITY.len();
+            let service = NORMAL_PRIORITY.get(state.next_service % NORMAL_PRIORITY.len());
+            state.next_service = (state.next_service + 1) % NORMAL_PRIORITY.len();
             match service.and_then(|service| self.take(state, *service)) {
                 Some(frame) => {
                     bytes += frame.weight();
@@ -307,11 +301,14 @@ impl Outbox {
         let queue = state.queues.get_mut(service_index(service))?;
         loop {
             let next = queue.waiting.front()?;
-            let is_abandoned = next.asker.as_ref().is_some_and(oneshot::Sender::is_closed);
-            let is_request = next.asker.is_some() && !is_abandoned;
-            let bytes = queue.under_way_bytes + next.weight;
-            let is_full = queue.under_way >= self.window
-                || (queue.under_way > 0 && bytes > self.limits.request_bytes_max);
+            let is_abandoned = next
+                .responder
+                .as_ref()
+                .is_some_and(oneshot::Sender::is_closed);
+            let is_request = next.responder.is_some() && !is_abandoned;
+            let bytes = queue.in_flight_bytes + next.weight;
+            let is_full = queue.in_flight >= self.window
+                || (queue.in_flight > 0 && bytes > self.limits.request_bytes_max);
             if is_request && is_full {
                 return None;
             }
@@ -330,18 +327,18 @@ impl Outbox {
                     within: timeout,
                     ..
                 },
-            ) = (next.asker, &mut next.frame)
+            ) = (next.responder, &mut next.frame)
             {
                 // The peer skips a request that has too little time left.
-                *timeout = timeout.saturating_sub(next.since.elapsed());
-                queue.under_way += 1;
-                queue.under_way_bytes += next.weight;
-                state.asked.insert(
+                *timeout = timeout.saturating_sub(next.queued_at.elapsed());
+                queue.in_flight += 1;
+                queue.in_flight_bytes += next.weight;
+                state.in_flight.insert(
                     *id,
                     InFlightRequest {
                         service,
                         weight: next.weight,
-                        asker: responder,
+                        responder,
                     },
                 );
             }
@@ -352,23 +349,23 @@ impl Outbox {
     /// Fails queued requests as not sent, and in-flight requests as unknown.
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
-        state.open = false;
+        state.is_open = false;
         state.signals.clear();
-        let in_flight = std::mem::take(&mut state.asked);
+        let in_flight = std::mem::take(&mut state.in_flight);
         let queues = std::mem::take(&mut state.queues);
         drop(state);
 
         let mut dropped = 0;
         for queued in queues.into_iter().flat_map(|queue| queue.waiting) {
             dropped += 1;
-            if let Some(responder) = queued.asker {
+            if let Some(responder) = queued.responder {
                 drop(responder.send(Err(PeerError::NotConnected(self.peer))));
             }
         }
         self.meters.queued.decrement(f64::from(dropped));
 
         for in_flight in in_flight.into_values() {
-            drop(in_flight.asker.send(Err(PeerError::Unknown(self.peer))));
+            drop(in_flight.responder.send(Err(PeerError::Unknown(self.peer))));
         }
     }
 }

@@ -37,20 +37,20 @@ pub(super) struct Remote {
     detector: Mutex<FailureDetector>,
     addresses: Mutex<Vec<String>>,
     /// An address learned from a seed or the peer's hello. The address book may be stale.
-    found: Mutex<Option<SocketAddr>>,
+    discovered: Mutex<Option<SocketAddr>>,
     /// Remote address of the current link.
-    linked: Mutex<Option<SocketAddr>>,
+    link_address: Mutex<Option<SocketAddr>>,
     /// The peer was sent a message since the last keepalive check.
-    is_asked: AtomicBool,
+    is_used: AtomicBool,
     /// The peer closed a lane of the last link.
     has_closed: AtomicBool,
     goaway_at: Mutex<Option<Instant>>,
     /// Signals that fast failure detection may be needed again.
-    pub(super) roused: Notify,
+    pub(super) wakeup: Notify,
     /// Number of times the peer has connected to this node.
-    calls: AtomicU64,
+    inbound_connects: AtomicU64,
     /// Triggers an immediate reconnect.
-    pub(super) kick: Notify,
+    pub(super) reconnect: Notify,
     /// Set when the peer leaves the address book.
     dropped: watch::Sender<bool>,
     /// Signals that the reachability may have changed.
@@ -64,14 +64,14 @@ impl Remote {
             lanes: Default::default(),
             detector: Mutex::new(FailureDetector::new(Instant::now())),
             addresses: Mutex::new(addresses),
-            found: Mutex::new(None),
-            linked: Mutex::new(None),
-            is_asked: AtomicBool::new(false),
+            discovered: Mutex::new(None),
+            link_address: Mutex::new(None),
+            is_used: AtomicBool::new(false),
             has_closed: AtomicBool::new(false),
             goaway_at: Mutex::new(None),
-            roused: Notify::new(),
-            calls: AtomicU64::new(0),
-            kick: Notify::new(),
+            wakeup: Notify::new(),
+            inbound_connects: AtomicU64::new(0),
+            reconnect: Notify::new(),
             dropped: watch::Sender::new(false),
             changed,
         })
@@ -80,7 +80,7 @@ impl Remote {
     /// The listed addresses, followed by the discovered one.
     pub(super) fn addresses(&self) -> Vec<String> {
         let mut addresses = self.addresses.lock().clone();
-        let discovered = self.found.lock().map(|socket| socket.to_string());
+        let discovered = self.discovered.lock().map(|socket| socket.to_string());
         addresses.extend(discovered.filter(|discovered| !addresses.contains(discovered)));
         addresses
     }
@@ -90,20 +90,20 @@ impl Remote {
         let is_useless = socket.port() == 0 || socket.ip().is_unspecified();
         let is_known = is_useless || self.addresses().contains(&socket.to_string());
         if !is_known {
-            *self.found.lock() = Some(socket);
-            self.kick.notify_one();
+            *self.discovered.lock() = Some(socket);
+            self.reconnect.notify_one();
         }
         !is_known
     }
 
     pub(super) fn set_linked(&self, socket: Option<SocketAddr>) {
-        *self.linked.lock() = socket;
+        *self.link_address.lock() = socket;
     }
 
     /// Returns `true` if the peer is connected at this listed address, so no other node can be
     /// there. A discovered address may be a load balancer.
     pub(super) fn occupies(&self, socket: SocketAddr) -> bool {
-        *self.linked.lock() == Some(socket) && *self.found.lock() != Some(socket)
+        *self.link_address.lock() == Some(socket) && *self.discovered.lock() != Some(socket)
     }
 
     /// Updates the listed addresses.
@@ -111,7 +111,7 @@ impl Remote {
         let mut current = self.addresses.lock();
         if *current != addresses {
             addresses.clone_into(&mut current);
-            self.kick.notify_one();
+            self.reconnect.notify_one();
         }
     }
 
@@ -145,8 +145,8 @@ impl Remote {
 
     /// Returns a lane's connection for sending.
     pub(super) fn conn(&self, lane: Lane) -> Result<Arc<Conn>, PeerError> {
-        if lane != Lane::Control && !self.is_asked.swap(true, Ordering::Relaxed) {
-            self.roused.notify_one();
+        if lane != Lane::Control && !self.is_used.swap(true, Ordering::Relaxed) {
+            self.wakeup.notify_one();
         }
         self.lanes
             .get(lane as usize - 1)
@@ -156,7 +156,7 @@ impl Remote {
 
     /// Returns and clears the flag that the peer was sent a message.
     pub(super) fn take_used(&self) -> bool {
-        self.is_asked.swap(false, Ordering::Relaxed)
+        self.is_used.swap(false, Ordering::Relaxed)
     }
 
     /// Installs a lane's connection.
@@ -204,11 +204,11 @@ impl Remote {
     }
 
     pub(super) fn record_inbound_connect(&self) {
-        self.calls.fetch_add(1, Ordering::Relaxed);
+        self.inbound_connects.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(super) fn inbound_connects(&self) -> u64 {
-        self.calls.load(Ordering::Relaxed)
+        self.inbound_connects.load(Ordering::Relaxed)
     }
 
     /// Handles an inbound hello. Closes connections to an earlier boot.
@@ -217,7 +217,7 @@ impl Remote {
             self.cut("the peer restarted");
         }
         self.changed.notify_one();
-        self.kick.notify_one();
+        self.reconnect.notify_one();
     }
 
     /// Returns the peer's status and the time of its next timeout.
@@ -225,7 +225,7 @@ impl Remote {
         let mut detector = self.detector.lock();
         let peer = Peer {
             node: self.node,
-            reach: detector.reach(timing, now),
+            reachability: detector.reach(timing, now),
             boot: detector.boot(),
         };
         (peer, detector.changes_at(timing))

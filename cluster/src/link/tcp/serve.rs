@@ -34,14 +34,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(150);
 /// the old reader has stopped.
 pub(super) struct InboundConnection {
     pub(super) conn: Arc<Conn>,
-    over: watch::Sender<bool>,
+    closed: watch::Sender<bool>,
 }
 
 /// Exclusive slot for a node and lane, released on drop.
 pub(super) struct InboundSlot<'a> {
     shared: &'a Shared,
     key: (NodeId, Lane),
-    served: Arc<InboundConnection>,
+    inbound: Arc<InboundConnection>,
 }
 
 impl<'a> InboundSlot<'a> {
@@ -51,13 +51,13 @@ impl<'a> InboundSlot<'a> {
         let outbox = Outbox::new(from, shared.limits, usize::MAX, meters);
         let inbound = Arc::new(InboundConnection {
             conn: Conn::new(outbox),
-            over: watch::Sender::new(false),
+            closed: watch::Sender::new(false),
         });
 
         let key = (from, lane);
         loop {
             let previous = {
-                let mut connections = shared.served.lock();
+                let mut connections = shared.inbound.lock();
                 let Some(previous) = connections.get(&key) else {
                     connections.insert(key, Arc::clone(&inbound));
                     break;
@@ -67,7 +67,7 @@ impl<'a> InboundSlot<'a> {
             previous.conn.cut("a newer connection replaced this one");
             drop(
                 previous
-                    .over
+                    .closed
                     .subscribe()
                     .wait_for(|is_closed| *is_closed)
                     .await,
@@ -77,7 +77,7 @@ impl<'a> InboundSlot<'a> {
         InboundSlot {
             shared,
             key,
-            served: inbound,
+            inbound,
         }
     }
 
@@ -87,12 +87,12 @@ impl<'a> InboundSlot<'a> {
         stream: TlsStream<Socket>,
         shared: &Arc<Shared>,
     ) -> CloseReason {
-        let conn = &self.served.conn;
+        let conn = &self.inbound.conn;
         let peer = InboundPeer {
             shared: Arc::clone(shared),
             conn: Arc::clone(conn),
             from: self.key.0,
-            under_way: Arc::default(),
+            in_flight: Arc::default(),
         };
         let io = ConnectionIo::new(&conn.outbox, &shared.meters, shared.limits.body_bytes_max);
         let mut phase = shared.phase();
@@ -111,9 +111,9 @@ impl<'a> InboundSlot<'a> {
 
 impl Drop for InboundSlot<'_> {
     fn drop(&mut self) {
-        self.served.conn.outbox.close();
-        self.shared.served.lock().remove(&self.key);
-        self.served.over.send_replace(true);
+        self.inbound.conn.outbox.close();
+        self.shared.inbound.lock().remove(&self.key);
+        self.inbound.closed.send_replace(true);
     }
 }
 
@@ -122,7 +122,7 @@ struct InboundPeer {
     shared: Arc<Shared>,
     conn: Arc<Conn>,
     from: NodeId,
-    under_way: Arc<[InFlight; Service::ALL.len()]>,
+    in_flight: Arc<[InFlight; Service::ALL.len()]>,
 }
 
 /// In-flight requests of one service.
@@ -157,14 +157,14 @@ impl InboundPeer {
     async fn request(&self, service: Service, id: u64, request_timeout: Duration, body: Bytes) {
         let limits = &self.shared.limits;
         let size = body.len();
-        let Some(usage) = self.under_way.get(service_index(service)) else {
+        let Some(usage) = self.in_flight.get(service_index(service)) else {
             return;
         };
         let requests = usage.requests.fetch_add(1, Ordering::Relaxed);
         let bytes = usage.bytes.fetch_add(size, Ordering::Relaxed);
 
         let conn = Arc::clone(&self.conn);
-        let in_flight = Arc::clone(&self.under_way);
+        let in_flight = Arc::clone(&self.in_flight);
         let reply = Reply::new(move |outcome| {
             if let Some(usage) = in_flight.get(service_index(service)) {
                 usage.requests.fetch_sub(1, Ordering::Relaxed);
@@ -187,7 +187,7 @@ impl InboundPeer {
         {
             FirstPoll::Ended(outcome) => reply.send(outcome),
             FirstPoll::Running(future) => {
-                let time_limit = request_timeout.saturating_add(limits.overtime);
+                let time_limit = request_timeout.saturating_add(limits.grace_period);
                 drop(tokio::spawn(async move {
                     let result = timeout(time_limit, future).await;
                     reply.send(result.map_or(Outcome::Unknown, Outcome::from));

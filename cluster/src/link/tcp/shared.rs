@@ -59,43 +59,43 @@ pub(super) struct Shared {
     pub(super) local_health: LocalHealth,
     pub(super) election_timeout: Duration,
     /// Fast failure detection is enabled for all peers.
-    pub(super) is_watchful: AtomicBool,
+    pub(super) fast_detection: AtomicBool,
     /// Pings are aligned to this instant, so that one wake-up serves all peers.
-    pub(super) started: Instant,
+    pub(super) started_at: Instant,
     /// The peers' advertised timeouts. Kept apart from the address book, which may list a peer
     /// later.
     pub(super) election_timeouts: RwLock<BTreeMap<NodeId, Duration>>,
-    pub(super) handshake: Duration,
+    pub(super) handshake_timeout: Duration,
     /// Runtime of the work and bulk lanes.
-    pub(super) work: Handle,
+    pub(super) work_runtime: Handle,
     /// Runtime of all other tasks.
-    pub(super) home: Handle,
+    pub(super) main_runtime: Handle,
     /// TLS configurations for new connections.
-    sides: RwLock<Arc<TlsConfigs>>,
+    tls_configs: RwLock<Arc<TlsConfigs>>,
     pub(super) dispatch: Dispatch,
-    pub(super) joins: OnceLock<JoinCallback>,
+    pub(super) on_join: OnceLock<JoinCallback>,
     pub(super) meters: Arc<Meters>,
     pub(super) handshakes: Arc<HandshakeLimits>,
-    pub(super) book: RwLock<BTreeMap<NodeId, Arc<Remote>>>,
+    pub(super) remotes: RwLock<BTreeMap<NodeId, Arc<Remote>>>,
     pub(super) banned: RwLock<BTreeSet<NodeId>>,
     /// The advertised address, set once all peers support the field.
     pub(super) address: RwLock<Option<SocketAddr>>,
     /// The oldest accepted release. Older ones may be unable to read this cluster's data.
     pub(super) oldest_release: RwLock<Release>,
-    pub(super) served: Mutex<BTreeMap<(NodeId, Lane), Arc<InboundConnection>>>,
+    pub(super) inbound: Mutex<BTreeMap<(NodeId, Lane), Arc<InboundConnection>>>,
     /// The last logged rejection, for deduplication.
-    pub(super) turned: Mutex<Option<(IpAddr, String)>>,
+    pub(super) last_rejection: Mutex<Option<(IpAddr, String)>>,
     pub(super) changed: Arc<Notify>,
     pub(super) peers: watch::Sender<Vec<Peer>>,
     /// The peer that reported this node's removal.
-    pub(super) removed: watch::Sender<Option<NodeId>>,
+    pub(super) removed_by: watch::Sender<Option<NodeId>>,
     pub(super) phase: watch::Sender<Phase>,
 }
 
 impl Shared {
     pub(super) fn new(config: TcpConfig, versions: Versions) -> Result<Self, CredentialsError> {
         Ok(Self {
-            sides: RwLock::new(Arc::new(TlsConfigs::new(
+            tls_configs: RwLock::new(Arc::new(TlsConfigs::new(
                 &config.credentials,
                 &config.cluster_id,
                 config.me,
@@ -111,31 +111,31 @@ impl Shared {
             timeout_scale: config.timeout_scale,
             local_health: LocalHealth::default(),
             election_timeout: config.election_timeout,
-            is_watchful: AtomicBool::new(true),
-            started: Instant::now(),
+            fast_detection: AtomicBool::new(true),
+            started_at: Instant::now(),
             election_timeouts: RwLock::default(),
-            handshake: config.handshake,
-            work: config.work.unwrap_or_else(Handle::current),
-            home: Handle::current(),
+            handshake_timeout: config.handshake_timeout,
+            work_runtime: config.work_runtime.unwrap_or_else(Handle::current),
+            main_runtime: Handle::current(),
             dispatch: Dispatch::default(),
-            joins: OnceLock::new(),
+            on_join: OnceLock::new(),
             meters: Arc::new(Meters::new()),
             handshakes: Arc::default(),
-            book: RwLock::default(),
+            remotes: RwLock::default(),
             banned: RwLock::default(),
             address: RwLock::new(None),
             oldest_release: RwLock::new(Release::FIRST),
-            served: Mutex::default(),
-            turned: Mutex::new(None),
+            inbound: Mutex::default(),
+            last_rejection: Mutex::new(None),
             changed: Arc::new(Notify::new()),
             peers: watch::Sender::new(Vec::new()),
-            removed: watch::Sender::new(None),
+            removed_by: watch::Sender::new(None),
             phase: watch::Sender::new(Phase::Running),
         })
     }
 
     pub(super) fn tls_configs(&self) -> Arc<TlsConfigs> {
-        Arc::clone(&self.sides.read())
+        Arc::clone(&self.tls_configs.read())
     }
 
     /// Replaces the TLS configurations. Existing connections are unaffected.
@@ -144,7 +144,7 @@ impl Shared {
         credentials: &Credentials,
     ) -> Result<(), CredentialsError> {
         let tls_configs = TlsConfigs::new(credentials, &self.cluster_id, self.me)?;
-        *self.sides.write() = Arc::new(tls_configs);
+        *self.tls_configs.write() = Arc::new(tls_configs);
         Ok(())
     }
 
@@ -153,7 +153,7 @@ impl Shared {
     }
 
     pub(super) fn remote(&self, node: NodeId) -> Result<Arc<Remote>, PeerError> {
-        let remotes = self.book.read();
+        let remotes = self.remotes.read();
         let remote = remotes.get(&node).map(Arc::clone);
         remote.ok_or(PeerError::NotConnected(node))
     }
@@ -203,7 +203,7 @@ impl Shared {
 
     /// Records that a peer reported this node's removal.
     pub(super) fn record_removal(&self, peer: NodeId) {
-        self.removed.send_if_modified(|reporter| {
+        self.removed_by.send_if_modified(|reporter| {
             let is_first = reporter.is_none();
             reporter.get_or_insert(peer);
             is_first
@@ -220,7 +220,7 @@ impl Shared {
                     * self.local_health.multiplier(BootInstant::now()),
                 ..self.timing
             };
-            let remotes: Vec<Arc<Remote>> = self.book.read().values().map(Arc::clone).collect();
+            let remotes: Vec<Arc<Remote>> = self.remotes.read().values().map(Arc::clone).collect();
             let (peers, change_times): (Vec<Peer>, Vec<Option<Instant>>) = remotes
                 .iter()
                 .map(|remote| remote.status(&timing, now))
@@ -228,7 +228,7 @@ impl Shared {
 
             let connected = peers
                 .iter()
-                .filter(|peer| peer.reach == Reachability::Connected)
+                .filter(|peer| peer.reachability == Reachability::Connected)
                 .count();
             self.meters
                 .connected

@@ -68,7 +68,7 @@ async fn admit(
     profile: Profile,
 ) -> Result<Bytes, String> {
     let inner = inner.upgrade().ok_or("the node is stopping")?;
-    let map = inner.view.map();
+    let map = inner.map_cache.map();
     if map.identity.is_none() {
         return Err("the member has not received the cluster map yet".to_owned());
     }

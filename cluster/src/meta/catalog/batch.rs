@@ -120,24 +120,20 @@ impl<'a> Batch<'a> {
         let Change { kind, name, .. } = &request.change;
         self.head.revision += 1;
         let outcome = match resource {
-            Some(resource) => self.put((*kind, name), resource)?,
-            None => self.delete((*kind, name))?,
+            Some(resource) => self.put(*kind, name, resource)?,
+            None => self.delete(*kind, name)?,
         };
-        self.log_change(request, (*kind, name), outcome)?;
+        self.log_change(request, *kind, name, outcome)?;
 
         for (kind, name) in cascaded {
             self.head.revision += 1;
-            let outcome = self.delete((*kind, name))?;
-            self.log_change(request, (*kind, name), outcome)?;
+            let outcome = self.delete(*kind, name)?;
+            self.log_change(request, *kind, name, outcome)?;
         }
         Ok(outcome)
     }
 
-    fn put(
-        &mut self,
-        (kind, name): (Kind, &Name),
-        resource: Resource,
-    ) -> Result<Outcome, RowError> {
+    fn put(&mut self, kind: Kind, name: &Name, resource: Resource) -> Result<Outcome, RowError> {
         let Self {
             ledger,
             head,
@@ -146,7 +142,7 @@ impl<'a> Batch<'a> {
         } = self;
 
         let (outcome, older) = if let Some(before) = rows::current(*ledger, kind, name)? {
-            let older = revisions::archive_revision(*ledger, head, (kind, name), before, writes)?;
+            let older = revisions::archive_revision(*ledger, head, kind, name, before, writes)?;
             (Outcome::Changed(head.revision), older)
         } else {
             head.resources += 1;
@@ -158,7 +154,7 @@ impl<'a> Batch<'a> {
         Ok(outcome)
     }
 
-    fn delete(&mut self, (kind, name): (Kind, &Name)) -> Result<Outcome, RowError> {
+    fn delete(&mut self, kind: Kind, name: &Name) -> Result<Outcome, RowError> {
         let before = rows::current(self.ledger, kind, name)?;
         let older = before.map(|before| before.older).unwrap_or_default();
         revisions::delete_revisions(self.ledger, &mut self.head, &older, &mut self.writes)?;
@@ -174,7 +170,8 @@ impl<'a> Batch<'a> {
     fn log_change(
         &mut self,
         request: &CatalogRequest,
-        (kind, name): (Kind, &Name),
+        kind: Kind,
+        name: &Name,
         outcome: Outcome,
     ) -> Result<(), RowError> {
         let record = ChangeRecord {

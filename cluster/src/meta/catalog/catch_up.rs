@@ -38,13 +38,13 @@ impl CatalogStore {
 
         let requested_at = Instant::now();
         let catch_up = async {
-            let mut last_started_at = self.abreast.0.lock().await;
+            let mut last_started_at = self.last_catch_up.0.lock().await;
             if last_started_at.is_some_and(|last_started_at| last_started_at > requested_at) {
                 return Ok(*self.watch().borrow());
             }
 
             let started_at = Instant::now();
-            let mut map = meta.view.watch();
+            let mut map = meta.map_cache.watch();
             // The sender lives as long as the view.
             drop(map.wait_for(|map| !map.nodes.is_empty()).await);
             if check_releases(&map.borrow()).is_ok() {

@@ -26,7 +26,7 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 impl CatalogStore {
     /// Returns the encryption key if this node has it.
     pub fn local_encryption_key(&self) -> Option<Secret> {
-        let result = rows::read_encryption_key(self.keeper.groups());
+        let result = rows::read_encryption_key(self.service.groups());
         result.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the encryption key for secrets");
             None
@@ -59,7 +59,7 @@ impl CatalogStore {
                 if let Some(key) = self.local_encryption_key() {
                     return key;
                 }
-                view::changed(self.keeper.groups()).await;
+                view::changed(self.service.groups()).await;
             }
         };
         let result = timeout(REPLICATION_TIMEOUT, replicated).await;

@@ -63,11 +63,11 @@ pub enum CatalogError {
 
 /// The catalog on this node.
 pub struct CatalogStore {
-    keeper: Arc<CatalogService>,
+    service: Arc<CatalogService>,
     /// Forwards requests to the leader. `None` on a standalone node.
     meta: Option<Weak<Inner>>,
-    following: Option<JoinHandle<()>>,
-    abreast: LastCatchUp,
+    follower_task: Option<JoinHandle<()>>,
+    last_catch_up: LastCatchUp,
 }
 
 impl CatalogStore {
@@ -89,31 +89,31 @@ impl CatalogStore {
         }));
 
         Ok(Self {
-            keeper: service,
+            service,
             meta: None,
-            following: Some(follower_task),
-            abreast: LastCatchUp::default(),
+            follower_task: Some(follower_task),
+            last_catch_up: LastCatchUp::default(),
         })
     }
 
     /// Returns the catalog of a clustered node.
     pub(super) fn for_cluster(inner: &Arc<Inner>) -> Self {
         Self {
-            keeper: Arc::clone(&inner.catalog),
+            service: Arc::clone(&inner.catalog),
             meta: Some(Arc::downgrade(inner)),
-            following: None,
-            abreast: LastCatchUp::default(),
+            follower_task: None,
+            last_catch_up: LastCatchUp::default(),
         }
     }
 
     /// Calls `read` with the local catalog. It blocks updates, so it must be short.
     pub fn read<T>(&self, read: impl FnOnce(&Catalog) -> T) -> T {
-        self.keeper.cache().read(|cached| read(&cached.catalog))
+        self.service.cache().read(|cached| read(&cached.catalog))
     }
 
     /// Watches the local catalog revision.
     pub fn watch(&self) -> watch::Receiver<u64> {
-        self.keeper.cache().watch()
+        self.service.cache().watch()
     }
 
     /// Older revisions of a resource, newest first; `None` if there is no such resource.
@@ -122,14 +122,14 @@ impl CatalogStore {
         kind: Kind,
         name: &Name,
     ) -> Result<Option<Vec<Resource>>, RowError> {
-        revisions::list(self.keeper.groups(), kind, name)
+        revisions::list(self.service.groups(), kind, name)
     }
 
     /// Submits a change to the meta leader. Retries for a few seconds, and the retries are
     /// idempotent. On return, the change is visible locally unless the node is overloaded.
     pub async fn change(&self, change: Change) -> Result<Outcome, CatalogError> {
         if let Some(meta) = self.meta.as_ref().and_then(Weak::upgrade) {
-            change.check_release(meta.view.map().oldest_release())?;
+            change.check_release(meta.map_cache.map().oldest_release())?;
         }
 
         let id = RequestId(rand::rng().random());
@@ -157,7 +157,7 @@ impl CatalogStore {
 
     /// The last recorded use of a token.
     pub fn last_use(&self, token: &Name) -> Result<Option<Timestamp>, RowError> {
-        rows::last_use(self.keeper.groups(), token)
+        rows::last_use(self.service.groups(), token)
     }
 
     /// Records the last use of several tokens in one log entry.
@@ -183,17 +183,17 @@ impl CatalogStore {
     async fn call_leader(&self, request: MetaRequest) -> Result<MetaResponse, CatalogError> {
         if let Some(meta) = &self.meta {
             let meta = meta.upgrade().ok_or(MetaError::NoQuorum)?;
-            check_releases(&meta.view.map())?;
+            check_releases(&meta.map_cache.map())?;
             return Ok(meta.call_leader(&request).await?);
         }
 
-        let mut response = self.keeper.handle_request(&request).await;
+        let mut response = self.service.handle_request(&request).await;
         for _ in 1..ATTEMPTS {
             if !matches!(response, MetaResponse::NotLeader(_) | MetaResponse::Unknown) {
                 break;
             }
             sleep(PAUSE).await;
-            response = self.keeper.handle_request(&request).await;
+            response = self.service.handle_request(&request).await;
         }
         Ok(response)
     }
@@ -215,7 +215,7 @@ fn check_releases(map: &ClusterMap) -> Result<(), CatalogError> {
 
 impl Drop for CatalogStore {
     fn drop(&mut self) {
-        if let Some(task) = &self.following {
+        if let Some(task) = &self.follower_task {
             task.abort();
         }
     }

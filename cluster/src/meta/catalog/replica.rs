@@ -25,17 +25,17 @@ const ATTEMPTS: usize = 8;
 
 #[derive(Default)]
 pub(super) struct CatalogCache {
-    known: RwLock<CachedCatalog>,
+    cached: RwLock<CachedCatalog>,
     revision: watch::Sender<u64>,
     /// Serializes refreshes.
-    refreshing: Mutex<()>,
+    refresh_lock: Mutex<()>,
 }
 
 #[derive(Default)]
 pub(super) struct CachedCatalog {
     pub(super) catalog: Catalog,
     pub(super) revision: u64,
-    notes: BTreeMap<u64, ChangeRecord>,
+    changes: BTreeMap<u64, ChangeRecord>,
     /// The request and the revision of each note. Every change is looked up here, to detect a retry.
     requests: BTreeSet<(RequestId, u64)>,
 }
@@ -49,7 +49,7 @@ impl CachedCatalog {
             .range((request.id, 0)..=(request.id, u64::MAX));
         let mut newest_first = entries
             .rev()
-            .filter_map(|(_, revision)| self.notes.get(revision));
+            .filter_map(|(_, revision)| self.changes.get(revision));
         // Cascading deletions have their own records with the same request ID.
         let is_match = |record: &&ChangeRecord| record.kind == *kind && record.name == *name;
         Some(newest_first.find(is_match)?.outcome)
@@ -57,12 +57,12 @@ impl CachedCatalog {
 
     fn record_change(&mut self, revision: u64, record: ChangeRecord) {
         let request = record.request;
-        if let Some(replaced) = self.notes.insert(revision, record) {
+        if let Some(replaced) = self.changes.insert(revision, record) {
             self.requests.remove(&(replaced.request, revision));
         }
         self.requests.insert((request, revision));
-        if self.notes.len() as u64 > CHANGE_LOG_MAX
-            && let Some((oldest, dropped)) = self.notes.pop_first()
+        if self.changes.len() as u64 > CHANGE_LOG_MAX
+            && let Some((oldest, dropped)) = self.changes.pop_first()
         {
             self.requests.remove(&(dropped.request, oldest));
         }
@@ -71,7 +71,7 @@ impl CachedCatalog {
 
 impl CatalogCache {
     pub(super) fn read<T>(&self, read: impl FnOnce(&CachedCatalog) -> T) -> T {
-        read(&self.known.read())
+        read(&self.cached.read())
     }
 
     /// Watches the cached revision.
@@ -82,7 +82,7 @@ impl CatalogCache {
     /// Loads new changes. Returns `true` if the cache is complete, which it is not while rows are
     /// being replaced.
     pub(super) fn refresh(&self, ledger: &dyn Ledger) -> Result<bool, RowError> {
-        let _guard = self.refreshing.lock();
+        let _guard = self.refresh_lock.lock();
         for _ in 0..ATTEMPTS {
             let head = rows::head(ledger)?;
             let (revision, resources) =
@@ -124,7 +124,7 @@ impl CatalogCache {
             let current = rows::current(ledger, kind, name)?;
             let resource = current.map(|current| current.resource);
 
-            let mut cached = self.known.write();
+            let mut cached = self.cached.write();
             cached.catalog.put(kind, name, resource);
             cached.revision = revision;
             cached.record_change(revision, record);
@@ -150,7 +150,7 @@ impl CatalogCache {
 
         let is_complete = cached.catalog.len() as u64 == head.resources;
         if is_complete || rows::head(ledger)? != *head {
-            *self.known.write() = cached;
+            *self.cached.write() = cached;
         }
         Ok(())
     }
@@ -190,6 +190,6 @@ mod tests {
         let next = CHANGE_LOG_MAX + 1;
         known.record_change(next, note(next, Kind::User, next));
         assert_eq!(known.previous_outcome(&retry), None);
-        assert_eq!(known.requests.len(), known.notes.len());
+        assert_eq!(known.requests.len(), known.changes.len());
     }
 }

@@ -19,7 +19,8 @@ const OLDER_BYTES_MAX: u64 = 64 << 20;
 pub(super) fn archive_revision(
     ledger: &dyn Ledger,
     head: &mut Head,
-    (kind, name): (Kind, &Name),
+    kind: Kind,
+    name: &Name,
     before: Current,
     writes: &mut Vec<Write>,
 ) -> Result<Vec<u64>, RowError> {

@@ -28,15 +28,15 @@ const BATCH_SIZE: usize = 64;
 pub(in super::super) struct CatalogService {
     groups: Arc<dyn Groups>,
     clock: Clock,
-    copy: CatalogCache,
-    desk: DecisionLock,
+    cache: CatalogCache,
+    decision_lock: DecisionLock,
     /// FIFO queue. A canceled caller has closed its channel.
-    waiting: Mutex<VecDeque<PendingChange>>,
+    queue: Mutex<VecDeque<PendingChange>>,
 }
 
 struct PendingChange {
     request: CatalogRequest,
-    tell: oneshot::Sender<MetaResponse>,
+    response_tx: oneshot::Sender<MetaResponse>,
 }
 
 impl CatalogService {
@@ -45,9 +45,9 @@ impl CatalogService {
         let service = Self {
             groups,
             clock,
-            copy: CatalogCache::default(),
-            desk: DecisionLock::default(),
-            waiting: Mutex::default(),
+            cache: CatalogCache::default(),
+            decision_lock: DecisionLock::default(),
+            queue: Mutex::default(),
         };
         service.refresh()?;
         Ok(service)
@@ -58,17 +58,17 @@ impl CatalogService {
     }
 
     pub(super) fn decision_lock(&self) -> &DecisionLock {
-        &self.desk
+        &self.decision_lock
     }
 
     pub(super) fn cache(&self) -> &CatalogCache {
-        &self.copy
+        &self.cache
     }
 
     /// Refreshes the cache. Ignores corruption, which the group repairs, but fails on rows of a
     /// newer release.
     pub(in super::super) fn refresh(&self) -> Result<(), RowError> {
-        match self.copy.refresh(self.groups.as_ref()) {
+        match self.cache.refresh(self.groups.as_ref()) {
             Ok(_is_complete) => Ok(()),
             Err(RowError::Read(ReadError::Damaged { .. })) => Ok(()),
             Err(RowError::Read(error)) => {
@@ -81,7 +81,7 @@ impl CatalogService {
 
     /// Returns the latest revision. Leader only.
     pub(super) async fn latest(&self) -> MetaResponse {
-        catch_up::latest(&self.desk, self.groups(), &self.copy).await
+        catch_up::latest(&self.decision_lock, self.groups(), &self.cache).await
     }
 
     /// Handles a leader-only catalog request.
@@ -107,7 +107,7 @@ impl CatalogService {
         &self,
         uses: &[(Name, Timestamp)],
     ) -> MetaResponse {
-        let mut guard = match self.desk.acquire(self.groups()).await {
+        let mut guard = match self.decision_lock.acquire(self.groups()).await {
             Ok(guard) => guard,
             Err(rejection) => return rejection,
         };
@@ -124,16 +124,16 @@ impl CatalogService {
     /// changes of all callers.
     async fn decide(&self, request: CatalogRequest) -> MetaResponse {
         let (response_tx, mut response_rx) = oneshot::channel();
-        self.waiting.lock().push_back(PendingChange {
+        self.queue.lock().push_back(PendingChange {
             request,
-            tell: response_tx,
+            response_tx,
         });
 
         loop {
             let guard = tokio::select! {
                 biased;
                 answer = &mut response_rx => return answer.unwrap_or(MetaResponse::Unknown),
-                turn = self.desk.acquire(self.groups()) => turn,
+                turn = self.decision_lock.acquire(self.groups()) => turn,
             };
             match guard {
                 Ok(mut guard) => self.commit_batch(&mut guard).await,
@@ -153,10 +153,10 @@ impl CatalogService {
         let mut batch = match self.begin() {
             Ok(batch) => batch,
             Err(reason) => {
-                let changes: Vec<_> = self.waiting.lock().drain(..).collect();
+                let changes: Vec<_> = self.queue.lock().drain(..).collect();
                 for change in changes {
                     change
-                        .tell
+                        .response_tx
                         .send(MetaResponse::Failed(reason.clone()))
                         .unwrap_or_default();
                 }
@@ -168,7 +168,7 @@ impl CatalogService {
         while decisions.len() < BATCH_SIZE {
             let Some(change) = self.next() else { break };
             let cached = self
-                .copy
+                .cache
                 .read(|cached| cached.previous_outcome(&change.request));
             let response = match cached {
                 Some(outcome) => MetaResponse::Catalog(Ok(outcome)),
@@ -176,12 +176,12 @@ impl CatalogService {
                     Verdict::Decided(decisions) => MetaResponse::Catalog(decisions),
                     Verdict::Failed(error) => MetaResponse::Failed(error.to_string()),
                     Verdict::Deferred => {
-                        self.waiting.lock().push_front(change);
+                        self.queue.lock().push_front(change);
                         break;
                     },
                 },
             };
-            decisions.push((change.tell, response));
+            decisions.push((change.response_tx, response));
         }
 
         let writes = batch.finish();
@@ -204,20 +204,20 @@ impl CatalogService {
 
     fn begin(&self) -> Result<Batch<'_>, String> {
         let ledger = self.groups.as_ref();
-        let is_complete = self.copy.refresh(ledger);
+        let is_complete = self.cache.refresh(ledger);
         if !is_complete.map_err(|error| error.to_string())? {
             return Err("this node's replica of the catalog is incomplete".to_owned());
         }
         let head = rows::head(ledger).map_err(|error| error.to_string())?;
-        let catalog = self.copy.read(|cached| cached.catalog.clone());
+        let catalog = self.cache.read(|cached| cached.catalog.clone());
         Ok(Batch::new(ledger, catalog, head))
     }
 
     /// Pops the next change whose caller is still waiting.
     fn next(&self) -> Option<PendingChange> {
-        let mut queue = self.waiting.lock();
+        let mut queue = self.queue.lock();
         while let Some(change) = queue.pop_front() {
-            if !change.tell.is_closed() {
+            if !change.response_tx.is_closed() {
                 return Some(change);
             }
         }

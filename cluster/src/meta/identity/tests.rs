@@ -37,7 +37,7 @@ fn bootstrap_data_is_cleared_once_the_cluster_exists() {
         created_at: NOW,
     });
     assert!(identity.renew(&map, NOW));
-    assert_eq!(identity.founding, None);
+    assert_eq!(identity.bootstrap, None);
     assert!(!identity.renew(&map, NOW));
 }
 
@@ -68,16 +68,16 @@ fn a_join_retry_reuses_its_key() {
 fn a_node_renews_its_certificate_after_two_thirds_of_its_validity() {
     let data = tempfile::tempdir().unwrap();
     let mut identity = ClusterIdentity::init(data.path(), NodeId(1), 16, NOW).unwrap();
-    let founding = identity.founding.clone().unwrap();
+    let founding = identity.bootstrap.clone().unwrap();
     let map = ClusterMap {
         identity: Some(Identity {
             cluster: identity.cluster,
             shards: 16,
             created_at: NOW,
         }),
-        authority: Some(ClusterCa {
-            certificate: identity.authority.clone(),
-            key: founding.authority_key,
+        ca: Some(ClusterCa {
+            certificate: identity.ca_certificate.clone(),
+            key: founding.ca_key,
         }),
         ..ClusterMap::default()
     };

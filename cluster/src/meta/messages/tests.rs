@@ -312,7 +312,6 @@ fn catalog_response_wire_format_is_stable() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a list")]
 fn response_wire_format_is_stable() {
     let (node, shard) = (NodeId(2), ShardId(3));
     let text = |text: &'static str| text.into();

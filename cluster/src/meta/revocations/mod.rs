@@ -57,10 +57,10 @@ pub enum RevocationError {
 
 /// This node's handle to the revocation list.
 pub struct RevocationStore {
-    keeper: Arc<RevocationService>,
+    service: Arc<RevocationService>,
     /// Forwards requests to the leader. `None` on a standalone node.
     meta: Option<Weak<Inner>>,
-    following: Option<JoinHandle<()>>,
+    refresh_task: Option<JoinHandle<()>>,
 }
 
 impl RevocationStore {
@@ -82,29 +82,29 @@ impl RevocationStore {
         }));
 
         Ok(Self {
-            keeper: service,
+            service,
             meta: None,
-            following: Some(refresh_task),
+            refresh_task: Some(refresh_task),
         })
     }
 
     /// Returns the list of a clustered node.
     pub(super) fn for_cluster(inner: &Arc<Inner>) -> Self {
         Self {
-            keeper: Arc::clone(&inner.revocations),
+            service: Arc::clone(&inner.revocations),
             meta: Some(Arc::downgrade(inner)),
-            following: None,
+            refresh_task: None,
         }
     }
 
     /// Calls `read` with the local list. It blocks updates, so it must be short.
     pub fn read<T>(&self, read: impl FnOnce(&Revocations) -> T) -> T {
-        self.keeper.read(read)
+        self.service.read(read)
     }
 
     /// Watches the number of the last applied row.
     pub fn watch(&self) -> watch::Receiver<u64> {
-        self.keeper.watch()
+        self.service.watch()
     }
 
     /// Submits entries to the meta leader. Retries for a few seconds, and the retries are
@@ -114,7 +114,7 @@ impl RevocationStore {
             let response = match &self.meta {
                 Some(meta) => {
                     let meta = meta.upgrade().ok_or(MetaError::NoQuorum)?;
-                    let map = meta.view.map();
+                    let map = meta.map_cache.map();
                     if map.nodes.is_empty() {
                         // This node has not heard of the others yet.
                         return Err(MetaError::NoQuorum.into());
@@ -152,13 +152,13 @@ impl RevocationStore {
     }
 
     async fn decide_alone(&self, updates: &[RevocationUpdate]) -> MetaResponse {
-        let mut response = self.keeper.decide(updates.to_vec()).await;
+        let mut response = self.service.decide(updates.to_vec()).await;
         for _ in 1..ATTEMPTS {
             if !matches!(response, MetaResponse::NotLeader(_) | MetaResponse::Unknown) {
                 break;
             }
             sleep(PAUSE).await;
-            response = self.keeper.decide(updates.to_vec()).await;
+            response = self.service.decide(updates.to_vec()).await;
         }
         response
     }
@@ -166,7 +166,7 @@ impl RevocationStore {
 
 impl Drop for RevocationStore {
     fn drop(&mut self) {
-        if let Some(refresh_task) = &self.following {
+        if let Some(refresh_task) = &self.refresh_task {
             refresh_task.abort();
         }
     }

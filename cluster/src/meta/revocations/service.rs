@@ -27,14 +27,14 @@ const PRUNE_INTERVAL: Duration = Duration::from_hours(1);
 pub(in super::super) struct RevocationService {
     groups: Arc<dyn Groups>,
     clock: Clock,
-    known: RwLock<Revocations>,
+    revocations: RwLock<Revocations>,
     /// The last applied row.
-    last: watch::Sender<u64>,
+    last_applied: watch::Sender<u64>,
     /// Serializes refreshes. Holds the time of the last pruning.
-    refreshing: Mutex<Timestamp>,
-    desk: DecisionLock,
+    refresh_lock: Mutex<Timestamp>,
+    decision_lock: DecisionLock,
     /// Cursor of the leader's scan for expired rows.
-    looked: Mutex<u64>,
+    expiry_cursor: Mutex<u64>,
 }
 
 impl RevocationService {
@@ -43,11 +43,11 @@ impl RevocationService {
         let service = Self {
             groups,
             clock,
-            known: RwLock::default(),
-            last: watch::Sender::new(0),
-            refreshing: Mutex::default(),
-            desk: DecisionLock::default(),
-            looked: Mutex::default(),
+            revocations: RwLock::default(),
+            last_applied: watch::Sender::new(0),
+            refresh_lock: Mutex::default(),
+            decision_lock: DecisionLock::default(),
+            expiry_cursor: Mutex::default(),
         };
         service.refresh()?;
         Ok(service)
@@ -58,11 +58,11 @@ impl RevocationService {
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&Revocations) -> T) -> T {
-        read(&self.known.read())
+        read(&self.revocations.read())
     }
 
     pub(super) fn watch(&self) -> watch::Receiver<u64> {
-        self.last.subscribe()
+        self.last_applied.subscribe()
     }
 
     /// Applies new rows. Ignores corruption, which the group repairs, but fails on rows of a newer
@@ -83,29 +83,29 @@ impl RevocationService {
     /// being replaced. The cursor advances only over rows that were read, so a row still being
     /// written is not skipped.
     fn follow(&self) -> Result<bool, RowError> {
-        let mut pruned_at = self.refreshing.lock();
+        let mut pruned_at = self.refresh_lock.lock();
         let ledger = self.groups.as_ref();
         let head = rows::head(ledger)?;
 
-        let mut last = *self.last.borrow();
+        let mut last = *self.last_applied.borrow();
         while last < head.last {
             let page = rows::orders(ledger, last, PAGE)?;
             let Some((newest, _)) = page.last() else {
                 break;
             };
             last = *newest;
-            let mut revocations = self.known.write();
+            let mut revocations = self.revocations.write();
             let updates = page.into_iter().flat_map(|(_, updates)| updates);
             updates.for_each(|update| revocations.apply(update));
         }
 
         let now = (self.clock)();
         if now.since(*pruned_at) >= PRUNE_INTERVAL {
-            self.known.write().prune(now);
+            self.revocations.write().prune(now);
             *pruned_at = now;
         }
 
-        self.last.send_if_modified(|published| {
+        self.last_applied.send_if_modified(|published| {
             let is_new = *published != last;
             *published = last;
             is_new
@@ -124,7 +124,7 @@ impl RevocationService {
         &self,
         updates: Vec<RevocationUpdate>,
     ) -> Result<MetaResponse, MetaResponse> {
-        let mut guard: DecisionGuard<'_> = self.desk.acquire(self.groups()).await?;
+        let mut guard: DecisionGuard<'_> = self.decision_lock.acquire(self.groups()).await?;
         let to_failure = |error: RowError| MetaResponse::Failed(error.to_string());
         if !self.follow().map_err(to_failure)? {
             let reason = "this node's replica of the revocation list is incomplete";
@@ -154,7 +154,7 @@ impl RevocationService {
 
     /// Returns the entries that must be stored, evaluating each after the previous ones.
     fn new_entries(&self, updates: Vec<RevocationUpdate>) -> Vec<RevocationUpdate> {
-        let revocations = self.known.read();
+        let revocations = self.revocations.read();
         if let [_only] = updates.as_slice() {
             return updates
                 .into_iter()
@@ -178,7 +178,7 @@ impl RevocationService {
     /// number to detect completeness.
     fn delete_expired(&self, head: &mut Head) -> Result<Vec<Write>, RowError> {
         let now = (self.clock)();
-        let mut cursor = self.looked.lock();
+        let mut cursor = self.expiry_cursor.lock();
         let page = rows::orders(self.groups(), *cursor, PAGE)?;
         *cursor = page.last().map_or(0, |(last, _)| *last);
 

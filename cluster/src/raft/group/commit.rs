@@ -23,7 +23,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(8);
 pub(super) struct Overdue {
     leader: LeaderId<u64>,
     index: u64,
-    refusal: ProposeError,
+    error: ProposeError,
 }
 
 impl Group {
@@ -33,7 +33,7 @@ impl Group {
     /// no disk space, or after [`COMMIT_TIMEOUT`]. In the last two cases, later calls return
     /// [`ProposeError::StorageFull`] or [`ProposeError::Busy`] until the batch commits.
     pub(crate) async fn commit(&self, batch: Bytes) -> Result<(), ProposeError> {
-        let _write_guard = self.writing.lock().await;
+        let _write_guard = self.write_lock.lock().await;
         if self.fenced.load(Ordering::Acquire) {
             return Err(ProposeError::NotOwner);
         }
@@ -108,7 +108,7 @@ impl Group {
     }
 
     fn has_other_voters(&self) -> bool {
-        let server = self.server.borrow();
+        let server = self.server_metrics.borrow();
         server
             .membership_config
             .membership()
@@ -150,7 +150,7 @@ impl Group {
         *self.overdue.lock() = Some(Overdue {
             leader,
             index,
-            refusal: error,
+            error,
         });
     }
 
@@ -162,7 +162,7 @@ impl Group {
         let is_pending =
             |batch: &Overdue| batch.index > applied && self.leased_leader() == Some(batch.leader);
         *overdue = overdue.filter(is_pending);
-        overdue.map(|batch| batch.refusal)
+        overdue.map(|batch| batch.error)
     }
 }
 

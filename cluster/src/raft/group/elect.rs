@@ -55,7 +55,7 @@ pub(crate) enum TickAction {
 impl Group {
     /// Determines the next action. `down` returns `true` if the link to a node is down.
     pub(crate) fn tick(&self, now: BootInstant, is_down: impl Fn(NodeId) -> bool) -> TickAction {
-        let server = self.server.borrow().clone();
+        let server = self.server_metrics.borrow().clone();
         let members = server.membership_config.membership();
         let mut timers = self.timers.lock();
 
@@ -71,12 +71,12 @@ impl Group {
             return action;
         }
 
-        timers.leading = None;
-        timers.mute = None;
-        timers.spoke = false;
-        if now < timers.promised {
-            timers.prompted = None;
-            timers.fallback = None;
+        timers.leadership = None;
+        timers.yielded_at = None;
+        timers.had_lease = false;
+        if now < timers.vote_blocked_until {
+            timers.leader_lost_at = None;
+            timers.election_deadline = None;
             return TickAction::Wait;
         }
 
@@ -92,21 +92,23 @@ impl Group {
 
         let leader = server.vote.committed.then_some(server.vote.leader_id);
         let is_urgent = leader
-            .is_some_and(|leader| timers.heard.is_none() || is_down(NodeId(leader.node_id)))
+            .is_some_and(|leader| timers.last_append.is_none() || is_down(NodeId(leader.node_id)))
             || voters.len() == 1;
         let due = if is_urgent {
-            let since = *timers.prompted.get_or_insert(now);
+            let since = *timers.leader_lost_at.get_or_insert(now);
             since.plus(self.stagger(&voters, leader))
         } else {
             let wait = self.random_timeout();
-            let fallback_at = *timers.fallback.get_or_insert_with(|| now.plus(wait));
+            let fallback_at = *timers
+                .election_deadline
+                .get_or_insert_with(|| now.plus(wait));
             // Without a known leader, there is no reason for the extra wait.
             leader.map_or(fallback_at, |_| {
-                fallback_at.max(timers.promised.plus(self.allowance(now)))
+                fallback_at.max(timers.vote_blocked_until.plus(self.allowance(now)))
             })
         };
 
-        if now < due || now < timers.not_before {
+        if now < due || now < timers.backoff_until {
             return TickAction::CampaignSoon;
         }
         // With a slow or full disk, let the other voters campaign first.
@@ -127,12 +129,12 @@ impl Group {
         members: &Membership<u64, EmptyNode>,
         now: BootInstant,
     ) -> TickAction {
-        let leading_since = match timers.leading {
+        let leading_since = match timers.leadership {
             Some((current, leading_since)) if current == leader => leading_since,
             Some(_) | None => {
-                timers.leading = Some((leader, now));
-                timers.mute = None;
-                timers.spoke = false;
+                timers.leadership = Some((leader, now));
+                timers.yielded_at = None;
+                timers.had_lease = false;
                 now
             },
         };
@@ -140,12 +142,12 @@ impl Group {
         // After an incomplete transfer, the followers would follow this leader forever.
         let is_over = self.leads_on_probation(leader, members) || self.lease.is_yielded(leader);
         if is_over && !self.fenced.load(Ordering::Acquire) {
-            let yielded_at = *timers.mute.get_or_insert(now);
+            let yielded_at = *timers.yielded_at.get_or_insert(now);
             if now.since(yielded_at) > self.config.election_min {
                 return TickAction::StepDown;
             }
         } else {
-            timers.mute = None;
+            timers.yielded_at = None;
         }
 
         self.track_lease(timers, leader, members, now);
@@ -154,14 +156,14 @@ impl Group {
         let quorum_at = self.lease.last_quorum(leader, members, now);
         let last_contact =
             quorum_at.map_or(leading_since, |quorum_at| quorum_at.max(leading_since));
-        if timers.spoke {
-            timers.answered_in_time = last_contact;
+        if timers.had_lease {
+            timers.last_timely_ack = last_contact;
         }
 
         // Responses that arrive too late for a lease do not renew the allowance, because another
         // node may be able to serve.
         let silence_max = self.config.election_max.saturating_mul(2);
-        let time_without_lease = now.since(timers.answered_in_time.max(leading_since));
+        let time_without_lease = now.since(timers.last_timely_ack.max(leading_since));
         if now.since(last_contact) > silence_max
             && time_without_lease > silence_max + self.allowance(now)
         {
@@ -188,15 +190,18 @@ impl Group {
     ) {
         let has_lease = self.lease.holds(leader, members, now);
         let yielded = self.fenced.load(Ordering::Acquire) || self.lease.is_yielded(leader);
-        if timers.spoke && !has_lease && !yielded {
+        if timers.had_lease && !has_lease && !yielded {
             counter!(names::LEASES_LOST).increment(1);
         }
-        timers.spoke = has_lease;
+        timers.had_lease = has_lease;
     }
 
     /// Remaining time for which this follower withholds its vote.
     pub(super) fn vote_blocked_for(&self) -> Duration {
-        self.timers.lock().promised.since(BootInstant::now())
+        self.timers
+            .lock()
+            .vote_blocked_until
+            .since(BootInstant::now())
     }
 
     /// The leader this member follows, if it was heard within the last lease.
@@ -204,11 +209,11 @@ impl Group {
         if let Some(leader) = self.leased_leader() {
             return Some(leader);
         }
-        let server = self.server.borrow();
+        let server = self.server_metrics.borrow();
         let vote = server.vote;
         let is_own = server.vote.leader_id.node_id == self.node;
         drop(server);
-        let (leader, heard_at) = self.timers.lock().heard?;
+        let (leader, heard_at) = self.timers.lock().last_append?;
         let is_recent = BootInstant::now() < heard_at.plus(self.config.election_max);
         (vote.committed && !is_own && vote.leader_id == leader && is_recent).then_some(leader)
     }
@@ -242,15 +247,15 @@ impl Group {
         let Some(mux) = &self.mux else { return false };
         // openraft's core may be stuck on the disk or have stopped. Direct heartbeats would hide
         // that.
-        let is_busy = self.writing.try_lock().is_err()
+        let is_busy = self.write_lock.try_lock().is_err()
             || self.is_quarantined()
-            || self.server.has_changed().is_err();
+            || self.server_metrics.has_changed().is_err();
         if self.followers.is_for_openraft(is_busy) {
             return false;
         }
 
         let (vote, members) = {
-            let server = self.server.borrow();
+            let server = self.server_metrics.borrow();
             (server.vote, Arc::clone(&server.membership_config))
         };
         let leader = vote.leader_id;
@@ -287,7 +292,7 @@ impl Group {
 
     async fn try_step_down(&self) {
         let leader = {
-            let server = self.server.borrow();
+            let server = self.server_metrics.borrow();
             let leads = server.state == ServerState::Leader && server.vote.committed;
             leads.then_some(server.vote.leader_id)
         };
@@ -328,8 +333,8 @@ impl Group {
             self.random_timeout() / 2
         };
         let mut timers = self.timers.lock();
-        timers.not_before = BootInstant::now().plus(wait);
-        timers.fallback = None;
+        timers.backoff_until = BootInstant::now().plus(wait);
+        timers.election_deadline = None;
         drop(timers);
         self.campaigning.store(false, Ordering::Release);
     }
@@ -349,7 +354,7 @@ impl Group {
             return false;
         }
 
-        let mut server = self.server.clone();
+        let mut server = self.server_metrics.clone();
         let won =
             server.wait_for(|server| server.state == ServerState::Leader && server.vote.committed);
         let won = timeout(self.config.election_min, won).await;
@@ -358,7 +363,12 @@ impl Group {
     }
 
     async fn pre_vote(&self) -> bool {
-        let members = self.server.borrow().membership_config.membership().clone();
+        let members = self
+            .server_metrics
+            .borrow()
+            .membership_config
+            .membership()
+            .clone();
         let mut granted = BTreeSet::from([self.node]);
         if is_quorum(&members, &granted) {
             return true;

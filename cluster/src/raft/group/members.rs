@@ -107,7 +107,7 @@ impl<'a> ReplicationProgress<'a> {
 impl Group {
     /// The membership as known locally. `None` until this replica has received one.
     pub(crate) fn members(&self) -> Option<Members> {
-        let server = self.server.borrow().clone();
+        let server = self.server_metrics.borrow().clone();
         let members = server.membership_config.membership();
         let voters: BTreeSet<NodeId> = members.voter_ids().map(NodeId).collect();
         if voters.is_empty() {
@@ -123,7 +123,7 @@ impl Group {
             .iter()
             .chain(&learners)
             .filter(|node| {
-                is_leader && progress.has_caught_up(**node, self.config.changes.lag_entries)
+                is_leader && progress.has_caught_up(**node, self.config.membership.lag_entries)
             })
             .copied()
             .collect();
@@ -141,7 +141,7 @@ impl Group {
 
     /// Returns the state that decides an election.
     pub(crate) fn replica_log(&self) -> ReplicaLog {
-        let members = Arc::clone(&self.server.borrow().membership_config);
+        let members = Arc::clone(&self.server_metrics.borrow().membership_config);
         let voters = members.membership().get_joint_config().iter();
         ReplicaLog {
             last: self
@@ -157,7 +157,7 @@ impl Group {
 
     /// Returns the Raft term of the latest membership entry.
     pub(crate) fn membership_term(&self) -> u64 {
-        let id = *self.server.borrow().membership_config.log_id();
+        let id = *self.server_metrics.borrow().membership_config.log_id();
         id.map_or(0, |id| id.leader_id.term)
     }
 
@@ -175,14 +175,14 @@ impl Group {
         learners: &BTreeSet<NodeId>,
     ) -> Result<Changed, ChangeError> {
         let _change_guard = self
-            .changing
+            .change_lock
             .try_lock()
             .map_err(|_locked| ChangeError::Busy)?;
         if voters.is_empty() {
             return Err(ChangeError::Unsafe("no voter would remain"));
         }
 
-        let deadline = Instant::now() + self.config.changes.catch_up;
+        let deadline = Instant::now() + self.config.membership.catch_up_timeout;
         for step in 0..STEPS_MAX {
             if self.leased_leader().is_none() {
                 return Err(self.not_leader());
@@ -222,7 +222,7 @@ impl Group {
 
         if current.joint || current.voters != *voters {
             let new_voters: Vec<NodeId> = voters.difference(&current.voters).copied().collect();
-            self.wait_caught_up(&new_voters, self.config.changes.lag_entries, deadline)
+            self.wait_caught_up(&new_voters, self.config.membership.lag_entries, deadline)
                 .await?;
             self.wait_ready(&new_voters, deadline).await?;
             self.check_quorum(voters)?;
@@ -305,7 +305,7 @@ impl Group {
         let data = self.raft.data_metrics();
         let data = data.borrow();
         let progress = ReplicationProgress::new(&data);
-        let lag = self.config.changes.lag_entries;
+        let lag = self.config.membership.lag_entries;
         let caught_up = voters
             .iter()
             .filter(|node| node.0 == self.node || progress.has_caught_up(**node, lag))
@@ -323,7 +323,10 @@ impl Group {
         &self,
         change: ChangeMembers<u64, EmptyNode>,
     ) -> Result<(), ChangeError> {
-        let time_limit = self.config.timeout_scale.apply(self.config.changes.step);
+        let time_limit = self
+            .config
+            .timeout_scale
+            .apply(self.config.membership.step_timeout);
         crash::point("members.before");
         let proposal = self.raft.change_membership(change, true);
         let outcome: Result<ClientWriteResponse<Types>, _> = timeout(time_limit, proposal)
@@ -354,7 +357,7 @@ impl Group {
         };
 
         // Wait for the metrics to show the change, because the next step reads them.
-        let mut server = self.server.clone();
+        let mut server = self.server_metrics.clone();
         let metrics_update = server.wait_for(|server| {
             let log_id = server.membership_config.log_id();
             log_id.is_some_and(|log_id| log_id.index >= index)

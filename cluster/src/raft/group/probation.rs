@@ -68,7 +68,7 @@ impl Group {
             let peers = peers.borrow();
             let connected = peers
                 .iter()
-                .filter(|peer| peer.reach == Reachability::Connected);
+                .filter(|peer| peer.reachability == Reachability::Connected);
             connected.map(|peer| peer.node).collect()
         };
         if others.is_empty() {

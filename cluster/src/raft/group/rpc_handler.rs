@@ -36,8 +36,8 @@ impl Group {
         let may_vote = is_verified && !self.is_on_probation();
 
         let semaphore = match &request {
-            RaftRequest::Append(_) => Some(&self.appending),
-            RaftRequest::Vote { .. } | RaftRequest::Release { .. } => Some(&self.voting),
+            RaftRequest::Append(_) => Some(&self.append_permits),
+            RaftRequest::Vote { .. } | RaftRequest::Release { .. } => Some(&self.vote_permits),
             RaftRequest::WouldVote { .. }
             | RaftRequest::TakeOver { .. }
             | RaftRequest::Speaks
@@ -86,7 +86,7 @@ impl Group {
             && matched.is_none_or(|id| is_applied(id) || self.last_id() == Some(id));
 
         // A stopped core must not appear healthy.
-        let is_healthy = !self.is_quarantined() && self.server.has_changed().is_ok();
+        let is_healthy = !self.is_quarantined() && self.server_metrics.has_changed().is_ok();
         let lease = self.config.election_max;
         (is_up_to_date && is_healthy && self.timers.lock().accept_heartbeat(vote.leader_id, lease))
             .then_some(RaftResponse::Append(AppendResult::All))
@@ -182,7 +182,7 @@ impl Group {
     /// Rejects the vote while this node holds the lease, whose quorum includes this node. Otherwise
     /// openraft decides, and rejects while a granted lease is running.
     async fn vote(&self, vote: WireVote, last: Option<WireLogId>, may_vote: bool) -> RaftResponse {
-        let own_vote = self.server.borrow().vote;
+        let own_vote = self.server_metrics.borrow().vote;
         let rejection = || RaftResponse::Vote {
             vote: own_vote.into(),
             granted: false,
@@ -217,7 +217,9 @@ impl Group {
             after_millis,
         };
 
-        if self.server.borrow().state == ServerState::Leader && self.leased_leader().is_some() {
+        if self.server_metrics.borrow().state == ServerState::Leader
+            && self.leased_leader().is_some()
+        {
             return deny(millis(self.config.heartbeat));
         }
         if !may_vote {
@@ -248,7 +250,7 @@ impl Group {
 
     /// The leader of `vote` gives up the lease that this node granted it.
     async fn release(&self, from: NodeId, vote: Vote<u64>) -> bool {
-        let own_vote = self.server.borrow().vote;
+        let own_vote = self.server_metrics.borrow().vote;
         if !vote.committed || vote.leader_id.node_id != from.0 || own_vote != vote {
             return false;
         }
@@ -288,7 +290,7 @@ impl Group {
 
     /// Campaigns immediately, because the leader of `vote` transferred leadership to this node.
     async fn take_over(&self, from: NodeId, vote: Vote<u64>) -> bool {
-        let own_vote = self.server.borrow().vote;
+        let own_vote = self.server_metrics.borrow().vote;
         let is_from_leader =
             own_vote.leader_id.term == vote.leader_id.term && vote.leader_id.node_id == from.0;
         if !is_from_leader || self.machine.is_quarantined() || self.is_on_probation() {

@@ -27,7 +27,7 @@ pub(super) struct Opening {
     pub(super) state: Arc<dyn State>,
     pub(super) fatal: Fatal,
     pub(super) with_peers: bool,
-    pub(super) told: watch::Sender<u64>,
+    pub(super) applied_tx: watch::Sender<u64>,
 }
 
 /// The recovered state of a group.
@@ -76,7 +76,7 @@ impl Opening {
             store.common(),
             recovered.applied,
             recovered.snapshot,
-            self.told,
+            self.applied_tx,
         )?;
         Ok(Opened {
             had_leader: store.stored_vote()?.is_some(),

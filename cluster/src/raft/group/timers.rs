@@ -15,79 +15,79 @@ use crate::clock::BootInstant;
 #[derive(Debug)]
 pub(crate) struct Timers {
     /// End of the promise not to vote for another leader.
-    pub(super) promised: BootInstant,
+    pub(super) vote_blocked_until: BootInstant,
     /// Leader and time of the last accepted append.
-    pub(super) heard: Option<(LeaderId<u64>, BootInstant)>,
+    pub(super) last_append: Option<(LeaderId<u64>, BootInstant)>,
     /// Generation counter, incremented when a campaign starts and when it is queued.
-    elections: u64,
+    campaign_generation: u64,
     /// The leader that openraft is known to follow. Cleared by any request that can change it.
-    followed: Option<LeaderId<u64>>,
+    current_leader: Option<LeaderId<u64>>,
     /// Number of times that `followed` was invalidated.
-    turns: u64,
+    leader_generation: u64,
     /// Number of vote requests in progress.
-    deciding: u32,
+    pending_votes: u32,
     /// Time at which the leader was first presumed dead.
-    pub(super) prompted: Option<BootInstant>,
+    pub(super) leader_lost_at: Option<BootInstant>,
     /// The randomized election deadline.
-    pub(super) fallback: Option<BootInstant>,
+    pub(super) election_deadline: Option<BootInstant>,
     /// Backoff deadline after a failed campaign.
-    pub(super) not_before: BootInstant,
+    pub(super) backoff_until: BootInstant,
     /// This node's current leadership and its start time.
-    pub(super) leading: Option<(LeaderId<u64>, BootInstant)>,
+    pub(super) leadership: Option<(LeaderId<u64>, BootInstant)>,
     /// Time since which this node has been the leader after giving up its lease.
-    pub(super) mute: Option<BootInstant>,
+    pub(super) yielded_at: Option<BootInstant>,
     /// Number of campaigns not yet in openraft's queue. See [`Timers::begin_campaign`].
-    standing: u32,
+    pending_campaigns: u32,
     /// The lease was valid at the last tick.
-    pub(super) spoke: bool,
+    pub(super) had_lease: bool,
     /// Send time of the last request that a quorum acknowledged within the lease.
-    pub(super) answered_in_time: BootInstant,
+    pub(super) last_timely_ack: BootInstant,
 }
 
 /// The generation counters at the start of an append.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::raft) struct AppendTicket {
-    elections: u64,
-    turns: u64,
+    campaign_generation: u64,
+    leader_generation: u64,
 }
 
 impl Timers {
     /// `promised` covers a promise that this node may have made just before it restarted.
     pub(super) fn new(vote_blocked_until: BootInstant) -> Self {
         Self {
-            promised: vote_blocked_until,
-            heard: None,
-            elections: 0,
-            followed: None,
-            turns: 0,
-            deciding: 0,
-            prompted: None,
-            fallback: None,
-            not_before: BootInstant::default(),
-            leading: None,
-            mute: None,
-            standing: 0,
-            spoke: false,
-            answered_in_time: BootInstant::default(),
+            vote_blocked_until,
+            last_append: None,
+            campaign_generation: 0,
+            current_leader: None,
+            leader_generation: 0,
+            pending_votes: 0,
+            leader_lost_at: None,
+            election_deadline: None,
+            backoff_until: BootInstant::default(),
+            leadership: None,
+            yielded_at: None,
+            pending_campaigns: 0,
+            had_lease: false,
+            last_timely_ack: BootInstant::default(),
         }
     }
 
     /// Call before passing an append to openraft. An append that began before a campaign must not
     /// be acknowledged after it, because the campaign broke the promise.
     pub(super) fn begin_append(&mut self, leader: LeaderId<u64>) -> AppendTicket {
-        if self.followed != Some(leader) {
+        if self.current_leader != Some(leader) {
             self.invalidate_leader();
         }
         AppendTicket {
-            elections: self.elections,
-            turns: self.turns,
+            campaign_generation: self.campaign_generation,
+            leader_generation: self.leader_generation,
         }
     }
 
     /// Call before any request that can change openraft's leader.
     pub(super) fn invalidate_leader(&mut self) {
-        self.followed = None;
-        self.turns += 1;
+        self.current_leader = None;
+        self.leader_generation += 1;
     }
 
     /// Records the promise for an accepted append. Returns `false` if a campaign has started
@@ -98,11 +98,11 @@ impl Timers {
         lease: Duration,
         ticket: AppendTicket,
     ) -> bool {
-        if ticket.elections != self.elections || self.standing > 0 {
+        if ticket.campaign_generation != self.campaign_generation || self.pending_campaigns > 0 {
             return false;
         }
-        if ticket.turns == self.turns {
-            self.followed = Some(leader);
+        if ticket.leader_generation == self.leader_generation {
+            self.current_leader = Some(leader);
         }
         self.promise(leader, lease);
         true
@@ -111,7 +111,7 @@ impl Timers {
     /// Records the promise for a heartbeat that bypasses openraft. Returns `false` if only openraft
     /// knows whether that leader is current.
     pub(super) fn accept_heartbeat(&mut self, leader: LeaderId<u64>, lease: Duration) -> bool {
-        let is_followed = self.followed == Some(leader) && self.deciding == 0;
+        let is_followed = self.current_leader == Some(leader) && self.pending_votes == 0;
         if is_followed {
             self.promise(leader, lease);
         }
@@ -121,38 +121,38 @@ impl Timers {
     /// Returns `true` if the promise has expired. The fast path is then disabled until
     /// [`Timers::finish_vote`].
     pub(super) fn try_begin_vote(&mut self) -> bool {
-        let may_vote = BootInstant::now() >= self.promised;
-        self.deciding += u32::from(may_vote);
+        let may_vote = BootInstant::now() >= self.vote_blocked_until;
+        self.pending_votes += u32::from(may_vote);
         may_vote
     }
 
     /// Call after openraft has processed a vote request.
     pub(super) fn finish_vote(&mut self) {
         self.invalidate_leader();
-        self.deciding -= 1;
+        self.pending_votes -= 1;
     }
 
     fn promise(&mut self, leader: LeaderId<u64>, lease: Duration) {
         let now = BootInstant::now();
-        self.heard = Some((leader, now));
-        self.promised = self.promised.max(now.plus(lease));
-        self.prompted = None;
-        self.fallback = None;
-        self.not_before = BootInstant::default();
+        self.last_append = Some((leader, now));
+        self.vote_blocked_until = self.vote_blocked_until.max(now.plus(lease));
+        self.leader_lost_at = None;
+        self.election_deadline = None;
+        self.backoff_until = BootInstant::default();
     }
 
     /// Ends the promise to leaders up to `upto` after a granted vote or a release, and resets the
     /// election timers.
     pub(super) fn released(&mut self, released_leader: LeaderId<u64>) {
         if self
-            .heard
+            .last_append
             .is_none_or(|(last_leader, _)| last_leader <= released_leader)
         {
-            self.promised = BootInstant::default();
+            self.vote_blocked_until = BootInstant::default();
         }
         self.invalidate_leader();
-        self.prompted = None;
-        self.fallback = None;
+        self.leader_lost_at = None;
+        self.election_deadline = None;
     }
 
     /// Starts a campaign unless a promise forbids it. `despite` is a leader that released its
@@ -161,24 +161,24 @@ impl Timers {
     pub(super) fn begin_campaign(&mut self, released_leader: Option<LeaderId<u64>>) -> bool {
         // An earlier leader cannot release a promise made to a later one.
         let is_released = released_leader.is_some_and(|leader| {
-            let last_leader = self.heard.map(|(last_leader, _)| last_leader);
+            let last_leader = self.last_append.map(|(last_leader, _)| last_leader);
             last_leader.is_none_or(|last_leader| last_leader <= leader)
         });
-        if !is_released && BootInstant::now() < self.promised {
+        if !is_released && BootInstant::now() < self.vote_blocked_until {
             return false;
         }
 
         self.invalidate_leader();
-        self.elections += 1;
-        self.standing += 1;
+        self.campaign_generation += 1;
+        self.pending_campaigns += 1;
         true
     }
 
     /// Call once the campaign is in openraft's queue. Later appends are ordered after it.
     pub(super) fn campaign_queued(&mut self) {
         self.invalidate_leader();
-        self.elections += 1;
-        self.standing -= 1;
+        self.campaign_generation += 1;
+        self.pending_campaigns -= 1;
     }
 }
 

@@ -58,7 +58,7 @@ impl Group {
     /// nothing changed or the next owner is not yet known.
     pub(crate) async fn transfer(self: &Arc<Self>, to: NodeId) -> Result<(), ChangeError> {
         let _change_guard = self
-            .changing
+            .change_lock
             .try_lock()
             .map_err(|_locked| ChangeError::Busy)?;
         self.hand_over(to).await
@@ -140,22 +140,22 @@ impl Group {
             + self
                 .config
                 .timeout_scale
-                .apply(self.config.changes.transfer);
+                .apply(self.config.membership.transfer_timeout);
         // Keep serving while the target is still far behind.
-        self.wait_caught_up(&[to], self.config.changes.lag_entries, deadline)
+        self.wait_caught_up(&[to], self.config.membership.lag_entries, deadline)
             .await?;
         self.wait_electable(&mux, to, deadline).await?;
 
         let fence = self.fence();
         // Wait for the in-flight batch, which the target must also have.
-        let write_guard = tokio::time::timeout_at(deadline, self.writing.lock()).await;
+        let write_guard = tokio::time::timeout_at(deadline, self.write_lock.lock()).await;
         let _write_guard = write_guard.map_err(|_elapsed| ChangeError::Busy)?;
         self.wait_caught_up(&[to], 0, deadline).await?;
         if self.leased_leader() != Some(leader) {
             return Err(self.not_leader());
         }
 
-        let vote = self.server.borrow().vote;
+        let vote = self.server_metrics.borrow().vote;
         self.lease.relinquish(leader);
         crash::point("transfer.yielded");
 

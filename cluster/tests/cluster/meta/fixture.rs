@@ -191,7 +191,7 @@ impl TestCluster {
             moving_max: 4,
             clock: Arc::new(|| NOW),
             // Ignore fatal errors. The test kills removed nodes itself.
-            fatal: Arc::new(drop),
+            on_fatal: Arc::new(drop),
         };
         let nodes = Arc::clone(&owners) as Arc<dyn Nodes>;
         let groups = Arc::new(ShardGroups(Arc::clone(&shards)));

@@ -164,7 +164,7 @@ async fn a_shard_is_not_given_away_to_a_node_that_cannot_be_elected_yet() {
             let peers = world.at(owner).owners.peers();
             let mut reached = peers
                 .iter()
-                .filter(|peer| peer.reach == Reachability::Connected);
+                .filter(|peer| peer.reachability == Reachability::Connected);
             let is_there = reached.any(|peer| peer.node == node(heir));
             (is_there && members.caught_up.contains(&node(heir))).then_some(())
         })
@@ -178,9 +178,9 @@ async fn a_shard_is_not_given_away_to_a_node_that_cannot_be_elected_yet() {
 
 fn eager_snapshots(config: &mut Config) {
     config.snapshots.entries = 20;
-    config.snapshots.every = Duration::from_millis(20);
+    config.snapshots.check_interval = Duration::from_millis(20);
     config.snapshots.peer_tail_entries = 4;
-    config.changes.lag_entries = 8;
+    config.membership.lag_entries = 8;
 }
 
 #[tokio::test(start_paused = true)]

@@ -34,7 +34,7 @@ async fn start(net: &MemoryNet, id: u64, dir: &Path) -> OnDisk {
         .expect("the boot counter is stored");
     config.boot = Some(boot);
     config.snapshots.entries = 20;
-    config.snapshots.every = Duration::from_millis(20);
+    config.snapshots.check_interval = Duration::from_millis(20);
     config.snapshots.peer_tail_entries = 4;
 
     let transport: Arc<dyn Transport> = net.node(node(id), boot);

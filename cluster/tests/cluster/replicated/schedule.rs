@@ -39,12 +39,12 @@ fn quick(config: &mut Config) {
     config.election_max = Duration::from_millis(200);
     config.lease_margin = Duration::from_millis(30);
     config.snapshots.entries = 60;
-    config.snapshots.every = Duration::from_millis(50);
+    config.snapshots.check_interval = Duration::from_millis(50);
     config.snapshots.peer_tail_entries = 8;
-    config.changes.lag_entries = 8;
-    config.changes.catch_up = Duration::from_secs(2);
-    config.changes.transfer = Duration::from_millis(500);
-    config.changes.step = Duration::from_millis(500);
+    config.membership.lag_entries = 8;
+    config.membership.catch_up_timeout = Duration::from_secs(2);
+    config.membership.transfer_timeout = Duration::from_millis(500);
+    config.membership.step_timeout = Duration::from_millis(500);
 }
 
 /// Counters of one key's writer.

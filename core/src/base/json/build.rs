@@ -185,33 +185,33 @@ pub(super) struct ParseState {
     /// Precisely parsed numbers, sorted by their index among all numbers in the text.
     pub(super) numbers: Vec<(usize, Number)>,
     /// The last value of a duplicate key wins.
-    last_counts: bool,
+    last_wins: bool,
     /// The duplicate key that caused an error.
-    pub(super) twice: Cell<Option<Arc<str>>>,
+    pub(super) duplicate_key: Cell<Option<Arc<str>>>,
     /// Numbers built so far, and how many of them were in `numbers`.
-    built: Cell<(usize, usize)>,
+    number_counts: Cell<(usize, usize)>,
 }
 
 impl ParseState {
     pub(super) fn new(last_wins: bool) -> Self {
         Self {
             numbers: Vec::new(),
-            last_counts: last_wins,
-            twice: Cell::new(None),
-            built: Cell::new((0, 0)),
+            last_wins,
+            duplicate_key: Cell::new(None),
+            number_counts: Cell::new((0, 0)),
         }
     }
 
     /// Returns the next number: the pre-scanned one if available, else `parsed`.
     fn number(&self, parsed: impl Into<serde_json::Number>) -> Json {
-        let (total, precise_count) = self.built.get();
+        let (total, precise_count) = self.number_counts.get();
         match self.numbers.get(precise_count) {
             Some((index, number)) if *index == total => {
-                self.built.set((total + 1, precise_count + 1));
+                self.number_counts.set((total + 1, precise_count + 1));
                 Json::Number(number.clone())
             },
             Some(_) | None => {
-                self.built.set((total + 1, precise_count));
+                self.number_counts.set((total + 1, precise_count));
                 Json::Number(Number::Plain(parsed.into()))
             },
         }
@@ -276,8 +276,8 @@ impl<'de> Visitor<'de> for JsonSeed<'_> {
         while let Some(key) = map.next_key_seed(KeySeed)? {
             fields.push((key, map.next_value_seed(self)?));
         }
-        let fields = JsonObject::new(fields, self.0.last_counts).map_err(|key| {
-            self.0.twice.set(Some(key));
+        let fields = JsonObject::new(fields, self.0.last_wins).map_err(|key| {
+            self.0.duplicate_key.set(Some(key));
             A::Error::custom("duplicate key")
         })?;
         Ok(Json::Object(fields))

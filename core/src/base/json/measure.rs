@@ -9,9 +9,9 @@ use super::{
 
 /// The result of a successful pre-scan.
 pub(super) struct Prescan {
-    pub(super) notes: ParseState,
+    pub(super) state: ParseState,
     /// The text with out-of-range numbers replaced by zero, or `None` if it has none.
-    pub(super) readable: Option<String>,
+    pub(super) sanitized: Option<String>,
 }
 
 impl Prescan {
@@ -23,8 +23,8 @@ impl Prescan {
         let mut numbers = 0;
         let mut string_bytes = 0_usize;
         let mut prescan = Self {
-            notes: ParseState::new(limits.repeated_keys),
-            readable: None,
+            state: ParseState::new(limits.repeated_keys),
+            sanitized: None,
         };
 
         let mut rest = text.as_bytes();
@@ -80,11 +80,11 @@ impl Prescan {
             }
             // Keep the length, so that error positions stay correct.
             let zero = format!("{:<1$}", 0, literal.len());
-            let sanitized = self.readable.get_or_insert_with(|| text.to_owned());
+            let sanitized = self.sanitized.get_or_insert_with(|| text.to_owned());
             sanitized.replace_range(range, &zero);
         }
 
-        self.notes.numbers.push((index, precise.number));
+        self.state.numbers.push((index, precise.number));
         Ok(())
     }
 }

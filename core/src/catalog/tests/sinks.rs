@@ -243,7 +243,7 @@ impl Fixture {
 
     fn decrypted(&self) -> Result<String, &'static str> {
         let stored = self.catalog.get(Kind::Sink, &name("s")).unwrap();
-        let opened = sealed::decrypt_secrets((Kind::Sink, &name("s")), stored, &FakeCipher);
+        let opened = sealed::decrypt_secrets(Kind::Sink, &name("s"), stored, &FakeCipher);
         opened.map(|open| crate::json::Json::Object(open.user_spec()).to_text())
     }
 }

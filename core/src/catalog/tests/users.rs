@@ -34,8 +34,8 @@ impl Fixture {
             csrf: "c".to_owned(),
             address: Some([10, 0, 0, 1].into()),
             agent: Some("curl".to_owned()),
-            made_at: now,
-            ends_at: now + SESSION_IDLE_TIMEOUT,
+            created_at: now,
+            expires_at: now + SESSION_IDLE_TIMEOUT,
         };
         let verb = Verb::Create(session_of.spec());
         let gone = self.apply_with_cascade(&change(Kind::Session, session, verb), now);
@@ -50,7 +50,6 @@ fn user(password: &str) -> Verb {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a table of test cases")]
 fn invalid_user_and_credential_specs_are_rejected() {
     let mut world = Fixture::default();
     world.put(Kind::User, "anna", "{}").unwrap();

@@ -30,7 +30,7 @@ impl Fixture {
     /// Returns all version numbers and the default.
     fn numbers(&self) -> (Vec<u64>, u64) {
         let versions = self.versions();
-        (versions.all.into_keys().collect(), versions.default)
+        (versions.by_number.into_keys().collect(), versions.default)
     }
 
     /// Returns the displayed document.

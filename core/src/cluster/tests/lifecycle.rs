@@ -152,7 +152,7 @@ fn a_recovered_cluster_excludes_the_old_nodes() {
     let new = RecoveryParams {
         node: second,
         cluster: ClusterId(0xdef),
-        authority: ClusterCa {
+        ca: ClusterCa {
             certificate: vec![2],
             key: Secret::new(b"another key".to_vec()),
         },
@@ -167,7 +167,7 @@ fn a_recovered_cluster_excludes_the_old_nodes() {
         map.identity.map(|identity| identity.cluster),
         Some(new.cluster)
     );
-    assert_eq!(map.authority.as_ref(), Some(&new.authority));
+    assert_eq!(map.ca.as_ref(), Some(&new.ca));
     assert!(
         map.shards
             .values()

@@ -70,7 +70,7 @@ fn a_device_with_other_state_is_kept() {
         ..anonymous()
     });
     let mut kept = long_offline(anonymous());
-    kept.rules.forget_unproven = Duration::ZERO;
+    kept.rules.unproven_retention = Duration::ZERO;
     for mut bench in [described, listed, waiting, kept] {
         assert!(expire(&mut bench, false).is_empty());
         assert!(bench.record.is_some());

@@ -108,7 +108,7 @@ fn group_changes_require_support_on_every_node() {
     bench.feed(Input::Create {
         patch: Bytes::from_static(br#"{"groups":["hall"]}"#),
     });
-    bench.rules.groups = false;
+    bench.rules.allows_hidden_tags = false;
     let step = patch(&mut bench, r#"{"groups":["roof"]}"#, None);
     let refused = Reply::Invalid(AttributesError::GroupsTooEarly);
     assert_eq!(step.reply(), Some(&refused));

@@ -149,7 +149,7 @@ fn a_node_is_isolated_only_if_the_others_may_have_a_quorum() {
 fn next_leader(map: &ClusterMap, leader: u64, cuts: &[(u64, u64)]) -> Option<u64> {
     let node = ObservedNode {
         up: true,
-        since: Duration::MAX,
+        unchanged_for: Duration::MAX,
         ..ObservedNode::default()
     };
     let group = ObservedGroup {
@@ -158,7 +158,7 @@ fn next_leader(map: &ClusterMap, leader: u64, cuts: &[(u64, u64)]) -> Option<u64
         learners: none(),
         joint: false,
         caught_up: map.nodes.keys().copied().collect(),
-        stable: Duration::MAX,
+        stable_for: Duration::MAX,
     };
     let observed = Observed {
         nodes: map.nodes.keys().map(|id| (*id, node.clone())).collect(),

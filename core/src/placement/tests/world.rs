@@ -68,9 +68,9 @@ impl SimCluster {
             let hosted = self.hosted.get(&id).cloned().unwrap_or_default();
             let seen = ObservedNode {
                 up,
-                since: std::time::Duration::from_mins(1),
+                unchanged_for: std::time::Duration::from_mins(1),
                 hosted: up.then_some(hosted),
-                unfit: self.unfit.contains(&id),
+                is_unhealthy: self.unfit.contains(&id),
             };
             observed.nodes.insert(id, seen);
         }
@@ -84,7 +84,7 @@ impl SimCluster {
                 learners: group.learners.clone(),
                 joint: group.new.is_some(),
                 caught_up: group.complete.clone(),
-                stable: std::time::Duration::from_mins(1),
+                stable_for: std::time::Duration::from_mins(1),
             };
             observed.groups.insert(*shard, seen);
         }

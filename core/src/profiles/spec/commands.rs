@@ -161,7 +161,7 @@ fn command(spec: &Spec<'_>, envelope: Option<&Arc<Template>>) -> Result<CommandR
         topic,
         body,
         desired: desired(spec)?,
-        answer: text_template(spec, "answer", placeholders)?,
+        response_key: text_template(spec, "answer", placeholders)?,
         timeout,
         qos: match spec.integer("qos", 0..=2_u8)? {
             Some(0) => Qos::AtMostOnce,
@@ -176,7 +176,7 @@ fn command(spec: &Spec<'_>, envelope: Option<&Arc<Template>>) -> Result<CommandR
 fn unknown_condition(parameters: &[Parameter]) -> Option<&str> {
     let conditions = parameters
         .iter()
-        .filter_map(|parameter| parameter.needed_if.as_ref());
+        .filter_map(|parameter| parameter.required_if.as_ref());
     let mut names = conditions
         .flat_map(JsonObject::iter)
         .map(|(name, _)| &**name);
@@ -209,16 +209,16 @@ fn parameter(name: &Name, spec: &Spec<'_>) -> Result<Parameter, InvalidField> {
     let always_required = (!spec.flag("optional")?).then(JsonObject::default);
     let mut parameter = Parameter {
         name: name.to_string(),
-        of_type: spec.choice("type", &TYPES)?.unwrap_or(ValueType::Text),
+        value_type: spec.choice("type", &TYPES)?.unwrap_or(ValueType::Text),
         values: Vec::new(),
         aliases: JsonObject::default(),
         min: bound(spec, "min")?,
         max: bound(spec, "max")?,
         default: None,
-        needed_if: fields_of("needed_if")?.or(always_required),
+        required_if: fields_of("needed_if")?.or(always_required),
     };
 
-    let is_number = matches!(parameter.of_type, ValueType::Integer | ValueType::Number);
+    let is_number = matches!(parameter.value_type, ValueType::Integer | ValueType::Number);
     if !is_number && (parameter.min.is_some() || parameter.max.is_some()) {
         return Err(spec.error(
             "type",

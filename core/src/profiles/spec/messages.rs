@@ -115,7 +115,7 @@ fn rule(
         zone,
         metric_prefix: text_template(spec, "metric_prefix", placeholders)?,
         event: event.transpose()?,
-        answers: parse_one_or_many(spec, "answers", |text| {
+        response_keys: parse_one_or_many(spec, "answers", |text| {
             TextTemplate::parse(text, placeholders)
         })?,
         failure: text_template(spec, "failure", placeholders)?,

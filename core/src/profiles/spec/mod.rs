@@ -232,7 +232,7 @@ fn certificate(
         Some(_) | None => Err("must contain `{device}`".to_owned()),
     };
     let mut rule = CertificateRule {
-        shared: words(&spec, "shared")?,
+        shared_names: words(&spec, "shared")?,
         client_ids: parse_one_or_many(&spec, "client_ids", form)?,
         has_other_clients: spec.flag("other_clients")?,
     };
@@ -240,12 +240,12 @@ fn certificate(
         rule.client_ids.extend(form("{device}"));
     }
 
-    if rule.shared.is_empty() && naming.prefix.is_empty() && naming.hex_digits.is_none() {
+    if rule.shared_names.is_empty() && naming.prefix.is_empty() && naming.hex_digits.is_none() {
         let detail = "would match every certificate: list the `shared` certificates, or restrict the common names with \
                       `device.prefix` or `device.hex_digits`";
         return Err(profile.error("certificate", detail));
     }
-    if rule.has_other_clients && !rule.shared.is_empty() {
+    if rule.has_other_clients && !rule.shared_names.is_empty() {
         let detail = "cannot be used with a shared certificate, because only the client ID identifies the device";
         return Err(spec.error("other_clients", detail));
     }

@@ -201,7 +201,7 @@ impl<'a> Search<'a> {
                         at: offset,
                     }) => break (instruction, offset),
                     Some(Backtrack::Restore { slot, at: offset }) => {
-                        *self.slots.get_mut(slot)? = offset
+                        *self.slots.get_mut(slot)? = offset;
                     },
                     None => return Some(false),
                 }

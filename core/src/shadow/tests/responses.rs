@@ -31,7 +31,7 @@ fn a_retry_returns_the_original_response_and_publishes_the_current_state() {
         },
     };
     let limits = Limits::default();
-    let second = handle_retry(&device, &thing.shadow, &request, (1, at), &limits);
+    let second = handle_retry(&device, &thing.shadow, &request, 1, at, &limits);
     assert_eq!((second.next, &second.reply), (None, &first.reply));
     let topics: Vec<_> = second.messages.iter().map(|one| &one.topic).collect();
     assert!(topics[0].ends_with("/update/delta") && topics[2].ends_with("/update/accepted"));
@@ -51,7 +51,7 @@ fn a_retry_returns_the_original_response_and_publishes_the_current_state() {
     request.verb = Verb::Delete;
     request.payload = Bytes::new();
     let at = Timestamp::from_millis(thing.now * 1000 + 999);
-    let second = handle_retry(&device, &thing.shadow, &request, (2, at), &limits);
+    let second = handle_retry(&device, &thing.shadow, &request, 2, at, &limits);
     assert_eq!(second.reply, deleted.reply);
 }
 

@@ -9,7 +9,7 @@ use crate::{
 
 /// The parts of `scheme://user@host:port/path?query`.
 pub(crate) struct Url<'a> {
-    pub(crate) whole: &'a str,
+    pub(crate) text: &'a str,
     pub(crate) scheme: &'static str,
     pub(crate) user: Option<String>,
     pub(crate) address: Address,
@@ -63,7 +63,7 @@ pub(crate) fn url<'a>(
     let user =
         user.map(|user| percent_decode(user).ok_or_else(|| invalid("has an invalid `%XX` escape")));
     Ok(Url {
-        whole: text,
+        text,
         scheme,
         user: user.transpose()?,
         address: address(host.unwrap_or(authority), port).map_err(|detail| invalid(&detail))?,

@@ -84,11 +84,11 @@ fn endpoint(spec: &Spec<'_>, target: &AwsTarget) -> Result<(String, bool), Inval
     }
 
     let url = url(spec, &[("https", 443), ("http", 80)])?;
-    if url.user.is_some() || !url.path.is_empty() || url.whole.contains('?') {
+    if url.user.is_some() || !url.path.is_empty() || url.text.contains('?') {
         let detail = "must have only a host and a port: put the function or queue in `resource`";
         return Err(spec.error("url", detail));
     }
 
     let has_tls = tls_of_scheme(spec, &url, "https")?;
-    Ok((url.whole.trim_end_matches('/').to_owned(), has_tls))
+    Ok((url.text.trim_end_matches('/').to_owned(), has_tls))
 }

@@ -217,7 +217,7 @@ pub(crate) fn webhook(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
         Some(_) => return Err(spec.error("format", "must be `plain`, or omitted for CloudEvents")),
     };
     let webhook = Webhook {
-        url: url.whole.to_owned(),
+        url: url.text.to_owned(),
         secret: secret(spec, "secret")?,
         authorization,
         authorization_header: authorization_header(spec)?,

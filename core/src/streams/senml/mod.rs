@@ -65,7 +65,7 @@ struct Pack<'a, 'f> {
     samples: BTreeMap<(Option<String>, Timestamp), Readings>,
     /// The first unit seen for each name. The same name with a different unit is a separate metric.
     units: BTreeMap<String, String>,
-    flaw: &'f mut FirstError,
+    first_error: &'f mut FirstError,
 }
 
 pub(super) fn decode_json(
@@ -127,7 +127,7 @@ impl<'a, 'f> Pack<'a, 'f> {
             record: Record::default(),
             samples: BTreeMap::new(),
             units: BTreeMap::new(),
-            flaw: first_error,
+            first_error,
         }
     }
 
@@ -203,17 +203,17 @@ impl<'a, 'f> Pack<'a, 'f> {
         let is_named = self.base_name == BaseName::Device && !device.is_empty();
         let key = (is_named.then(|| device.to_owned()), self.time(record.time));
         if self.samples.len() >= REPORTS_MAX && !self.samples.contains_key(&key) {
-            self.flaw.record(|| DecodeError::TooManyReports);
+            self.first_error.record(|| DecodeError::TooManyReports);
             return;
         }
 
         let readings = self.samples.entry(key).or_default();
         if let Some(value) = value {
-            self.flaw.check(&name, readings.push(&name, value));
+            self.first_error.check(&name, readings.push(&name, value));
         }
         if let Some(sum) = sum {
             let name = format!("{name}.sum");
-            self.flaw.check(&name, readings.push(&name, sum));
+            self.first_error.check(&name, readings.push(&name, sum));
         }
     }
 
@@ -226,7 +226,7 @@ impl<'a, 'f> Pack<'a, 'f> {
             0.0
         };
         time::from_unix_millis(origin_millis + seconds * 1e3, self.now).unwrap_or_else(|| {
-            self.flaw
+            self.first_error
                 .record(|| DecodeError::Time(truncate_for_display(&seconds.to_string())));
             self.now
         })

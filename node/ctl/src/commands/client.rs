@@ -56,9 +56,9 @@ pub struct Client {
     server: String,
     pool: Pool<HttpsConnector<HttpConnector>, Full<Bytes>>,
     /// Credentials sent with each request.
-    proof: Mutex<Credentials>,
+    credentials: Mutex<Credentials>,
     /// The saved context to update when the session secret rotates.
-    kept: Option<SavedContext>,
+    saved_context: Option<SavedContext>,
     /// Whether the machine key is used as the credential. Looked up once, on first need.
     has_key: OnceCell<bool>,
 }
@@ -103,7 +103,7 @@ impl Client {
             let detail = "must be https://HOST:PORT, or http://HOST:PORT on the node's machine";
             return Err(CommandError::Usage(format!("--server {server}: {detail}")));
         }
-        if !is_secure && !is_loopback(&uri) && target.proof != Credentials::Anonymous {
+        if !is_secure && !is_loopback(&uri) && target.credentials != Credentials::Anonymous {
             let detail = "a token or a session would be sent in clear; use https://HOST:8444";
             return Err(CommandError::Usage(format!("--server {server}: {detail}")));
         }
@@ -120,8 +120,8 @@ impl Client {
         Ok(Self {
             server,
             pool: Pool::builder(TokioExecutor::new()).build(connector),
-            proof: Mutex::new(target.proof.clone()),
-            kept: target.kept.clone(),
+            credentials: Mutex::new(target.credentials.clone()),
+            saved_context: target.saved_context.clone(),
             has_key: OnceCell::new(),
         })
     }
@@ -328,7 +328,7 @@ impl Client {
             request = request.header(*name, value);
         }
 
-        let credentials = self.proof.lock().clone();
+        let credentials = self.credentials.lock().clone();
         match &credentials {
             Credentials::Anonymous => {},
             Credentials::Token(token) => {
@@ -355,10 +355,10 @@ impl Client {
         let Some(new_secret) = session_secret(response) else {
             return;
         };
-        let mut credentials = self.proof.lock();
+        let mut credentials = self.credentials.lock();
         if let Credentials::Session { secret, .. } = &mut *credentials {
             secret.clone_from(&new_secret);
-            if let Some(saved_context) = &self.kept {
+            if let Some(saved_context) = &self.saved_context {
                 saved_context.save_session(new_secret);
             }
         }
@@ -367,7 +367,7 @@ impl Client {
     /// Loads the machine key from the file that a local node names. Read access to the node's data
     /// directory authenticates the user.
     async fn load_machine_key(&self) -> bool {
-        if !self.is_local() || *self.proof.lock() != Credentials::Anonymous {
+        if !self.is_local() || *self.credentials.lock() != Credentials::Anonymous {
             return false;
         }
 
@@ -387,7 +387,7 @@ impl Client {
         // key.
         let key = key.filter(|key| secret::parse_purpose(key.trim()) == Some(Purpose::Machine));
         let Some(key) = key else { return false };
-        *self.proof.lock() = Credentials::Token(key.trim().to_owned());
+        *self.credentials.lock() = Credentials::Token(key.trim().to_owned());
         true
     }
 
@@ -546,7 +546,7 @@ mod tests {
     fn a_secret_is_not_sent_in_clear() {
         let with_token = |server: &str| {
             let mut target = Target::anonymous(server);
-            target.proof = Credentials::Token("umbel_pat_x".to_owned());
+            target.credentials = Credentials::Token("umbel_pat_x".to_owned());
             Client::for_target(&target).map(drop)
         };
         assert!(with_token("http://fleet.example:8080").is_err());

@@ -52,8 +52,8 @@ impl Connection {
 pub(crate) struct Target {
     pub(super) server: String,
     pub(super) ca: Option<PathBuf>,
-    pub(super) proof: Credentials,
-    pub(super) kept: Option<SavedContext>,
+    pub(super) credentials: Credentials,
+    pub(super) saved_context: Option<SavedContext>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,8 +104,8 @@ impl Target {
         Self {
             server: server.to_owned(),
             ca: None,
-            proof: Credentials::Anonymous,
-            kept: None,
+            credentials: Credentials::Anonymous,
+            saved_context: None,
         }
     }
 
@@ -126,15 +126,15 @@ impl Target {
         if let Some((name, context)) = saved {
             target.server.clone_from(&context.url);
             target.ca.clone_from(&context.ca);
-            target.proof = context.credentials();
-            target.kept = Some(SavedContext {
+            target.credentials = context.credentials();
+            target.saved_context = Some(SavedContext {
                 file,
                 name: name.clone(),
             });
         }
 
         if let Some(token) = connection.token() {
-            target.proof = Credentials::Token(token.to_owned());
+            target.credentials = Credentials::Token(token.to_owned());
         }
         if connection.ca.is_some() {
             target.ca.clone_from(&connection.ca);
@@ -267,7 +267,7 @@ mod tests {
                 contexts: Some(file.clone()),
             };
             let target = Target::resolve(&connection).expect("a target");
-            (target.server, target.proof)
+            (target.server, target.credentials)
         };
 
         let token = |token: &str| Credentials::Token(token.to_owned());

@@ -222,9 +222,9 @@ async fn import(
             .iter()
             .map(|(name, bytes)| (name.as_str(), bytes.as_slice())),
     );
-    if !import.faults.is_empty() {
+    if !import.errors.is_empty() {
         return Err(nothing_imported(
-            import.faults.iter().map(ToString::to_string),
+            import.errors.iter().map(ToString::to_string),
         ));
     }
 

@@ -178,7 +178,7 @@ struct Listing {
     /// Path segments after `devices/{id}` or `history`.
     route: &'static [&'static str],
     query: Query,
-    most: Option<LimitArgs>,
+    limit: Option<LimitArgs>,
     show: fn(&Value, Style) -> String,
 }
 
@@ -203,7 +203,7 @@ pub(super) async fn run(
                 device: Some(device),
                 route: &["timeline"],
                 query: kinds.chain(range.query()).collect(),
-                most: Some(limit),
+                limit: Some(limit),
                 show: timeline,
             }
         },
@@ -214,7 +214,7 @@ pub(super) async fn run(
             fleet,
             most: limit,
         } => Listing {
-            most: device.is_none().then_some(limit),
+            limit: device.is_none().then_some(limit),
             device,
             route: &["presence"],
             query: [query_params([("at", at), ("was", was)]), fleet.query()].concat(),
@@ -228,7 +228,7 @@ pub(super) async fn run(
             device: None,
             route: &["outages"],
             query: [vec![("step", step)], fleet.query(), range.query()].concat(),
-            most: None,
+            limit: None,
             show: outages,
         },
         HistoryCommand::Heartbeats {
@@ -243,7 +243,7 @@ pub(super) async fn run(
                 &["heartbeats"]
             },
             query: range.query(),
-            most: None,
+            limit: None,
             show: if daily { days } else { heartbeats },
         },
     };
@@ -278,7 +278,7 @@ fn samples(args: HistoryArgs) -> Result<Listing, CommandError> {
         },
         device: args.device,
         query: [params, args.fleet.query(), args.during.query()].concat(),
-        most: None,
+        limit: None,
         show: if has_metric { points } else { names },
     })
 }
@@ -291,7 +291,7 @@ impl Listing {
             None => vec!["api", "v1", "history"],
         };
         let path = [prefix.as_slice(), self.route].concat();
-        let limit = self.most.map(|args| effective_limit(args.limit, args.all));
+        let limit = self.limit.map(|args| effective_limit(args.limit, args.all));
 
         let mut merged = Value::Null;
         let mut count = 0;

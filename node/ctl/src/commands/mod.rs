@@ -226,7 +226,7 @@ fn dispatch(
 /// Items collected from a paginated list.
 struct ListResult {
     items: Vec<Value>,
-    is_more: bool,
+    has_more: bool,
     /// Unavailable shards.
     missing: BTreeSet<u64>,
     /// Entries defined in the responding node's configuration rather than in the catalog.
@@ -237,7 +237,7 @@ impl ListResult {
     fn print(self, style: Style, show: impl Fn(&Value, Style) -> String) -> CommandOutput {
         let mut note = String::new();
         let mut body = json!({ "items": self.items });
-        if self.is_more {
+        if self.has_more {
             note.push_str("there are more: use --limit or --all\n");
         }
         note.push_str(&missing_shards_note(&self.missing));
@@ -301,7 +301,7 @@ async fn list(
         if cursor.is_none() || items.len() >= limit {
             return Ok(ListResult {
                 items,
-                is_more: cursor.is_some(),
+                has_more: cursor.is_some(),
                 missing,
                 configured,
             });

@@ -57,7 +57,7 @@ impl Page {
         let Some(order) = &self.sort else {
             return Ok(listing);
         };
-        if listing.is_more {
+        if listing.has_more {
             return Err(CommandError::Usage(format!(
                 "cannot sort more than {SORTED_MAX} entries: add a filter, or omit --sort"
             )));
@@ -65,7 +65,7 @@ impl Page {
 
         sort(&mut listing.items, order)?;
         let limit = effective_limit(self.limit, self.all);
-        listing.is_more = listing.items.len() > limit;
+        listing.has_more = listing.items.len() > limit;
         listing.items.truncate(limit);
         Ok(listing)
     }

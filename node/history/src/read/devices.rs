@@ -121,7 +121,7 @@ impl Page<'_> {
             let days = file.first_day.max(from / DAY)..file.end_day.min(to.div_ceil(DAY));
             for day in days.take_while(|_| !context.is_timed_out()) {
                 let ids = key::hourly_ids_of_day(day - file.first_day);
-                context.rows((&shared.hourly, file), ids, |_, row| {
+                context.rows(&shared.hourly, file, ids, |_, row| {
                     let Some(cutoff) = self.candidate(row.device) else {
                         return Some(());
                     };

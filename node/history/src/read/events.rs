@@ -19,9 +19,11 @@ pub(crate) const FIRST_CHANGES_MAX: usize = 50_000;
 
 pub(super) fn timeline(
     shared: &Shared,
-    (target, kinds): (&Target, &[Kind]),
+    target: &Target,
+    kinds: &[Kind],
     range: TimeRange,
-    (until, limit): (Option<(Timestamp, Timestamp)>, u32),
+    until: Option<(Timestamp, Timestamp)>,
+    limit: u32,
 ) -> QueryResult {
     let context = QueryContext::new();
     let mut result = QueryResult::default();
@@ -70,7 +72,8 @@ pub(super) fn first_changes(shared: &Shared, devices: &Devices, after: Timestamp
     let mut result = QueryResult::default();
     visit_presence_changes(
         shared,
-        (devices, after),
+        devices,
+        after,
         &context,
         |device, at, (before, after)| {
             let change = FirstChange {
@@ -100,7 +103,8 @@ pub(super) fn outages(
 
     visit_presence_changes(
         shared,
-        (devices, range.from),
+        devices,
+        range.from,
         &context,
         |_, at, (before, after)| {
             // A change exactly at the start of a bucket belongs to that bucket's initial state.
@@ -130,7 +134,8 @@ pub(super) fn outages(
 /// Visits presence changes later than `after` until the visitor returns `false`.
 fn visit_presence_changes(
     shared: &Shared,
-    (devices, after): (&Devices, Timestamp),
+    devices: &Devices,
+    after: Timestamp,
     context: &QueryContext,
     mut visit: impl FnMut(&str, Timestamp, (Option<PresenceSnapshot>, Option<PresenceSnapshot>)) -> bool,
 ) {

@@ -35,14 +35,14 @@ pub(crate) fn execute_query(shared: &Shared, query: &Query) -> QueryResult {
             range,
             step,
             by_device,
-        } => series::buckets(shared, (devices, metrics), (*range, *step), *by_device),
+        } => series::buckets(shared, devices, metrics, *range, *step, *by_device),
         Query::Timeline {
             device,
             kinds,
             range,
             until,
             limit,
-        } => events::timeline(shared, (device, kinds), *range, (*until, *limit)),
+        } => events::timeline(shared, device, kinds, *range, *until, *limit),
         Query::FirstChanges { devices, after } => events::first_changes(shared, devices, *after),
         Query::Outages {
             devices,

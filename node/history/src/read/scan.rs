@@ -7,7 +7,7 @@
 use std::{
     cell::Cell,
     collections::HashMap,
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
@@ -46,23 +46,24 @@ pub(super) struct OpenPartition {
 /// Tracks read errors and the timeout of a query.
 pub(super) struct QueryContext {
     is_damaged: Cell<bool>,
-    began: Instant,
-    is_late: Cell<bool>,
+    started: Instant,
+    timed_out: Cell<bool>,
 }
 
 impl QueryContext {
     pub(super) fn new() -> Self {
         Self {
             is_damaged: Cell::new(false),
-            began: Instant::now(),
-            is_late: Cell::new(false),
+            started: Instant::now(),
+            timed_out: Cell::new(false),
         }
     }
 
     /// Returns the value, or records the read error and returns `None`.
     pub(super) fn check<T>(
         &self,
-        (folder, path): (&Folder, &PathBuf),
+        folder: &Folder,
+        path: &Path,
         result: Result<T, FileError>,
     ) -> Option<T> {
         let error = match result {
@@ -80,8 +81,8 @@ impl QueryContext {
     }
 
     pub(super) fn is_timed_out(&self) -> bool {
-        self.is_late.set(self.began.elapsed() > QUERY_TIMEOUT);
-        self.is_late.get()
+        self.timed_out.set(self.started.elapsed() > QUERY_TIMEOUT);
+        self.timed_out.get()
     }
 
     /// Opens the `wanted` files of a folder. A quarantined file that overlaps the time range marks
@@ -93,7 +94,7 @@ impl QueryContext {
         is_selected: impl Fn(&Period) -> bool,
     ) -> Vec<OpenPartition> {
         let periods = folder.periods().map_err(FileError::from);
-        let periods = self.check((folder, &folder.path), periods);
+        let periods = self.check(folder, &folder.path, periods);
         let periods = periods.into_iter().flatten().filter(is_selected);
 
         let partitions = periods.filter_map(|period| {
@@ -102,7 +103,7 @@ impl QueryContext {
                 self.is_damaged.set(self.is_damaged.get() || overlaps);
                 return None;
             }
-            let partition = self.check((folder, &period.path), Partition::read(&period.path))??;
+            let partition = self.check(folder, &period.path, Partition::read(&period.path))??;
             Some(OpenPartition {
                 first_day: period.first_day,
                 end_day: period.end_day,
@@ -116,19 +117,20 @@ impl QueryContext {
     /// Visits the rows in an ID range. The visitor returns `None` for a row that it cannot decode.
     pub(super) fn rows(
         &self,
-        (folder, file): (&Folder, &OpenPartition),
+        folder: &Folder,
+        file: &OpenPartition,
         ids: (i64, i64),
         mut visit: impl FnMut(i64, Row<'_>) -> Option<()>,
     ) {
         let result = file.partition.rows(ids, |id, bytes| {
             let visited = Row::decode(bytes).and_then(|row| visit(id, row));
-            self.check((folder, &file.path), visited.ok_or(FileError::Checksum));
+            self.check(folder, &file.path, visited.ok_or(FileError::Checksum));
         });
-        self.check((folder, &file.path), result);
+        self.check(folder, &file.path, result);
     }
 
     pub(super) fn finish(&self, result: QueryResult) -> QueryResult {
-        let time_exceeded = self.is_late.get().then_some(LimitExceeded::Time);
+        let time_exceeded = self.timed_out.get().then_some(LimitExceeded::Time);
         let is_damaged = self.is_damaged.get();
         match result.exceeded.max(time_exceeded) {
             Some(exceeded) => QueryResult {
@@ -146,7 +148,7 @@ impl QueryContext {
 /// A point-in-time view of a table.
 pub(super) struct Scan<'a> {
     folder: &'a Folder,
-    trouble: &'a QueryContext,
+    context: &'a QueryContext,
     buffers: HashMap<Box<str>, Buffer>,
     first_journals: [Option<u64>; SLOTS],
     /// Oldest first, each with its first and last window.
@@ -171,7 +173,7 @@ impl<'a> Scan<'a> {
         let first_journals = head.slots.each_ref().map(|slot| slot.first_journal);
         drop(head);
 
-        Self::new(table, (buffers, first_journals), times, context)
+        Self::new(table, buffers, &first_journals, times, context)
     }
 
     /// Creates a scan of all devices in a key range.
@@ -188,12 +190,13 @@ impl<'a> Scan<'a> {
         let buffers = buffers.collect();
         let first_journals = head.slots.each_ref().map(|slot| slot.first_journal);
         drop(head);
-        Self::new(table, (buffers, first_journals), times, context)
+        Self::new(table, buffers, &first_journals, times, context)
     }
 
     fn new(
         table: &'a Table,
-        (buffers, first_journals): (HashMap<Box<str>, Buffer>, [Option<u64>; SLOTS]),
+        buffers: HashMap<Box<str>, Buffer>,
+        first_journals: &[Option<u64>; SLOTS],
         times: (u64, u64),
         context: &'a QueryContext,
     ) -> Self {
@@ -201,15 +204,15 @@ impl<'a> Scan<'a> {
         // Any file may hold late chunks for this time range.
         let files = context.open(folder, times, |_| true).into_iter();
         let files = files.filter_map(|file| {
-            let windows = context.check((folder, &file.path), file.partition.windows())??;
+            let windows = context.check(folder, &file.path, file.partition.windows())??;
             Some((file, windows))
         });
 
         Self {
             folder,
-            trouble: context,
+            context,
             buffers,
-            first_journals,
+            first_journals: *first_journals,
             files: files.collect(),
         }
     }
@@ -264,12 +267,12 @@ impl<'a> Scan<'a> {
     ) {
         let overlaps = |(first, end): (u64, u64)| {
             let (from, to) = scan_range.get();
-            from < to && end > from && first < to && !self.trouble.is_timed_out()
+            from < to && end > from && first < to && !self.context.is_timed_out()
         };
 
         for (file, (first, last)) in ordered(self.files.iter(), backwards) {
             let mut read = |ids: (i64, i64), late: i64| {
-                self.trouble.rows((self.folder, file), ids, |id, row| {
+                self.context.rows(self.folder, file, ids, |id, row| {
                     if id & LATE != late || self.is_copied(&row) {
                         return Some(());
                     }
@@ -289,7 +292,7 @@ impl<'a> Scan<'a> {
             }
 
             let late = file.partition.late_chunks(keys, scan_range.get());
-            let late = self.trouble.check((self.folder, &file.path), late);
+            let late = self.context.check(self.folder, &file.path, late);
             for (id, first, last) in ordered(late.into_iter().flatten(), backwards) {
                 if overlaps((first, last.saturating_add(1))) {
                     read((id, id), LATE);

@@ -34,8 +34,10 @@ const NAMES_PER_DEVICE_MAX: usize = 1_000;
 
 pub(super) fn buckets(
     shared: &Shared,
-    (devices, metrics): (&[Target], &[String]),
-    (range, step): (TimeRange, u64),
+    devices: &[Target],
+    metrics: &[String],
+    range: TimeRange,
+    step: u64,
     by_device: bool,
 ) -> QueryResult {
     let context = QueryContext::new();
@@ -51,8 +53,8 @@ pub(super) fn buckets(
         files: context.open(&shared.hourly, (from, to), |month| {
             month.first_day * DAY < to && month.end_day * DAY > from
         }),
-        read_raw: scan.files.iter().map(|(file, _)| file.first_day).collect(),
-        trouble: &context,
+        raw_days: scan.files.iter().map(|(file, _)| file.first_day).collect(),
+        context: &context,
     };
 
     let mut totals = Totals {
@@ -112,8 +114,8 @@ struct HourlyReader<'a> {
     folder: &'a Folder,
     files: Vec<OpenPartition>,
     /// The day files whose chunks are read instead.
-    read_raw: BTreeSet<u64>,
-    trouble: &'a QueryContext,
+    raw_days: BTreeSet<u64>,
+    context: &'a QueryContext,
 }
 
 impl HourlyReader<'_> {
@@ -123,8 +125,8 @@ impl HourlyReader<'_> {
         for file in &self.files {
             for day in file.first_day.max(from / DAY)..file.end_day.min(to.div_ceil(DAY)) {
                 let ids = key.hourly_ids(day - file.first_day);
-                self.trouble.rows((self.folder, file), ids, |_, row| {
-                    if row.device != target.device || self.read_raw.contains(&row.source) {
+                self.context.rows(self.folder, file, ids, |_, row| {
+                    if row.device != target.device || self.raw_days.contains(&row.source) {
                         return Some(());
                     }
                     visit_hours(

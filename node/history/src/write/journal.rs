@@ -22,7 +22,7 @@ pub(super) struct Journal {
     /// The highest number that was ever used.
     last: u64,
     /// The newest file, while it is open for writing.
-    open: Option<File>,
+    open_file: Option<File>,
     is_synced: bool,
 }
 
@@ -37,7 +37,7 @@ impl Journal {
         Ok(Self {
             last: numbers.last().map_or(flushed, |last| flushed.max(*last)),
             numbers: numbers.into(),
-            open: None,
+            open_file: None,
             is_synced: true,
         })
     }
@@ -49,7 +49,7 @@ impl Journal {
     /// Appends a batch so that it survives a process crash. Returns the file number.
     pub(super) fn append(&mut self, folder: &Folder, batch: &[u8], now: u64) -> io::Result<u64> {
         // After an error the file ends in a partial frame and is not reused.
-        let mut file = if let Some(file) = self.open.take() {
+        let mut file = if let Some(file) = self.open_file.take() {
             file
         } else {
             // Numbers derive from the clock, so they increase even if the file that recorded the
@@ -66,7 +66,7 @@ impl Journal {
         let checksum = crc32fast::hash(batch);
         file.write_all([MAGIC, length.to_le_bytes(), checksum.to_le_bytes()].as_flattened())?;
         file.write_all(batch)?;
-        self.open = Some(file);
+        self.open_file = Some(file);
         self.is_synced = false;
         Ok(self.last)
     }
@@ -78,7 +78,7 @@ impl Journal {
     /// Syncs the written batches so that they survive a power loss.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         let was_synced = std::mem::replace(&mut self.is_synced, true);
-        match &self.open {
+        match &self.open_file {
             Some(file) if !was_synced => file.sync_data(),
             Some(_) | None => Ok(()),
         }
@@ -88,13 +88,13 @@ impl Journal {
     /// numbers.
     pub(super) fn rotate(&mut self) -> io::Result<u64> {
         let synced = self.sync();
-        self.open = None;
+        self.open_file = None;
         synced.map(|()| self.last)
     }
 
     /// Deletes the files before `needed`; all if none is needed.
     pub(super) fn trim(&mut self, folder: &Folder, first_needed: Option<u64>) -> io::Result<()> {
-        let open = self.open.as_ref().map(|_| self.last);
+        let open = self.open_file.as_ref().map(|_| self.last);
         let first_needed = first_needed.or(open).unwrap_or(u64::MAX);
         while let Some(oldest) = self
             .numbers

@@ -100,7 +100,7 @@ impl Rollup {
                     (0..).zip(self.aggregate(&source, samples, key)?)
                 {
                     for (day, values) in totals.days {
-                        writer.put((day, self.day()), (key, collision), &device, &values)?;
+                        writer.put(day, self.day(), key, collision, &device, &values)?;
                     }
                 }
             }
@@ -159,7 +159,7 @@ impl Rollup {
             chunk::read(row.body, &source.dictionary, |_| true, add);
         })?;
 
-        for (device, _) in devices.iter().filter(|(_, totals)| totals.is_cut) {
+        for (device, _) in devices.iter().filter(|(_, totals)| totals.is_truncated) {
             tracing::warn!(
                 device,
                 "a device has too many distinct metrics: some get no hourly values"
@@ -174,7 +174,7 @@ impl Rollup {
 struct Totals {
     days: BTreeMap<u64, Day>,
     metric_days: usize,
-    is_cut: bool,
+    is_truncated: bool,
 }
 
 impl Totals {
@@ -192,16 +192,16 @@ impl Totals {
                 first_received = first_received.min(received);
             }
             if days.contains(&(at / DAY)) {
-                self.add_hour(column.metric, (at, first_received), summary);
+                self.add_hour(column.metric, at, first_received, summary);
             }
         }
     }
 
-    fn add_hour(&mut self, metric: &str, (at, received): (u64, u64), summary: Summary) {
+    fn add_hour(&mut self, metric: &str, at: u64, received: u64, summary: Summary) {
         let day = self.days.entry(at / DAY).or_default();
         if !day.metrics.contains_key(metric) {
-            self.is_cut |= self.metric_days == METRIC_DAYS_MAX;
-            if self.is_cut {
+            self.is_truncated |= self.metric_days == METRIC_DAYS_MAX;
+            if self.is_truncated {
                 return;
             }
             self.metric_days += 1;
@@ -237,8 +237,10 @@ impl<'a> HourlyWriter<'a> {
 
     fn put(
         &mut self,
-        (day, source): (u64, u64),
-        (key, collision): (Key, u64),
+        day: u64,
+        source: u64,
+        key: Key,
+        collision: u64,
         device: &str,
         values: &Day,
     ) -> Result<(), FileError> {

@@ -205,7 +205,7 @@ fn write_slot(
                 source: journal,
                 body: &body,
             };
-            partition.add_chunk((window, key), times, &row.encode())?;
+            partition.add_chunk(window, key, times, &row.encode())?;
         }
     }
     Ok(())

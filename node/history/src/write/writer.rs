@@ -44,16 +44,16 @@ struct TableState {
 /// State of the writer thread.
 pub(crate) struct Writer {
     shared: Arc<Shared>,
-    lanes: [TableState; 3],
+    tables: [TableState; 3],
     rollup: Option<Rollup>,
     /// Day files that are known to be rolled up.
     rolled_up: BTreeSet<u64>,
     /// The rollup waits for the next maintenance run.
     is_rollup_paused: bool,
-    room: SpaceState,
+    space: SpaceState,
     synced_at: Instant,
-    upkept_at: Instant,
-    bytes_since_upkeep: u64,
+    maintained_at: Instant,
+    bytes_since_maintenance: u64,
 }
 
 impl Writer {
@@ -61,7 +61,7 @@ impl Writer {
     pub(crate) fn start(shared: Arc<Shared>) -> Self {
         let mut writer = Self {
             shared,
-            lanes: [Part::Samples, Part::Changes, Part::Events].map(|part| TableState {
+            tables: [Part::Samples, Part::Changes, Part::Events].map(|part| TableState {
                 part,
                 writer: None,
                 has_failed: false,
@@ -69,10 +69,10 @@ impl Writer {
             rollup: None,
             rolled_up: BTreeSet::new(),
             is_rollup_paused: false,
-            room: SpaceState::Enough,
+            space: SpaceState::Enough,
             synced_at: Instant::now(),
-            upkept_at: Instant::now(),
-            bytes_since_upkeep: 0,
+            maintained_at: Instant::now(),
+            bytes_since_maintenance: 0,
         };
 
         writer.maintain(writer.shared.environment.now().millis());
@@ -81,11 +81,11 @@ impl Writer {
 
     /// Returns how long the writer may sleep if no records arrive.
     pub(crate) fn idle_timeout(&self) -> Duration {
-        let mut writers = self.lanes.iter().flat_map(|table| &table.writer);
+        let mut writers = self.tables.iter().flat_map(|table| &table.writer);
         if self.is_rolling_up() {
             Duration::ZERO
         } else if writers.all(TableWriter::is_synced) {
-            MAINTENANCE_INTERVAL.saturating_sub(self.upkept_at.elapsed())
+            MAINTENANCE_INTERVAL.saturating_sub(self.maintained_at.elapsed())
         } else {
             SYNC_INTERVAL.saturating_sub(self.synced_at.elapsed())
         }
@@ -102,21 +102,21 @@ impl Writer {
         let now = self.shared.environment.now().millis();
         let maintenance_bytes = MAINTENANCE_AFTER_BYTES.min(self.shared.config.bytes_max / 32);
         if is_settling
-            || self.upkept_at.elapsed() >= MAINTENANCE_INTERVAL
-            || self.bytes_since_upkeep > maintenance_bytes
+            || self.maintained_at.elapsed() >= MAINTENANCE_INTERVAL
+            || self.bytes_since_maintenance > maintenance_bytes
         {
             self.maintain(now);
         }
 
         let mut written = [false; 3];
-        for ((table, batch), is_written) in self.lanes.iter_mut().zip(batches).zip(&mut written) {
-            let bytes = table.append(batch, self.room, now);
-            self.bytes_since_upkeep += bytes;
+        for ((table, batch), is_written) in self.tables.iter_mut().zip(batches).zip(&mut written) {
+            let bytes = table.append(batch, self.space, now);
+            self.bytes_since_maintenance += bytes;
             *is_written = bytes > 0;
         }
         confirm(written);
 
-        for (table, is_written) in self.lanes.iter_mut().zip(written) {
+        for (table, is_written) in self.tables.iter_mut().zip(written) {
             if is_written {
                 table.attempt(|writer| writer.flush_due(now));
             }
@@ -135,16 +135,16 @@ impl Writer {
 
     pub(crate) fn sync(&mut self) {
         self.synced_at = Instant::now();
-        for table in &mut self.lanes {
+        for table in &mut self.tables {
             table.attempt(TableWriter::sync);
         }
     }
 
     fn maintain(&mut self, now: u64) {
-        self.upkept_at = Instant::now();
-        self.bytes_since_upkeep = 0;
+        self.maintained_at = Instant::now();
+        self.bytes_since_maintenance = 0;
         self.is_rollup_paused = false;
-        for table in &mut self.lanes {
+        for table in &mut self.tables {
             table.maintain(&self.shared, now);
         }
         if let Err(error) = self.apply_retention(now) {
@@ -174,13 +174,13 @@ impl Writer {
 
         let space =
             retention::reclaim_space(folders, config, shared.environment.as_ref(), now, is_needed)?;
-        if space == SpaceState::Enough && self.room != SpaceState::Enough {
+        if space == SpaceState::Enough && self.space != SpaceState::Enough {
             tracing::info!("the history accepts reports again");
-        } else if space != SpaceState::Enough && self.room == SpaceState::Enough {
+        } else if space != SpaceState::Enough && self.space == SpaceState::Enough {
             let reason = retention::describe_space(space);
             tracing::warn!(why = reason, "the history stopped accepting reports");
         }
-        self.room = space;
+        self.space = space;
 
         if self.rollup.is_none() {
             let mut periods = shared.folder(Part::Samples).periods()?.into_iter();
@@ -210,7 +210,7 @@ impl Writer {
 
         match result {
             // The disk is nearly full, so check the free space after every step.
-            Ok(false) if self.room == SpaceState::DiskFull => self.maintain(now),
+            Ok(false) if self.space == SpaceState::DiskFull => self.maintain(now),
             Ok(false) => {},
             Ok(true) => {
                 self.rolled_up.insert(rollup.day());

@@ -150,7 +150,7 @@ fn configuration_body(shadow: &ConfigShadow) -> JsonObject {
     if let Some(version) = shadow.desired.get(VERSION).and_then(Value::as_str) {
         body.insert("config_version", Value::Text(version.into()));
     }
-    if let Some(at) = shadow.told_at {
+    if let Some(at) = shadow.desired_at {
         body.insert("updated_at", Value::Text(at.rfc3339().into()));
     }
     body
@@ -190,7 +190,7 @@ pub(super) async fn progress(
         .devices
         .configuration_progress(&cluster_scope)
         .await?;
-    let scope = Scope(auth.principal.rights.scope(Area::Devices, Verb::Read));
+    let scope = Scope(auth.principal.permissions.scope(Area::Devices, Verb::Read));
 
     let mut response = Following::from(&progress);
     for id in progress.stuck {
@@ -219,7 +219,7 @@ pub(super) async fn progress(
 
 /// Returns `true` if the caller is the device or may write its shadows.
 fn may_report(auth: &AuthContext) -> bool {
-    let permissions = &auth.principal.rights;
+    let permissions = &auth.principal.permissions;
     auth.is_device() || permissions.scope(Area::Shadows, Verb::Write) != AccessScope::Nothing
 }
 

@@ -73,10 +73,10 @@ async fn store(
     JsonBody(batch): JsonBody<ImportBatch>,
 ) -> Result<(Option<Extension<Change>>, Json<ImportResult>), Problem> {
     let services = &context.services;
-    Grantor::new(services, &caller.rights).check_registration_without_ca()?;
+    Grantor::new(services, &caller.permissions).check_registration_without_ca()?;
     let Some(run) = &batch.run else {
         let scope = caller
-            .rights
+            .permissions
             .scope(Area::Catalog(Kind::Policy), Verb::Write);
         if scope != AccessScope::Everything && batch.items.iter().any(has_inline_policy) {
             let detail = "an inline policy needs the permission to write policies";

@@ -85,13 +85,13 @@ struct Context {
     /// Set on the TLS listener.
     is_secure: bool,
     /// Rate limit for rejections at the provisioning endpoints, per certificate.
-    refusals: Arc<RateLimiter>,
+    rejection_limiter: Arc<RateLimiter>,
     /// Device counts, shared by concurrent requests.
     summaries: Arc<fleet::Summaries>,
     /// Parsed rollouts, cached from the last listing.
     rollouts: Arc<rollouts::overview::RolloutCache>,
     /// Memory budget for streamed request bodies.
-    large: events::large_body::Budget,
+    body_budget: events::large_body::Budget,
     imports: device_import::ImportSlots,
     /// One permit per event stream.
     streams: Arc<Pool>,
@@ -120,15 +120,16 @@ pub fn router(
         services: Arc::clone(&services),
         gatekeeper: Arc::clone(guard.gatekeeper()),
         is_secure: guard.role() == ListenerRole::SecureApi,
-        refusals: Arc::new(RateLimiter::new(provisioning::attempt::REFUSALS_PER_MINUTE)),
+        rejection_limiter: Arc::new(RateLimiter::new(provisioning::attempt::REFUSALS_PER_MINUTE)),
         summaries: Arc::default(),
-        large: events::large_body::Budget::new(limits),
+        body_budget: events::large_body::Budget::new(limits),
         imports: device_import::ImportSlots::default(),
         rollouts: Arc::default(),
         streams: Arc::new(Pool::new(
             Shares::new(Quota::Streams, limits.quotas.streams)
                 .trusting(&limits.trusted_callers, limits.streams_max),
-            (limits.streams_max, limits.quotas.reserved_streams),
+            limits.streams_max,
+            limits.quotas.reserved_streams,
             "too many event streams and exports",
         )),
         event_rate: Arc::new(ByteRate::new(

@@ -131,7 +131,7 @@ async fn statuses(
     scope: Scope,
 ) -> Result<Json<RuleStatuses>, Problem> {
     let statuses = rules::statuses(&context.services.cluster, &scope).await?;
-    let items = statuses.found.into_iter().map(|(name, status)| {
+    let items = statuses.merged.into_iter().map(|(name, status)| {
         let (at, last_failure) = status.last_failure.unzip();
         RuleStatus {
             name: name.into(),
@@ -219,7 +219,7 @@ async fn test(
             ControlFlow::Continue(key) => key,
         };
 
-        if principal.rights.scope(Area::Shadows, Verb::Read) != AccessScope::Everything {
+        if principal.permissions.scope(Area::Shadows, Verb::Read) != AccessScope::Everything {
             let detail = "a test of get_thing_shadow() needs permission to read all shadows";
             return Err(Problem::new(problem::Kind::Forbidden).with_detail(detail));
         }

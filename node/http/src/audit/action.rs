@@ -19,9 +19,9 @@ pub(super) struct AuditAction {
     name: Option<String>,
     device: Option<String>,
     /// Set for a dry run.
-    pub(super) is_trial: bool,
+    pub(super) is_dry_run: bool,
     /// The provisioning method, for a provisioning request.
-    pub(super) door: Option<EnrolmentMethod>,
+    pub(super) enrolment_method: Option<EnrolmentMethod>,
 }
 
 impl AuditAction {
@@ -75,10 +75,10 @@ impl AuditAction {
         Some(Self {
             verb,
             kind,
-            door: enrolment_method,
+            enrolment_method,
             name,
             device,
-            is_trial: enrolment_method.is_none() && is_set("dry_run"),
+            is_dry_run: enrolment_method.is_none() && is_set("dry_run"),
         })
     }
 
@@ -86,7 +86,7 @@ impl AuditAction {
     pub(super) fn resource<'a>(&'a self, created_name: Option<&'a str>) -> Option<(Kind, &'a str)> {
         let name = self.name.as_deref().or(created_name)?;
         let kind = Kind::parse(self.kind)?;
-        (!self.is_trial).then_some((kind, name))
+        (!self.is_dry_run).then_some((kind, name))
     }
 
     /// Completes the audit entry from the response.
@@ -155,7 +155,7 @@ mod tests {
             .find(|route| route.method == method && route.path == path);
         let act = AuditAction::from_route(&method, route.unwrap().policy.audit?, segments, query)?;
         let text = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-        let trial = if act.is_trial { " (trial)" } else { "" };
+        let trial = if act.is_dry_run { " (trial)" } else { "" };
         let (name, device) = (text(act.name), text(act.device));
         Some(format!("{} {} {name} {device}{trial}", act.verb, act.kind))
     }

@@ -49,7 +49,7 @@ impl DeviceAudit {
                 .rate
                 .charge(payer, entries.iter().map(Entry::estimated_bytes).sum());
         }
-        self.audit.journal.write_all(&entries).await;
+        self.audit.writer.write_all(&entries).await;
     }
 
     fn entry(&self, change: DeviceChange) -> Entry {
@@ -59,7 +59,7 @@ impl DeviceAudit {
             StatusCode::CREATED
         };
         let entry = Entry {
-            stamp: self.audit.journal.stamp(),
+            stamp: self.audit.writer.stamp(),
             verb: change.verb.to_owned(),
             kind: "device".to_owned(),
             name: Some(change.device.to_string()),

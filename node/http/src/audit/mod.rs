@@ -58,7 +58,7 @@ use crate::{
 
 /// State of the audit middleware.
 pub(crate) struct Audit {
-    journal: Arc<AuditWriter>,
+    writer: Arc<AuditWriter>,
     /// One permit per change in progress. Changes continue after the client disconnects.
     changes: Arc<Semaphore>,
     /// Bytes of entries by caller.
@@ -80,7 +80,7 @@ impl Audit {
             .saturating_add(reserves)
             .saturating_mul(2);
         Arc::new(Self {
-            journal: AuditWriter::start(services, stop),
+            writer: AuditWriter::start(services, stop),
             changes: Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS))),
             trusted_callers: limits.trusted_callers.clone(),
             rate: ByteRate::new(
@@ -93,7 +93,7 @@ impl Audit {
 
     /// A local caller has no quota of its own, but the quotas on stored data apply to its writes.
     fn is_trusted(&self, principal: &Principal) -> bool {
-        let is_local = principal.by == access::AuthMethod::Local;
+        let is_local = principal.auth_method == access::AuthMethod::Local;
         Requester::for_principal(principal).is_trusted(&self.trusted_callers)
             || (is_local && self.trusted_callers.contains(&principal.name))
     }
@@ -126,18 +126,18 @@ impl Audit {
                 }
                 match provisional {
                     Some((shard, stamp)) => {
-                        self.journal.finish(shard, Entry { stamp, ..entry }).await;
+                        self.writer.finish(shard, Entry { stamp, ..entry }).await;
                     },
-                    None => self.journal.write(entry).await,
+                    None => self.writer.write(entry).await,
                 }
                 return;
             },
-            AuditOutcome::Refused => self.journal.record_denial(entry),
+            AuditOutcome::Refused => self.writer.record_denial(entry),
             AuditOutcome::Changed | AuditOutcome::Nothing => {},
         }
 
         if let Some((shard, id)) = provisional {
-            self.journal.withdraw(shard, id).await;
+            self.writer.withdraw(shard, id).await;
         }
     }
 }
@@ -153,7 +153,7 @@ pub(crate) async fn record(
     let context = RequestContext {
         is_trusted: principal.is_some_and(|principal| audit.is_trusted(principal)),
         author: principal
-            .filter(|principal| principal.by != access::AuthMethod::Anonymous)
+            .filter(|principal| principal.auth_method != access::AuthMethod::Anonymous)
             .map(Principal::author),
         ..RequestContext::current()
     };
@@ -184,10 +184,10 @@ async fn run_audited(
         .map_err(|_full| Problem::new(Kind::Overloaded).with_detail("too many changes at once"))?;
 
     let base_entry = caller_entry(&request);
-    let provisional = Provisional::attach(&audit.journal, &mut request, &action, &base_entry);
+    let provisional = Provisional::attach(&audit.writer, &mut request, &action, &base_entry);
     let before = action
         .resource(None)
-        .and_then(|(kind, name)| resource::snapshot(audit.journal.services(), kind, name));
+        .and_then(|(kind, name)| resource::snapshot(audit.writer.services(), kind, name));
 
     let change = async move {
         let _guards = (permit, share);
@@ -197,10 +197,10 @@ async fn run_audited(
             && let created_name = action::created_name(response)
             && let Some((kind, name)) = action.resource(created_name.as_deref())
         {
-            let after = resource::snapshot(audit.journal.services(), kind, name);
+            let after = resource::snapshot(audit.writer.services(), kind, name);
             resource::annotate_response(response, before.as_ref(), after.as_ref());
         }
-        if let (Ok(response), Some(method)) = (&mut result, action.door) {
+        if let (Ok(response), Some(method)) = (&mut result, action.enrolment_method) {
             provisioning::annotate_response(response, method);
         }
 
@@ -213,18 +213,18 @@ async fn run_audited(
             // A login establishes the principal only in its response.
             Some(principal) => Entry {
                 by: principal.name.as_ref().to_owned(),
-                proof: proof(&principal.by),
+                proof: proof(&principal.auth_method),
                 ..base_entry
             },
             None => base_entry,
         };
         let entry = Entry {
-            stamp: audit.journal.stamp(),
+            stamp: audit.writer.stamp(),
             ..action.entry(base_entry, status, response)
         };
 
         if let Some(streamed) = response.extensions().get::<StreamOutcome>().cloned() {
-            let writer = Arc::clone(&audit.journal);
+            let writer = Arc::clone(&audit.writer);
             drop(tokio::spawn(async move {
                 let status = streamed.end().await;
                 writer.write(Entry { status, ..entry }).await;
@@ -267,8 +267,8 @@ fn classify_outcome(action: &AuditAction, status: StatusCode, response: &Respons
     let change = response.extensions().get::<Change>();
     match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => AuditOutcome::Refused,
-        _ if action.door.is_some() && !status.is_success() => AuditOutcome::Refused,
-        _ if action.is_trial || matches!(change, Some(Change::Nothing)) => AuditOutcome::Nothing,
+        _ if action.enrolment_method.is_some() && !status.is_success() => AuditOutcome::Refused,
+        _ if action.is_dry_run || matches!(change, Some(Change::Nothing)) => AuditOutcome::Nothing,
         // Audit a change that the handler reported, even if a later step failed.
         _ if change.is_some() || status.is_success() => AuditOutcome::Changed,
         StatusCode::INTERNAL_SERVER_ERROR | StatusCode::GATEWAY_TIMEOUT => AuditOutcome::Changed,
@@ -280,7 +280,7 @@ fn classify_outcome(action: &AuditAction, status: StatusCode, response: &Respons
 fn caller_entry(request: &Request) -> Entry {
     let extensions = request.extensions();
     let (actor, proof) = match extensions.get::<Principal>() {
-        Some(principal) => (principal.name.as_ref(), proof(&principal.by)),
+        Some(principal) => (principal.name.as_ref(), proof(&principal.auth_method)),
         None => ("local", AuditCredential::Local),
     };
     let id = extensions.get::<RequestId>();

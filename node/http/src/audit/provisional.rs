@@ -23,7 +23,7 @@ use crate::server::policy::{Permission, RoutePolicy};
 
 /// The provisional entry of one request. A request extension until the caller is authorized.
 pub(super) struct Provisional {
-    journal: Arc<AuditWriter>,
+    writer: Arc<AuditWriter>,
     entry: Entry,
     /// Set once the entry is stored.
     shard: OnceLock<ShardId>,
@@ -45,8 +45,8 @@ impl Provisional {
         );
 
         // These handlers check credentials themselves, so anyone could cause commits.
-        let is_unauthorized = permission == Permission::Public || action.door.is_some();
-        let is_read = action.is_trial || request.method() == Method::GET;
+        let is_unauthorized = permission == Permission::Public || action.enrolment_method.is_some();
+        let is_read = action.is_dry_run || request.method() == Method::GET;
         if is_unauthorized || is_read || is_never_a_change(&entry, permission) {
             return None;
         }
@@ -56,7 +56,7 @@ impl Provisional {
                 stamp: writer.stamp(),
                 ..entry
             },
-            journal: Arc::clone(writer),
+            writer: Arc::clone(writer),
             shard: OnceLock::new(),
         });
         request.extensions_mut().insert(Arc::clone(&provisional));
@@ -74,7 +74,7 @@ pub(crate) async fn write_provisional(request: &mut Request) -> Result<(), Refus
     let Some(provisional) = request.extensions_mut().remove::<Arc<Provisional>>() else {
         return Ok(());
     };
-    let fleet = &provisional.journal.services().fleet;
+    let fleet = &provisional.writer.services().fleet;
     let entry = &provisional.entry;
     match Box::pin(fleet.begin_audit(entry.clone())).await {
         Ok(Some(shard)) => {

@@ -20,7 +20,7 @@ pub(super) fn annotate_response(response: &mut Response, method: EnrolmentMethod
     let (outcome, details) = match error {
         Some(error) => (
             error.code(),
-            json!({ "door": method.as_str(), "code": error.code(), "why": error.why }),
+            json!({ "door": method.as_str(), "code": error.code(), "why": error.reason }),
         ),
         None if response.status().is_success() => ("accepted", json!({ "door": method.as_str() })),
         None => (

@@ -35,17 +35,17 @@ const PROXY_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-for", "via"];
 pub(crate) struct AuthContext {
     pub(crate) principal: Principal,
     /// The reason why the presented credential was rejected.
-    pub(super) why_not: Option<AuthenticationError>,
+    pub(super) error: Option<AuthenticationError>,
     /// The CSRF token that change requests need, for cookie authentication.
     pub(crate) csrf: Option<Arc<str>>,
     /// Expiry time of the session.
-    pub(crate) ends_at: Option<Timestamp>,
+    pub(crate) expires_at: Option<Timestamp>,
     /// Set for a remote caller on the plaintext listener, which may use only the open routes.
-    pub(crate) is_far: bool,
+    pub(crate) is_remote: bool,
     /// The device and its policy, for certificate authentication.
     pub(crate) device: Option<Caller>,
     /// The session secret, if it is due for rotation.
-    due: Option<Secret>,
+    secret_to_rotate: Option<Secret>,
 }
 
 impl AuthContext {
@@ -56,12 +56,12 @@ impl AuthContext {
     fn new(principal: Principal) -> Self {
         Self {
             principal,
-            why_not: None,
+            error: None,
             csrf: None,
-            ends_at: None,
-            is_far: false,
+            expires_at: None,
+            is_remote: false,
             device: None,
-            due: None,
+            secret_to_rotate: None,
         }
     }
 
@@ -77,7 +77,7 @@ impl AuthContext {
 
     fn anonymous(error: Option<AuthenticationError>) -> Self {
         Self {
-            why_not: error,
+            error,
             ..Self::new(Principal::anonymous())
         }
     }
@@ -88,15 +88,16 @@ async fn reauthenticate(
     guard: &Guard,
     auth: AuthContext,
     parts: &Parts,
-    (is_throttled, is_diagnostic): (bool, bool),
+    is_throttled: bool,
+    is_diagnostic: bool,
 ) -> AuthContext {
     // Catching up with the cluster is expensive, so the request rate limit also applies to it.
-    let is_unknown = auth.why_not.is_some() && !auth.is_far && has_secret(&parts.headers);
+    let is_unknown = auth.error.is_some() && !auth.is_remote && has_secret(&parts.headers);
     let sync_result = if is_unknown && !is_throttled {
         guard.gatekeeper.catch_up().await
     } else if !is_diagnostic
         && matches!(
-            auth.principal.by,
+            auth.principal.auth_method,
             AuthMethod::Token(_) | AuthMethod::Session(_)
         )
     {
@@ -133,7 +134,8 @@ pub(super) async fn authenticate(
         &guard,
         auth,
         &parts,
-        (matches!(quota, Some(Err(_))), is_diagnostic),
+        matches!(quota, Some(Err(_))),
+        is_diagnostic,
     );
     let mut auth = auth.await;
 
@@ -143,7 +145,7 @@ pub(super) async fn authenticate(
         Err(problem) => return problem.into_response(),
     };
 
-    let secret_to_rotate = auth.due.take();
+    let secret_to_rotate = auth.secret_to_rotate.take();
     parts.extensions.insert(auth.principal.clone());
     parts.extensions.insert(auth);
     let request = Request::from_parts(parts, body);
@@ -185,7 +187,7 @@ pub(crate) async fn identify_requester(
     mut request: Request,
 ) -> Request {
     let auth = guard.authenticate_secret(request.headers());
-    if let Some(auth) = auth.filter(|auth| auth.why_not.is_none()) {
+    if let Some(auth) = auth.filter(|auth| auth.error.is_none()) {
         let requester = Requester::for_principal(&auth.principal);
         request.extensions_mut().insert(requester);
     }
@@ -210,11 +212,11 @@ impl Guard {
         auth: &AuthContext,
         request: &Parts,
     ) -> Option<Result<RemainingQuota, (RemainingQuota, Duration)>> {
-        let AuthMode::Secure { rates, .. } = &self.entry else {
+        let AuthMode::Secure { rates, .. } = &self.mode else {
             return None;
         };
         let now = Instant::now();
-        if auth.principal.by != AuthMethod::Anonymous {
+        if auth.principal.auth_method != AuthMethod::Anonymous {
             return Some(rates.try_acquire(&auth.principal.name, now));
         }
         let ClientAddress(address) = request.extensions.get::<ClientAddress>()?;
@@ -222,7 +224,7 @@ impl Guard {
     }
 
     async fn identify_caller(&self, request: &Parts) -> AuthContext {
-        match &self.entry {
+        match &self.mode {
             AuthMode::Plain => self.identify_plaintext_caller(request),
             AuthMode::Secure { devices, .. } => {
                 if let Some(auth) = self.authenticate_secret(&request.headers) {
@@ -249,7 +251,7 @@ impl Guard {
         if token(headers).is_some() {
             let reason = "tokens are accepted over HTTPS only (see [api]); this token was sent unencrypted: replace it";
             return AuthContext {
-                is_far: true,
+                is_remote: true,
                 ..AuthContext::anonymous(Some(AuthenticationError::Unauthenticated(Cow::Borrowed(
                     reason,
                 ))))
@@ -263,10 +265,10 @@ impl Guard {
         let mut principal = self.gatekeeper.local();
         if is_remote {
             principal.name = Principal::anonymous().name;
-            principal.by = AuthMethod::Anonymous;
+            principal.auth_method = AuthMethod::Anonymous;
         }
         AuthContext {
-            is_far: is_remote,
+            is_remote,
             ..AuthContext::new(principal)
         }
     }
@@ -284,12 +286,12 @@ impl Guard {
         match self.gatekeeper.session(secret) {
             Ok(session) => Some(AuthContext {
                 csrf: Some(session.csrf),
-                ends_at: Some(session.ends_at),
-                due: session.is_due.then(|| Secret::new(secret)),
+                expires_at: Some(session.expires_at),
+                secret_to_rotate: session.needs_rotation.then(|| Secret::new(secret)),
                 ..AuthContext::new(session.principal)
             }),
             // Ignore a stale cookie on the local listener, where none is needed.
-            Err(_) if matches!(self.entry, AuthMode::Plain) => None,
+            Err(_) if matches!(self.mode, AuthMode::Plain) => None,
             Err(error) => Some(AuthContext::anonymous(Some(error))),
         }
     }
@@ -327,8 +329,8 @@ pub(super) async fn by_certificate(devices: &AccessControl, peer: &Peer) -> Auth
 
     let principal = Principal {
         name: format!("device:{}", caller.device).into(),
-        by: AuthMethod::Certificate(caller.device.clone()),
-        rights: Principal::anonymous().rights,
+        auth_method: AuthMethod::Certificate(caller.device.clone()),
+        permissions: Principal::anonymous().permissions,
     };
     AuthContext {
         device: Some(caller),

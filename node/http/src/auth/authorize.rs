@@ -56,14 +56,15 @@ pub(super) async fn permit(
     };
 
     let scope = match policy.permission {
-        Permission::Public if !auth.is_far || policy.open_to_network => AccessScope::Nothing,
+        Permission::Public if !auth.is_remote || policy.open_to_network => AccessScope::Nothing,
         Permission::Authenticated | Permission::InHandler | Permission::Public => {
             auth.require_authenticated(policy, &request)?;
             AccessScope::Nothing
         },
         Permission::Provisioning => {
-            let is_user = auth.principal.by != AuthMethod::Anonymous && auth.device.is_none();
-            if auth.is_far || is_user || token(request.headers()).is_some() {
+            let is_user =
+                auth.principal.auth_method != AuthMethod::Anonymous && auth.device.is_none();
+            if auth.is_remote || is_user || token(request.headers()).is_some() {
                 auth.require_authenticated(policy, &request)?;
                 auth.reach(Area::Devices, Verb::Write)?
             } else {
@@ -107,7 +108,7 @@ pub(super) async fn permit(
 
     request.extensions_mut().insert(Scope(scope));
     audit::write_provisional(&mut request).await?;
-    let permissions = &auth.principal.rights;
+    let permissions = &auth.principal.permissions;
     Ok(cursor::with_cursor_encryption(services.as_ref(), permissions, next.run(request)).await)
 }
 
@@ -117,23 +118,23 @@ impl AuthContext {
         let headers = request.headers();
         let is_write = ![Method::GET, Method::HEAD].contains(request.method());
 
-        if let Some(error) = &self.why_not {
+        if let Some(error) = &self.error {
             return Err(error.clone().into());
         }
-        if self.is_far {
+        if self.is_remote {
             if policy.open_to_network {
                 return Ok(());
             }
             let detail = "this listener has no TLS and serves this route only to the node's own machine; from other machines use HTTPS: see [api]";
             return Err(Problem::new(Kind::Forbidden).with_detail(detail));
         }
-        if self.principal.by == AuthMethod::Anonymous {
+        if self.principal.auth_method == AuthMethod::Anonymous {
             let detail =
                 "log in (POST /api/v1/login), or send a token: `Authorization: Bearer umbel_pat_…`";
             return Err(Problem::new(Kind::Unauthorized).with_detail(detail));
         }
 
-        if self.principal.by == AuthMethod::Local && is_write && is_cross_origin(headers) {
+        if self.principal.auth_method == AuthMethod::Local && is_write && is_cross_origin(headers) {
             let detail = "cross-origin requests cannot make changes, even from a browser on the node's own machine";
             return Err(Problem::new(Kind::Forbidden).with_detail(detail));
         }
@@ -154,9 +155,9 @@ impl AuthContext {
         // The local admin token has the same proof, but can read users.
         let user_scope = self
             .principal
-            .rights
+            .permissions
             .scope(Area::Catalog(Resource::User), Verb::Read);
-        if self.principal.by == AuthMethod::Local && user_scope == AccessScope::Nothing {
+        if self.principal.auth_method == AuthMethod::Local && user_scope == AccessScope::Nothing {
             let detail = "this request exposes secrets and needs credentials: log in, send an API token, or run `umbel` as root or as the user that runs the node";
             return Err(Problem::new(Kind::Unauthorized).with_detail(detail));
         }
@@ -165,7 +166,7 @@ impl AuthContext {
 
     /// Returns the device scope of a permission, or 403 if the caller lacks it.
     pub(crate) fn reach(&self, area: Area, verb: Verb) -> Result<AccessScope, Problem> {
-        match self.principal.rights.scope(area, verb) {
+        match self.principal.permissions.scope(area, verb) {
             AccessScope::Nothing => {
                 let name = &self.principal.name;
                 let verb = verb.as_str();

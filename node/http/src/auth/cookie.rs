@@ -34,7 +34,7 @@ impl Cookie {
     pub(crate) fn set(session: &NewSession, now: Timestamp) -> Option<HeaderValue> {
         let max_age = session
             .session
-            .ends_at
+            .expires_at
             .millis()
             .saturating_sub(now.millis());
         let max_age = Duration::from_millis(max_age);

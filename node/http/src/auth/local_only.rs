@@ -22,8 +22,8 @@ impl Default for LocalOnlyGatekeeper {
     fn default() -> Self {
         let local = Principal {
             name: Arc::from("local"),
-            by: AuthMethod::Local,
-            rights: Arc::new(Permissions::all()),
+            auth_method: AuthMethod::Local,
+            permissions: Arc::new(Permissions::all()),
         };
         Self {
             local,

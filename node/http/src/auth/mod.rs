@@ -36,7 +36,7 @@ pub(crate) use self::{
 #[derive(Clone)]
 pub struct Guard {
     gatekeeper: Arc<dyn Gatekeeper>,
-    entry: AuthMode,
+    mode: AuthMode,
 }
 
 /// The authentication mode of a listener.
@@ -55,10 +55,7 @@ impl Guard {
     /// Creates the guard for a listener without TLS.
     pub fn plain(gatekeeper: Arc<dyn Gatekeeper>) -> Self {
         let mode = AuthMode::Plain;
-        Self {
-            gatekeeper,
-            entry: mode,
-        }
+        Self { gatekeeper, mode }
     }
 
     /// Creates the guard of a TLS listener. `devices` authenticates client certificates. The rate
@@ -73,14 +70,11 @@ impl Guard {
             devices,
             rates: rate_limiter,
         };
-        Self {
-            gatekeeper,
-            entry: mode,
-        }
+        Self { gatekeeper, mode }
     }
 
     pub(crate) const fn role(&self) -> ListenerRole {
-        match self.entry {
+        match self.mode {
             AuthMode::Plain => ListenerRole::Api,
             AuthMode::Secure { .. } => ListenerRole::SecureApi,
         }

@@ -34,7 +34,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct Credential {
     gatekeeper: Arc<dyn Gatekeeper>,
-    shown: PresentedCredential,
+    presented: PresentedCredential,
 }
 
 #[derive(Clone)]
@@ -49,7 +49,7 @@ enum PresentedCredential {
 impl Credential {
     /// `None` if the request has no credential that can be withdrawn.
     pub(super) fn from_request(guard: &Guard, auth: &AuthContext, request: &Parts) -> Option<Self> {
-        let presented = match (&auth.principal.by, &guard.entry) {
+        let presented = match (&auth.principal.auth_method, &guard.mode) {
             (AuthMethod::Token(_), _) => {
                 PresentedCredential::Token(Secret::new(token(&request.headers)?))
             },
@@ -66,7 +66,7 @@ impl Credential {
         let gatekeeper = Arc::clone(&guard.gatekeeper);
         Some(Self {
             gatekeeper,
-            shown: presented,
+            presented,
         })
     }
 
@@ -147,12 +147,12 @@ impl Credential {
     /// Returns the principal with its current permissions.
     pub(crate) async fn check(&self) -> Result<Principal, AuthenticationError> {
         self.gatekeeper.confirm().await?;
-        match &self.shown {
+        match &self.presented {
             PresentedCredential::Token(secret) => self.gatekeeper.token(secret.reveal()),
             PresentedCredential::Session(principal) => self.gatekeeper.revalidate(principal),
             PresentedCredential::Certificate(devices, peer) => {
                 let auth = by_certificate(devices.as_ref(), peer).await;
-                auth.why_not.map_or(Ok(auth.principal), Err)
+                auth.error.map_or(Ok(auth.principal), Err)
             },
         }
     }

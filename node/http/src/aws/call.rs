@@ -35,7 +35,7 @@ use crate::{
 /// Verifies request signatures and applies the rate limit.
 pub(super) struct SigV4Authenticator {
     pub(super) gatekeeper: Arc<dyn Gatekeeper>,
-    pub(super) rates: RateLimiter,
+    pub(super) rate_limiter: RateLimiter,
     pub(super) services: Arc<Services>,
 }
 
@@ -67,12 +67,12 @@ impl Call {
     }
 
     pub(super) fn grantor(&self) -> Grantor<'_> {
-        Grantor::new(&self.services, &self.principal.rights)
+        Grantor::new(&self.services, &self.principal.permissions)
     }
 
     /// Returns the caller's device scope for a permission, or fails if the caller lacks it.
     pub(super) fn authorize(&self, verb: Verb, area: Area) -> Result<Scope, AwsError> {
-        match self.principal.rights.scope(area, verb) {
+        match self.principal.permissions.scope(area, verb) {
             AccessScope::Nothing => {
                 let name = &self.principal.name;
                 let verb = verb.as_str();
@@ -106,7 +106,7 @@ pub(super) async fn authenticate(
     let call = authenticator.authenticate_request(&parts, &body).await;
     let principal = call.as_ref().map(|call| call.principal.clone());
     let principal = principal.unwrap_or_else(|_unknown| Principal::anonymous());
-    let permissions = Arc::clone(&principal.rights);
+    let permissions = Arc::clone(&principal.permissions);
     parts.extensions.insert(principal);
     parts.extensions.insert(call);
 
@@ -225,7 +225,7 @@ impl SigV4Authenticator {
     }
 
     fn check_rate_limit(&self, caller: &str) -> Result<(), AwsError> {
-        let quota = self.rates.try_acquire(caller, Instant::now());
+        let quota = self.rate_limiter.try_acquire(caller, Instant::now());
         quota
             .map(drop)
             .map_err(|_quota| AwsError::new(Exception::Throttling, "too many requests in a minute"))

@@ -39,54 +39,54 @@ pub(super) type Named = (Name, Arc<Resource>);
 pub(super) struct AwsResourceType {
     pub(super) kind: Kind,
     /// Resource type in ARNs.
-    pub(super) word: &'static str,
+    pub(super) arn_type: &'static str,
     /// Display name in error messages.
     title: &'static str,
 }
 
 pub(super) const GROUPS: AwsResourceType = AwsResourceType {
     kind: Kind::Group,
-    word: THING_GROUP,
+    arn_type: THING_GROUP,
     title: "Thing group",
 };
 pub(super) const TYPES: AwsResourceType = AwsResourceType {
     kind: Kind::Type,
-    word: THING_TYPE,
+    arn_type: THING_TYPE,
     title: "Thing type",
 };
 pub(super) const POLICIES: AwsResourceType = AwsResourceType {
     kind: Kind::Policy,
-    word: "policy",
+    arn_type: "policy",
     title: "Policy",
 };
 pub(super) const TEMPLATES: AwsResourceType = AwsResourceType {
     kind: Kind::Template,
-    word: "provisioningtemplate",
+    arn_type: "provisioningtemplate",
     title: "Provisioning template",
 };
 pub(super) const AUTHORITIES: AwsResourceType = AwsResourceType {
     kind: Kind::Authority,
-    word: "cacert",
+    arn_type: "cacert",
     title: "CA certificate",
 };
 pub(super) const JOBS: AwsResourceType = AwsResourceType {
     kind: Kind::Rollout,
-    word: "job",
+    arn_type: "job",
     title: "Job",
 };
 pub(super) const COMMANDS: AwsResourceType = AwsResourceType {
     kind: Kind::Command,
-    word: "command",
+    arn_type: "command",
     title: "Command",
 };
 pub(super) const RULES: AwsResourceType = AwsResourceType {
     kind: Kind::Rule,
-    word: "rule",
+    arn_type: "rule",
     title: "Rule",
 };
 pub(super) const SETTINGS: AwsResourceType = AwsResourceType {
     kind: Kind::Setting,
-    word: "setting",
+    arn_type: "setting",
     title: "Setting",
 };
 
@@ -98,12 +98,12 @@ impl AwsResourceType {
     }
 
     pub(super) fn arn(self, call: &Call, name: &Name) -> String {
-        call.arn(self.word, name.as_str())
+        call.arn(self.arn_type, name.as_str())
     }
 
     /// Derives an ID from the name, so a recreated resource has the same ID.
     pub(super) fn id(self, name: &Name) -> String {
-        resource_id(self.word, name)
+        resource_id(self.arn_type, name)
     }
 
     /// The resource of this name, if there is one.

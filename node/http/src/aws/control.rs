@@ -43,7 +43,7 @@ impl Control {
         let audit = Audit::start(Arc::clone(&services), limits, self.stop);
         let authenticator = Arc::new(SigV4Authenticator {
             gatekeeper: self.gatekeeper,
-            rates: RateLimiter::new(self.requests_per_minute),
+            rate_limiter: RateLimiter::new(self.requests_per_minute),
             services,
         });
         routes::router(table(), policies)

@@ -83,7 +83,7 @@ impl CameraListener {
         if length.is_some_and(|length| length > max) {
             return Err(MediaError::TooLarge(max).into());
         }
-        self.uploads.try_acquire().map_err(|_full| {
+        self.upload_slots.try_acquire().map_err(|_full| {
             Problem::new(Kind::Overloaded)
                 .with_detail("this node has reached its upload limit, `cameras.uploads_max`")
         })

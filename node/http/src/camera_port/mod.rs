@@ -34,21 +34,21 @@ use crate::{
 /// State shared by the handlers.
 struct CameraListener {
     cameras: CameraService,
-    uploads: Semaphore,
+    upload_slots: Semaphore,
     shares: Shares,
     shedder: LoadShedder,
     /// Tickets with an upload in progress on this node.
-    in_use: Mutex<BTreeSet<String>>,
+    active_tickets: Mutex<BTreeSet<String>>,
 }
 
 /// The routes of the port.
 pub fn router(cameras: CameraService, shedder: LoadShedder) -> Router {
     let settings = &cameras.settings;
     let listener = Arc::new(CameraListener {
-        uploads: Semaphore::new(settings.uploads_max.min(Semaphore::MAX_PERMITS)),
+        upload_slots: Semaphore::new(settings.uploads_max.min(Semaphore::MAX_PERMITS)),
         shares: Shares::new(Quota::Requests, settings.requests_per_address),
         shedder,
-        in_use: Mutex::default(),
+        active_tickets: Mutex::default(),
         cameras,
     });
 

@@ -340,13 +340,13 @@ struct TicketGuard<'a>(&'a CameraListener, &'a str);
 
 impl<'a> TicketGuard<'a> {
     fn try_acquire(listener: &'a CameraListener, key: &'a str) -> Option<Self> {
-        let is_free = listener.in_use.lock().insert(key.to_owned());
+        let is_free = listener.active_tickets.lock().insert(key.to_owned());
         is_free.then(|| Self(listener, key))
     }
 }
 
 impl Drop for TicketGuard<'_> {
     fn drop(&mut self) {
-        self.0.in_use.lock().remove(self.1);
+        self.0.active_tickets.lock().remove(self.1);
     }
 }

@@ -47,7 +47,7 @@ pub(super) struct ConnectionTable(Arc<Mutex<BTreeMap<u64, Entry>>>);
 pub(crate) struct ConnectionHandle(Arc<Registration>);
 
 struct Registration {
-    seats: ConnectionTable,
+    table: ConnectionTable,
     read_allowance: ReadAllowance,
     number: u64,
     signals: Arc<Signals>,
@@ -68,7 +68,7 @@ impl ConnectionTable {
         self.0.lock().insert(number, entry);
 
         ConnectionHandle(Arc::new(Registration {
-            seats: self.clone(),
+            table: self.clone(),
             read_allowance: ReadAllowance::default(),
             number,
             signals,
@@ -148,7 +148,7 @@ impl ConnectionTable {
 impl ConnectionHandle {
     /// Counts the connection for this caller from now on.
     pub(crate) fn assign(&self, caller: &Arc<str>, is_trusted: bool) {
-        if let Some(entry) = self.0.seats.0.lock().get_mut(&self.0.number) {
+        if let Some(entry) = self.0.table.0.lock().get_mut(&self.0.number) {
             entry.caller = Arc::clone(caller);
             entry.is_trusted = is_trusted;
         }
@@ -159,7 +159,7 @@ impl ConnectionHandle {
     }
 
     pub(crate) fn set_idle(&self, is_idle: bool) {
-        if let Some(entry) = self.0.seats.0.lock().get_mut(&self.0.number) {
+        if let Some(entry) = self.0.table.0.lock().get_mut(&self.0.number) {
             entry.has_request = true;
             entry.idle_since = is_idle.then(Instant::now);
         }
@@ -187,7 +187,7 @@ impl ConnectionHandle {
 
     /// Ends the registration. A request that outlives its connection may still hold a clone.
     pub(super) fn unregister(&self) {
-        self.0.seats.0.lock().remove(&self.0.number);
+        self.0.table.0.lock().remove(&self.0.number);
     }
 }
 

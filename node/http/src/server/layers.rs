@@ -81,7 +81,8 @@ pub(crate) fn with_middleware(
         Pool::new(
             Shares::new(Quota::Requests, limits.quotas.requests)
                 .trusting(&limits.trusted_callers, limits.requests_max),
-            (limits.requests_max, limits.quotas.reserved_requests),
+            limits.requests_max,
+            limits.quotas.reserved_requests,
             exhausted,
         )
     };
@@ -220,7 +221,7 @@ impl MiddlewareState {
         let needs_slot = !is_probe && parts.extensions.get::<Download>().is_none();
         let _slot = needs_slot.then(|| take_slot(&self.slots)).transpose()?;
         let request = Request::from_parts(parts, Body::from(body));
-        Self::run(request, next, id, self.limits.answer_timeout).await
+        Self::run(request, next, id, self.limits.handler_timeout).await
     }
 
     /// Runs a handler that streams the request body.

@@ -153,7 +153,7 @@ impl Source {
 pub struct Server {
     address: SocketAddr,
     stop: watch::Sender<bool>,
-    accepting: JoinHandle<()>,
+    accept_task: JoinHandle<()>,
     slots: Arc<Semaphore>,
     slots_max: u32,
 }
@@ -174,7 +174,7 @@ impl Server {
             listener: Some(listener),
             ready,
         };
-        Ok(Self::spawn((source, address), router, role, tls, limits))
+        Ok(Self::spawn(source, address, router, role, tls, limits))
     }
 
     /// Serves the AWS API on the port of an MQTT listener.
@@ -188,11 +188,12 @@ impl Server {
             listener: None,
             ready: connections,
         };
-        Self::spawn((source, address), router, ListenerRole::Aws, None, limits)
+        Self::spawn(source, address, router, ListenerRole::Aws, None, limits)
     }
 
     fn spawn(
-        (source, address): (Source, SocketAddr),
+        source: Source,
+        address: SocketAddr,
         router: Router,
         role: ListenerRole,
         tls: Option<Arc<TlsHandshakes>>,
@@ -217,7 +218,7 @@ impl Server {
         Self {
             address,
             stop,
-            accepting: accept_task,
+            accept_task,
             slots,
             slots_max,
         }
@@ -231,7 +232,7 @@ impl Server {
     /// finished.
     pub async fn shutdown(self, grace: Duration) -> bool {
         self.stop.send_replace(true);
-        self.accepting.abort();
+        self.accept_task.abort();
         timeout(grace, self.slots.acquire_many(self.slots_max))
             .await
             .is_ok()

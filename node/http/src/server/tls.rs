@@ -34,7 +34,7 @@ pub fn tls(
     roots: RootCertStore,
 ) -> Result<Arc<ServerTls>, TlsError> {
     let verifier = umbel_pki::client_verifier(Arc::new(roots), true)?;
-    build_tls((chain, key), verifier, rustls::DEFAULT_VERSIONS, &ALPN)
+    build_tls(chain, key, verifier, rustls::DEFAULT_VERSIONS, &ALPN)
 }
 
 /// Like [`tls`], for a node that accepts registered certificates.
@@ -44,7 +44,8 @@ pub fn any_issuer_tls(
     roots: RootCertStore,
 ) -> Result<Arc<ServerTls>, TlsError> {
     build_tls(
-        (chain, key),
+        chain,
+        key,
         umbel_pki::any_issuer_verifier(Arc::new(roots), true)?,
         rustls::DEFAULT_VERSIONS,
         &ALPN,
@@ -65,7 +66,8 @@ pub fn api_tls(
         None => WebPkiClientVerifier::no_client_auth(),
     };
     build_tls(
-        (chain, key),
+        chain,
+        key,
         verifier,
         rustls::DEFAULT_VERSIONS,
         &[b"http/1.1"],
@@ -84,7 +86,8 @@ pub fn camera_tls(
         rustls::DEFAULT_VERSIONS
     };
     build_tls(
-        (chain, key),
+        chain,
+        key,
         WebPkiClientVerifier::no_client_auth(),
         versions,
         &[],
@@ -92,7 +95,8 @@ pub fn camera_tls(
 }
 
 fn build_tls(
-    (chain, key): (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>),
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
     verifier: Arc<dyn ClientCertVerifier>,
     versions: &[&'static SupportedProtocolVersion],
     alpn: &[&[u8]],

@@ -46,20 +46,20 @@ impl Socket for Box<TlsStream<TcpStream>> {
 /// A stream wrapper whose timer runs only while a write is blocked.
 pub(super) struct WriteTimeout<S> {
     stream: S,
-    longest: Duration,
+    timeout: Duration,
     allowance: ReadAllowance,
     is_buffer_limited: bool,
-    stuck: Option<Pin<Box<Sleep>>>,
+    stall_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S: Socket> WriteTimeout<S> {
     pub(super) const fn new(stream: S, timeout: Duration, allowance: ReadAllowance) -> Self {
         Self {
             stream,
-            longest: timeout,
+            timeout,
             allowance,
             is_buffer_limited: false,
-            stuck: None,
+            stall_timer: None,
         }
     }
 
@@ -75,12 +75,14 @@ impl<S: Socket> WriteTimeout<S> {
         }
 
         if progress.is_ready() {
-            self.stuck = None;
+            self.stall_timer = None;
             return progress;
         }
 
-        let timeout = self.longest + allowance;
-        let stall_timer = self.stuck.get_or_insert_with(|| Box::pin(sleep(timeout)));
+        let timeout = self.timeout + allowance;
+        let stall_timer = self
+            .stall_timer
+            .get_or_insert_with(|| Box::pin(sleep(timeout)));
         match stall_timer.as_mut().poll(cx) {
             Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
             Poll::Pending => Poll::Pending,

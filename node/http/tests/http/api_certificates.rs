@@ -380,13 +380,13 @@ async fn nodes_read_the_placeholder_of_a_renewed_certificate() {
 
     let request = EnrolmentRequest {
         device: device("lamp"),
-        paper: CertificateSource::New {
+        source: CertificateSource::New {
             request: SigningRequest::from_certificate(&old.der).unwrap(),
             authority: None,
             validity: None,
         },
-        said: EnrollmentAttributes::default(),
-        door: "est",
+        attributes: EnrollmentAttributes::default(),
+        method: "est",
     };
     let credential = EnrolmentCredential::Renewal(device("lamp"), Some(old.der));
     let renewed = Box::pin(enrol(services, &credential, request))

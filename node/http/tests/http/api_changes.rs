@@ -161,7 +161,7 @@ async fn a_rule_gets_a_registry_event_once_and_counts_the_rejection_by_a_schema(
     let (_, status) = rules::statuses(&services.cluster, &Scope::UNRESTRICTED)
         .await
         .expect("the scope is unrestricted")
-        .found
+        .merged
         .pop_first()
         .unwrap();
     assert_eq!((status.matches, status.failures), (1, 1));

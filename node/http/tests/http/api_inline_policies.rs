@@ -97,13 +97,13 @@ async fn an_imported_device_cannot_be_claimed_and_renews_with_its_inline_policy(
     let old = import(&api, "lamp", "lamp").await;
     let request = || EnrolmentRequest {
         device: device("lamp"),
-        paper: CertificateSource::New {
+        source: CertificateSource::New {
             request: SigningRequest::from_certificate(&old).unwrap(),
             authority: None,
             validity: None,
         },
-        said: EnrollmentAttributes::default(),
-        door: "est",
+        attributes: EnrollmentAttributes::default(),
+        method: "est",
     };
 
     let claim = EnrolmentCredential::Bootstrap(None);

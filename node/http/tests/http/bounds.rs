@@ -131,7 +131,7 @@ async fn headers_that_are_too_large_are_431() {
 #[tokio::test]
 async fn response_timeout_is_504_with_retry_after() {
     let limits = Limits {
-        answer_timeout: Duration::from_millis(10),
+        handler_timeout: Duration::from_millis(10),
         ..Limits::default()
     };
     let api = Api::with(&limits).await;

@@ -66,7 +66,7 @@ async fn status(api: &Api, rule: &str) -> RuleStatus {
     let mut all = rules::statuses(&api.node.services.cluster, &Scope::UNRESTRICTED)
         .await
         .expect("the scope is unrestricted")
-        .found;
+        .merged;
     all.remove(&Name::parse(rule).expect("a name"))
         .expect("a rule")
 }

@@ -103,8 +103,8 @@ impl Client {
         );
 
         let limits = ResponseLimits {
-            bytes: RESPONSE_BYTES_MAX,
-            time: timeout + Duration::from_secs(body.len() as u64 / BYTES_PER_SECOND_MIN),
+            body_bytes_max: RESPONSE_BYTES_MAX,
+            timeout: timeout + Duration::from_secs(body.len() as u64 / BYTES_PER_SECOND_MIN),
         };
         let attempt = || {
             let mut request = Request::builder()

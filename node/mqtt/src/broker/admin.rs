@@ -115,7 +115,7 @@ impl Broker {
         // durable session.
         let limit = limit.min(PAGE_MAX);
         let mut page = self.connections.connected.page(after, limit);
-        page.append(&mut self.sessions.homes.page(after, limit));
+        page.append(&mut self.sessions.durable.page(after, limit));
         page.sort_by(|a, b| a.client().cmp(b.client()));
         page.dedup_by(|b, a| b.client() == a.client());
         page.truncate(limit);
@@ -128,7 +128,7 @@ impl Broker {
             .connections
             .connected
             .get(client)
-            .or_else(|| self.sessions.homes.get(client))?;
+            .or_else(|| self.sessions.durable.get(client))?;
         Some(self.view(&mailbox))
     }
 
@@ -136,7 +136,7 @@ impl Broker {
     pub fn subscriptions(&self, client: &ClientId) -> Option<Vec<SubscriptionView>> {
         let mailbox = self
             .sessions
-            .homes
+            .durable
             .get(client)
             .or_else(|| self.connections.connected.get(client))?;
 
@@ -303,7 +303,7 @@ impl Broker {
             subscriptions: self.routing.router.len(),
             retained,
             retained_bytes,
-            ..self.common.summaries.totals(self.sessions.homes.len())
+            ..self.common.summaries.totals(self.sessions.durable.len())
         }
     }
 
@@ -316,7 +316,7 @@ impl Broker {
 
     fn view(&self, mailbox: &Mailbox) -> ClientView {
         let durable_session = (!mailbox.is_durable())
-            .then(|| self.sessions.homes.get(mailbox.client()))
+            .then(|| self.sessions.durable.get(mailbox.client()))
             .flatten();
         let session_mailbox = durable_session.as_deref().unwrap_or(mailbox);
         let (subscriptions, (inflight, queued)) = {

@@ -59,7 +59,7 @@ struct Group {
 pub(crate) struct Batch {
     /// `None` during shutdown.
     queues: Option<Arc<dyn Queues>>,
-    policy: RetryPolicy,
+    retry_policy: RetryPolicy,
     origin: Option<Origin>,
     /// The message needs several proposals in one shard.
     is_split: bool,
@@ -71,7 +71,7 @@ impl Batch {
     pub(crate) const fn new(queues: Option<Arc<dyn Queues>>, retry_policy: RetryPolicy) -> Self {
         Self {
             queues,
-            policy: retry_policy,
+            retry_policy,
             origin: None,
             is_split: false,
             groups: Vec::new(),
@@ -110,7 +110,7 @@ impl Batch {
     ) {
         match result {
             EnqueueResult::ToStore { sequence, cost } => {
-                self.add(mailbox, (*sequence, *cost), delivery);
+                self.add(mailbox, *sequence, *cost, delivery);
             },
             EnqueueResult::Duplicate(pending) if mailbox.is_durable() => {
                 self.proposed.push((mailbox.shard(), pending.clone()));
@@ -137,7 +137,7 @@ impl Batch {
         !matches!(result, EnqueueResult::Absent)
     }
 
-    fn add(&mut self, mailbox: &Arc<Mailbox>, (sequence, cost): (u64, usize), delivery: Delivery) {
+    fn add(&mut self, mailbox: &Arc<Mailbox>, sequence: u64, cost: usize, delivery: Delivery) {
         let shard = mailbox.shard();
         let term = mailbox.term();
         let row = rows::encode_queued(&delivery);
@@ -235,7 +235,7 @@ impl Batch {
             ..
         } = group;
 
-        let retry_writes = self.policy.retries().then(|| writes.clone());
+        let retry_writes = self.retry_policy.retries().then(|| writes.clone());
         let proposal = queues.propose(shard, term, writes);
         let committed = start(Box::pin(async move {
             let mut outcome = proposal.await;

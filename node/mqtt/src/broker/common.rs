@@ -29,7 +29,7 @@ use super::{
 
 pub(crate) struct Common {
     pub(crate) config: Config,
-    pub(crate) bounds: QueueLimits,
+    pub(crate) queue_limits: QueueLimits,
     pub(crate) ledger: Arc<dyn Ledger>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) nodes: Arc<dyn Nodes>,
@@ -41,8 +41,8 @@ pub(crate) struct Common {
     pub(crate) tracer: Tracer,
     pub(super) summaries: Summaries,
     pub(super) lease: OnceLock<Arc<dyn CatalogLease>>,
-    is_alone: bool,
-    furthest: FurthestClock,
+    is_standalone: bool,
+    furthest_clock: FurthestClock,
     fleet: OnceLock<Arc<dyn FleetPort>>,
     provisioning: OnceLock<Arc<dyn Provisioning>>,
     pub(crate) extensions: Extensions,
@@ -57,7 +57,7 @@ impl Common {
         peers: Arc<dyn Peers>,
     ) -> Self {
         Self {
-            bounds: config.bounds(),
+            queue_limits: config.bounds(),
             summaries: Summaries::new(ledger.shards()),
             receipts: Receipts::new(ledger.shards()),
             downgraded: DowngradedPushes::new(ledger.shards()),
@@ -66,9 +66,9 @@ impl Common {
             ledger,
             clock,
             nodes,
-            is_alone: peers.is_standalone(),
+            is_standalone: peers.is_standalone(),
             peers,
-            furthest: FurthestClock::default(),
+            furthest_clock: FurthestClock::default(),
             rejections: RejectionLimits::new(),
             resends: Resends::default(),
             lease: OnceLock::new(),
@@ -109,12 +109,12 @@ impl Common {
 
     /// Returns whether this node can never have peers.
     pub(crate) const fn is_standalone(&self) -> bool {
-        self.is_alone
+        self.is_standalone
     }
 
     /// Returns whether to store the rows with which the next owner of a shard recognizes a retry.
     pub(crate) fn stores_retry_state(&self) -> bool {
-        !self.is_alone && self.nodes.oldest_release() >= Release::V0_4
+        !self.is_standalone && self.nodes.oldest_release() >= Release::V0_4
     }
 
     /// Returns the cluster-wide time.
@@ -124,7 +124,8 @@ impl Common {
 
     /// Returns the current time for message expiry checks.
     pub(crate) fn moment(&self) -> Moment {
-        self.furthest.moment(self.clock.shared(), self.clock.tick())
+        self.furthest_clock
+            .moment(self.clock.shared(), self.clock.tick())
     }
 
     /// The shard of a client's record, queue and subscriptions.

@@ -71,14 +71,14 @@ pub(crate) struct Delivery {
 pub(crate) struct Share {
     pub(crate) filter: Arc<Filter>,
     /// The node that keeps a copy until the client has acknowledged the message, if one does.
-    pub(crate) lender: Option<BackupLocation>,
+    pub(crate) backup: Option<BackupLocation>,
 }
 
 impl From<Arc<Filter>> for Share {
     fn from(filter: Arc<Filter>) -> Self {
         Self {
             filter,
-            lender: None,
+            backup: None,
         }
     }
 }

@@ -34,7 +34,7 @@ pub trait Rules: Send + Sync {
 
 pub struct RuleEffects {
     /// An enabled rule read the message.
-    pub is_taken: bool,
+    pub is_matched: bool,
     /// The message names a rule through basic ingest, and is not delivered to subscribers.
     pub is_consumed: bool,
     /// The actions that have not finished.

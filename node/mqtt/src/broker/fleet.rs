@@ -23,7 +23,7 @@ pub struct Opened {
     /// An existing session is resumed.
     pub session_present: bool,
     /// Records the client's activity.
-    pub pulse: ActivityHook,
+    pub activity_hook: ActivityHook,
 }
 
 impl Opened {
@@ -32,7 +32,7 @@ impl Opened {
     pub(crate) const SUPERSEDED: Self = Self {
         epoch: SessionEpoch(0),
         session_present: false,
-        pulse: ActivityHook::none(),
+        activity_hook: ActivityHook::none(),
     };
 }
 

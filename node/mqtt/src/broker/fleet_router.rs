@@ -36,7 +36,7 @@ impl FleetPort for FleetRouter {
             Ok(Opened {
                 epoch: opened.epoch,
                 session_present: opened.session_present,
-                pulse: ActivityHook::new(move |now| opened.pulse.touch(now)),
+                activity_hook: ActivityHook::new(move |now| opened.activity.touch(now)),
             })
         })
     }

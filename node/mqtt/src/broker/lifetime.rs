@@ -21,7 +21,7 @@ pub(super) const CLOCK_SKEW_TOLERANCE: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct FurthestClock {
     /// The offset in milliseconds.
-    ahead: AtomicU64,
+    offset_millis: AtomicU64,
 }
 
 impl FurthestClock {
@@ -29,9 +29,9 @@ impl FurthestClock {
     pub(crate) fn moment(&self, wall: Timestamp, tick: Tick) -> Moment {
         let offset = wall.millis().saturating_sub(tick.millis());
         // Read first: the offset rarely grows, and this avoids writes to shared memory.
-        let max_offset = self.ahead.load(Ordering::Relaxed);
+        let max_offset = self.offset_millis.load(Ordering::Relaxed);
         if offset > max_offset {
-            self.ahead.fetch_max(offset, Ordering::Relaxed);
+            self.offset_millis.fetch_max(offset, Ordering::Relaxed);
         }
         Moment {
             wall,

@@ -266,9 +266,9 @@ pub(crate) fn record_leftovers(messages: usize) {
 /// Statistics of cluster routing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RouteStats {
-    pub(crate) here: usize,
-    pub(crate) elsewhere: usize,
-    pub(crate) blind: usize,
+    pub(crate) local_filters: usize,
+    pub(crate) remote_filters: usize,
+    pub(crate) flood_dests: usize,
     pub(crate) waiting: usize,
 }
 
@@ -277,9 +277,9 @@ pub(crate) struct RouteStats {
     reason = "a gauge is a float; counts stay far below 2^52"
 )]
 pub(crate) fn record_routes(stats: &RouteStats) {
-    gauge!(FILTERS, "where" => "here").set(stats.here as f64);
-    gauge!(FILTERS, "where" => "elsewhere").set(stats.elsewhere as f64);
-    gauge!(BLIND).set(stats.blind as f64);
+    gauge!(FILTERS, "where" => "here").set(stats.local_filters as f64);
+    gauge!(FILTERS, "where" => "elsewhere").set(stats.remote_filters as f64);
+    gauge!(BLIND).set(stats.flood_dests as f64);
     gauge!(WAITING).set(stats.waiting as f64);
 }
 

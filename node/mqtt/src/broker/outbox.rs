@@ -151,7 +151,7 @@ impl Outbox for Broker {
     }
 
     fn has_room_for_session(&self) -> bool {
-        self.sessions.homes.len() < self.common.config.sessions_max
+        self.sessions.durable.len() < self.common.config.sessions_max
     }
 
     fn drop_obsolete(&self, obsolete: Vec<Obsolete>) -> BoxFuture<'static, bool> {

@@ -31,7 +31,7 @@ pub(crate) struct Rejection<'a> {
 /// Rate limits for reporting rejections.
 #[derive(Debug)]
 pub(super) struct RejectionLimits {
-    lines: EventLimiter,
+    log_lines: EventLimiter,
     /// Limits updates of `last_error`, each of which is a storage write.
     records: EventLimiter,
 }
@@ -39,7 +39,7 @@ pub(super) struct RejectionLimits {
 impl RejectionLimits {
     pub(super) fn new() -> Self {
         Self {
-            lines: EventLimiter::new(Duration::from_secs(10), 20),
+            log_lines: EventLimiter::new(Duration::from_secs(10), 20),
             records: EventLimiter::new(Duration::from_mins(1), 100),
         }
     }
@@ -114,7 +114,7 @@ impl Common {
         let now = self.clock.tick();
         let subject = (client, request, reason.value());
         let truncated_topic = || topic.chars().take(TOPIC_CHARS_MAX).collect::<String>();
-        if let Some(suppressed) = self.rejections.lines.allow(subject, now) {
+        if let Some(suppressed) = self.rejections.log_lines.allow(subject, now) {
             let client = client.map_or("", ClientId::as_str);
             let topic = truncated_topic();
             let reason = reason.label();

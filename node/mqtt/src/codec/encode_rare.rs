@@ -31,7 +31,7 @@ pub(super) fn encode(
         let mut body = Body {
             bytes: BytesMut::new(),
             version,
-            has_words: with_diagnostics,
+            with_diagnostics,
             is_too_long: false,
         };
         body.packet(packet)?;
@@ -49,7 +49,7 @@ pub(super) fn encode(
 struct Body {
     bytes: BytesMut,
     version: ProtocolVersion,
-    has_words: bool,
+    with_diagnostics: bool,
     /// A field exceeded the protocol's length limit.
     is_too_long: bool,
 }
@@ -168,7 +168,7 @@ impl Body {
         );
         self.bytes.put_u8(reason);
 
-        let with_diagnostics = self.has_words;
+        let with_diagnostics = self.with_diagnostics;
         self.properties(|block| {
             block.u32_property(id::SESSION_EXPIRY, ack.session_expiry);
             let receive_maximum = ack.receive_maximum.map(std::num::NonZeroU16::get);
@@ -258,7 +258,7 @@ impl Body {
         }
 
         self.bytes.put_u8(disconnect.reason.value());
-        let with_diagnostics = self.has_words;
+        let with_diagnostics = self.with_diagnostics;
         self.properties(|block| {
             block.u32_property(id::SESSION_EXPIRY, disconnect.session_expiry);
             block.text(id::SERVER_REFERENCE, disconnect.server_reference.as_deref());
@@ -271,7 +271,7 @@ impl Body {
 
     fn auth(&mut self, auth: &Auth) {
         self.bytes.put_u8(auth.reason.value());
-        let with_diagnostics = self.has_words;
+        let with_diagnostics = self.with_diagnostics;
         self.properties(|block| {
             block.text(id::AUTHENTICATION_METHOD, auth.method.as_deref());
             block.data(id::AUTHENTICATION_DATA, auth.data.as_deref());
@@ -283,7 +283,7 @@ impl Body {
     }
 
     fn ack_properties(&mut self, properties: Option<&AckProperties>) {
-        let properties = properties.filter(|_| self.has_words);
+        let properties = properties.filter(|_| self.with_diagnostics);
         self.properties(|block| {
             if let Some(properties) = properties {
                 block.text(id::REASON_STRING, properties.reason_string.as_deref());

@@ -93,10 +93,10 @@ impl Value<'_> {
         match (id, self) {
             (id::PAYLOAD_FORMAT, Value::Byte(byte)) => properties.payload_is_utf8 = Some(byte == 1),
             (id::CONTENT_TYPE, Value::Text(text)) => {
-                properties.content_type = Some(text.to_owned())
+                properties.content_type = Some(text.to_owned());
             },
             (id::RESPONSE_TOPIC, Value::Text(text)) => {
-                properties.response_topic = Some(text.to_owned())
+                properties.response_topic = Some(text.to_owned());
             },
             (id::CORRELATION_DATA, Value::Binary(bytes)) => {
                 properties.correlation_data = Some(Bytes::copy_from_slice(bytes));

@@ -45,7 +45,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
     /// Like [`Self::poll`], but waits for its turn in a mass disconnect. Any wake-up ends that wait,
     /// so it delays no takeover, message or shutdown.
     pub(super) fn poll_paced(&mut self, cx: &mut Context<'_>) -> Poll<Close> {
-        if let Some(loss) = self.entered.as_ref().and_then(|entry| entry.lost) {
+        if let Some(loss) = self.registration.as_ref().and_then(|entry| entry.loss) {
             return Poll::Ready(loss.close());
         }
 
@@ -54,10 +54,10 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             .into_iter()
             .find(|loss| loss.close() == close);
         if loss.is_some()
-            && let Some(entry) = &mut self.entered
-            && self.edge.registry.closes.defer(entry.place)
+            && let Some(entry) = &mut self.registration
+            && self.context.registry.close_pacer.defer(entry.slot)
         {
-            entry.lost = loss;
+            entry.loss = loss;
             return Poll::Pending;
         }
         Poll::Ready(close)
@@ -65,7 +65,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
 
     /// Closes the connection. Buffered responses are written before the DISCONNECT.
     pub(super) async fn close(mut self, close: Close) {
-        self.edge
+        self.context
             .record_close(close, &self.peer, self.session.client());
         let send_disconnect = close.send_disconnect && self.out.version().is_v5();
         if send_disconnect && close.reason.is_allowed_in(PacketKind::Disconnect) {
@@ -84,8 +84,8 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         let Self {
             mut stream,
             session,
-            entered: registration,
-            edge: context,
+            registration,
+            context,
             out,
             written,
             ..

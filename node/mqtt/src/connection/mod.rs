@@ -98,8 +98,8 @@ pub(crate) struct Connection<S, G: Admission> {
     stream: S,
     session: G::Session,
     /// `None` until it is polled for the first time.
-    entered: Option<RegistryGuard<G>>,
-    edge: Arc<ServerContext<G>>,
+    registration: Option<RegistryGuard<G>>,
+    context: Arc<ServerContext<G>>,
     peer: Box<Peer>,
     decoder: Decoder,
     /// Bytes received and not handled: the start of a packet, or whole packets that had to wait.
@@ -115,28 +115,28 @@ pub(crate) struct Connection<S, G: Admission> {
     pushed_at: Option<u8>,
     timer: Timer,
     /// Time of the last complete packet, or of substantial progress on a large one.
-    heard: Tick,
+    last_input: Tick,
     /// Time since which writes are blocked.
-    stalled: Option<Tick>,
+    stalled_since: Option<Tick>,
     /// The authorization generation that the connection last passed.
-    judged: u32,
+    auth_generation: u32,
 }
 
 /// Guard for the connection's entry in the registry and the gauges. Removes it on drop.
 struct RegistryGuard<G> {
-    edge: Arc<ServerContext<G>>,
-    place: SlotIndex,
+    context: Arc<ServerContext<G>>,
+    slot: SlotIndex,
     transport: Transport,
     /// The registry reports when the client closes the socket.
     is_watched: bool,
     /// Set while the connection waits for its turn to close.
-    lost: Option<Loss>,
+    loss: Option<Loss>,
 }
 
 impl<G> Drop for RegistryGuard<G> {
     fn drop(&mut self) {
-        self.edge.registry.unregister(self.place);
-        if let Some(gauge) = self.edge.counters.connections(self.transport, true) {
+        self.context.registry.unregister(self.slot);
+        if let Some(gauge) = self.context.counters.connections(self.transport, true) {
             gauge.decrement(1.0);
         }
     }
@@ -145,7 +145,7 @@ impl<G> Drop for RegistryGuard<G> {
 /// The state after an accepted CONNECT.
 pub(super) struct Opened<D> {
     /// The authorization generation at the time of authentication.
-    judged: u32,
+    auth_generation: u32,
     session: D,
     decoder: Decoder,
     partial: Vec<u8>,
@@ -166,13 +166,13 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         Self {
             stream,
             session: opened.session,
-            entered: None,
+            registration: None,
             timer: Timer::new(
                 opened.keep_alive_secs,
                 context.limits.write_stall,
                 authorized_until,
             ),
-            edge: context,
+            context,
             peer: Box::new(peer),
             decoder: opened.decoder,
             has_packets: !opened.partial.is_empty(),
@@ -181,26 +181,26 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             written: 0,
             needs_flush: false,
             pushed_at: None,
-            heard: now,
-            stalled: None,
-            judged: opened.judged,
+            last_input: now,
+            stalled_since: None,
+            auth_generation: opened.auth_generation,
         }
     }
 
     /// Registers the connection. Runs in its task, which has the waker.
     fn register(mut self, cx: &Context<'_>) -> Self {
-        let slot = self.edge.registry.register(cx.waker().clone());
+        let slot = self.context.registry.register(cx.waker().clone());
         let transport = self.peer.transport;
-        self.entered = Some(RegistryGuard {
-            edge: Arc::clone(&self.edge),
-            place: slot,
+        self.registration = Some(RegistryGuard {
+            context: Arc::clone(&self.context),
+            slot,
             transport,
             is_watched: false,
-            lost: None,
+            loss: None,
         });
 
-        self.edge.counters.opened(transport);
-        if let Some(gauge) = self.edge.counters.connections(transport, true) {
+        self.context.counters.opened(transport);
+        if let Some(gauge) = self.context.counters.connections(transport, true) {
             gauge.increment(1.0);
         }
         self

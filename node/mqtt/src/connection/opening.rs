@@ -92,7 +92,7 @@ pub(crate) async fn open<S: Stream, G: Admission>(
 
             let decoder = Decoder::opened(version, context.limits.packet_bytes_max);
             let opened = Opened {
-                judged: auth_generation,
+                auth_generation,
                 session,
                 decoder,
                 partial: received,

@@ -71,16 +71,16 @@ impl<S: Stream, G: Admission> Connection<S, G> {
 
     /// Returns whether the socket is open, and a close will wake this task.
     fn is_known_open(&mut self) -> bool {
-        let Some(entry) = &mut self.entered else {
+        let Some(entry) = &mut self.registration else {
             return false;
         };
-        let hangups = &self.edge.registry.hangups;
+        let hangups = &self.context.registry.hangups;
         entry.is_watched = entry.is_watched
             || self
                 .stream
                 .socket()
-                .is_some_and(|socket| hangups.watch(socket, entry.place));
-        entry.is_watched && !hangups.is_closed(entry.place)
+                .is_some_and(|socket| hangups.watch(socket, entry.slot));
+        entry.is_watched && !hangups.is_closed(entry.slot)
     }
 
     /// Returns whether the socket is muted: it had data, and more data will not wake this task.
@@ -109,7 +109,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
                 break;
             }
 
-            self.edge.counters.bytes_in.increment(bytes.len() as u64);
+            self.context.counters.bytes_in.increment(bytes.len() as u64);
             self.session.on_read();
             self.partial.extend_from_slice(bytes);
             self.has_packets = true;

@@ -56,20 +56,20 @@ impl<S: Stream, G: Admission> Connection<S, G> {
     /// Drives the connection until it is idle. Resolves when the connection must close.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Close> {
         let is_drained = self
-            .entered
+            .registration
             .as_ref()
-            .is_some_and(|registration| self.edge.registry.is_drained(registration.place));
+            .is_some_and(|registration| self.context.registry.is_drained(registration.slot));
         if is_drained {
             let reason = ReasonCode::ServerShuttingDown;
             return Poll::Ready(Close::with_reason(reason, CloseCause::ServerShutdown));
         }
 
-        let auth_generation = self.edge.registry.auth_generation();
+        let auth_generation = self.context.registry.auth_generation();
         let must_reauthorize = self.session.take_reauthorization_request();
-        if (std::mem::replace(&mut self.judged, auth_generation) != auth_generation
+        if (std::mem::replace(&mut self.auth_generation, auth_generation) != auth_generation
             || must_reauthorize)
             && !self
-                .edge
+                .context
                 .admission
                 .reauthorize(&self.peer, &mut self.session)
         {
@@ -80,7 +80,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         self.timer
             .set_authorized_until(self.session.authorized_until());
 
-        let now = self.edge.now();
+        let now = self.context.now();
         if self
             .pushed_at
             .take()
@@ -112,19 +112,21 @@ impl<S: Stream, G: Admission> Connection<S, G> {
     fn poll_timer(&mut self, cx: &mut Context<'_>, now: Tick) -> Poll<Expired> {
         if !self.session.wants_input() || self.has_packets {
             // The server is applying backpressure, so the client does not count as silent.
-            self.heard = now;
+            self.last_input = now;
         }
-        let stalled_since = match self.stalled {
+        let stalled_since = match self.stalled_since {
             Some(since) if self.out.has_file_blocks => Some(since + FILE_STREAM_GRACE),
             other => other,
         };
 
         // After a pause or an overload, tokio fires all due timers but fetches only some socket
         // events. The client is not at fault if its socket is waiting for the server.
-        match ready!(self.timer.poll(cx, now, self.heard, stalled_since)) {
-            Expired::KeepAlive if self.stream.is_socket_ready(PollFlags::IN) => self.heard = now,
+        match ready!(self.timer.poll(cx, now, self.last_input, stalled_since)) {
+            Expired::KeepAlive if self.stream.is_socket_ready(PollFlags::IN) => {
+                self.last_input = now
+            },
             Expired::WriteStall if self.stream.is_socket_ready(PollFlags::OUT) => {
-                self.stalled = Some(now);
+                self.stalled_since = Some(now);
             },
             expired @ (Expired::KeepAlive | Expired::WriteStall | Expired::Credentials) => {
                 return Poll::Ready(expired);
@@ -141,7 +143,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         now: Tick,
         scratch: &mut [u8],
     ) -> Poll<Result<(), Close>> {
-        let mut budget = self.edge.limits.packets_per_turn;
+        let mut budget = self.context.limits.packets_per_turn;
         let mut has_resumed = false;
         for _ in 0..ROUNDS_PER_TURN {
             // Flush first. While the socket is blocked, read nothing that would add output.
@@ -165,7 +167,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             match self.session.poll_output(cx, now, &mut self.out) {
                 Poll::Ready(result) => {
                     self.pushed_at =
-                        (budget == self.edge.limits.packets_per_turn).then(|| low_bits(now));
+                        (budget == self.context.limits.packets_per_turn).then(|| low_bits(now));
                     is_idle = false;
                     result?;
                 },
@@ -247,8 +249,8 @@ impl<S: Stream, G: Admission> Connection<S, G> {
     fn poll_flush(&mut self, cx: &mut Context<'_>, now: Tick) -> Poll<Result<(), Close>> {
         let flushed = self.poll_write_out(cx);
         match &flushed {
-            Poll::Pending if self.stalled.is_none() => self.stalled = Some(now),
-            Poll::Ready(Ok(())) => self.stalled = None,
+            Poll::Pending if self.stalled_since.is_none() => self.stalled_since = Some(now),
+            Poll::Ready(Ok(())) => self.stalled_since = None,
             Poll::Pending | Poll::Ready(Err(())) => {},
         }
         flushed.map_err(|()| Close::silent(CloseCause::ConnectionLost))
@@ -259,9 +261,9 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             let count = ready!(Pin::new(&mut self.stream).poll_write(cx, rest));
             let count = count.ok().filter(|count| *count > 0).ok_or(())?;
             self.written += count;
-            self.stalled = None;
+            self.stalled_since = None;
             self.needs_flush = true;
-            self.edge.counters.bytes_out.increment(count as u64);
+            self.context.counters.bytes_out.increment(count as u64);
         }
 
         self.out.buffer_mut().clear();
@@ -295,7 +297,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             return Poll::Ready(Err(Close::silent(close_cause_of(received.err().as_ref()))));
         }
 
-        self.edge.counters.bytes_in.increment(bytes.len() as u64);
+        self.context.counters.bytes_in.increment(bytes.len() as u64);
         self.session.on_read();
         if self.partial.is_empty() {
             let used = self.consume(bytes, now, budget)?;
@@ -310,7 +312,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         let steps_before = self.partial.len() / PROGRESS_BYTES;
         self.partial.extend_from_slice(bytes);
         if self.partial.len() / PROGRESS_BYTES > steps_before {
-            self.heard = now;
+            self.last_input = now;
         }
     }
 
@@ -340,7 +342,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
                 Ok(Decoded::Packet(packet, len)) => {
                     used += len;
                     *budget -= 1;
-                    self.heard = now;
+                    self.last_input = now;
                     self.handle(packet, now)?;
                 },
                 Ok(Decoded::Incomplete { .. }) => return Ok(used),
@@ -354,7 +356,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
 
     pub(super) fn handle(&mut self, packet: Packet, now: Tick) -> Result<(), Close> {
         let kind = packet.kind();
-        self.edge.counters.packet_in(kind);
+        self.context.counters.packet_in(kind);
         if kind == PacketKind::Auth {
             // A client that asked for extended authentication was refused, no other may send it (MQTT-4.12.0-6).
             return Err(Close::protocol_error());
@@ -378,7 +380,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
 
     fn refuse(&self, malformed: Malformed) -> Close {
         let address = self.peer.address.ip();
-        self.edge
+        self.context
             .record_malformed(malformed, address, self.session.client());
         let reason = malformed.reason();
         let cause = match (malformed.cause, reason) {

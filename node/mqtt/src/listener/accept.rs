@@ -83,7 +83,7 @@ pub(super) type Admit<G, S> = fn(&AcceptLoop<G>, AcceptedSocket<S>);
 
 pub(super) struct AcceptLoop<G> {
     pub(super) config: ListenerConfig,
-    pub(super) edge: Arc<ServerContext<G>>,
+    pub(super) context: Arc<ServerContext<G>>,
     pub(super) tasks: TaskTracker,
     pub(super) stop: CancellationToken,
 }
@@ -101,7 +101,7 @@ struct Port<A: Acceptor> {
     listener: A,
     queue: AcceptQueue<AcceptedSocket<A::Stream>>,
     coalescing: Coalescing,
-    reserve: SpareDescriptor,
+    spare_descriptor: SpareDescriptor,
     /// Consecutive failures of `accept`.
     failures: u32,
     /// Set while the listener is throttled.
@@ -115,7 +115,7 @@ impl<G: Admission> AcceptLoop<G> {
             listener,
             queue: AcceptQueue::new(),
             coalescing: Coalescing::new(Instant::now()),
-            reserve: SpareDescriptor::new(),
+            spare_descriptor: SpareDescriptor::new(),
             failures: 0,
             throttled_until: None,
         };
@@ -128,7 +128,7 @@ impl<G: Admission> AcceptLoop<G> {
         self.stop.run_until_cancelled(accepting).await;
 
         while let Some(socket) = port.queue.pop() {
-            self.edge.record_refusal(
+            self.context.record_refusal(
                 Refusal::Stopping,
                 socket.address.ip(),
                 &"before its handshakes",
@@ -141,7 +141,7 @@ impl<G: Admission> AcceptLoop<G> {
             let accepted = next(&port.listener, &mut port.coalescing).await;
             self.enqueue(port, accepted).await;
         }
-        let is_congested = self.edge.is_congested();
+        let is_congested = self.context.is_congested();
         let quota = port.queue.quota(is_congested);
 
         for _ in 0..if port.throttled_until.is_some() {
@@ -159,7 +159,7 @@ impl<G: Admission> AcceptLoop<G> {
         }
 
         while let Some(socket) = self.pop_rejected(port) {
-            self.edge.record_refusal(
+            self.context.record_refusal(
                 Refusal::QueueTimeout,
                 socket.address.ip(),
                 &"the node is overloaded",
@@ -195,7 +195,7 @@ impl<G: Admission> AcceptLoop<G> {
         port.failures = 0;
         port.coalescing.accepted();
 
-        let context = &self.edge;
+        let context = &self.context;
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
         if context.admission.sheds_connection() {
             context.record_refusal(Refusal::Busy, address.ip(), &LOW_MEMORY);
@@ -217,7 +217,7 @@ impl<G: Admission> AcceptLoop<G> {
     /// Takes a socket that has waited too long. Near the connection limit, sockets give up their
     /// permits sooner, so that new clients and other listeners get some.
     fn pop_rejected<A: Acceptor>(&self, port: &mut Port<A>) -> Option<AcceptedSocket<A::Stream>> {
-        if self.edge.connections.available_permits() <= port.queue.len() / 16 {
+        if self.context.connections.available_permits() <= port.queue.len() / 16 {
             port.queue.pop_stale()
         } else {
             port.queue.pop_expired()
@@ -226,7 +226,7 @@ impl<G: Admission> AcceptLoop<G> {
 
     /// At the connection limit, takes the permit of an idle half-open connection.
     async fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
-        let context = &self.edge;
+        let context = &self.context;
         if let Ok(permit) = Arc::clone(&context.connections).try_acquire_owned() {
             return Some(permit);
         }
@@ -241,7 +241,7 @@ impl<G: Admission> AcceptLoop<G> {
     fn update_throttle(&self, port: &mut Port<impl Acceptor>, is_congested: bool) {
         let was_throttled = port.throttled_until.is_some();
         let is_tls = matches!(
-            self.config.wire.transport(),
+            self.config.transport.transport(),
             Transport::Tls | Transport::Wss
         );
         if port.queue.needs_throttle(is_tls) || was_throttled && is_congested && !is_tls {
@@ -249,7 +249,9 @@ impl<G: Admission> AcceptLoop<G> {
         }
 
         if was_throttled || port.queue.is_stale() {
-            self.edge.admission.record_overload(Cause::ConnectRate, 0);
+            self.context
+                .admission
+                .record_overload(Cause::ConnectRate, 0);
         }
         port.throttled_until
             .take_if(|until| *until <= Instant::now());
@@ -271,9 +273,9 @@ impl<G: Admission> AcceptLoop<G> {
 
     async fn back_off(&self, port: &mut Port<impl Acceptor>, error: &io::Error) {
         if is_exhausted(error) {
-            self.edge.counters.accept_exhausted.increment(1);
-            for _ in 0..port.reserve.refuse_some(&port.listener) {
-                self.edge
+            self.context.counters.accept_exhausted.increment(1);
+            for _ in 0..port.spare_descriptor.refuse_some(&port.listener) {
+                self.context
                     .record_refusal(Refusal::NoFiles, UNKNOWN_ADDRESS, error);
             }
         } else {

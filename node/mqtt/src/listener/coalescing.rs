@@ -27,7 +27,7 @@ pub(super) struct Coalescing {
     rate_before: Option<f64>,
     /// Connections since the queue was last empty.
     batch: u32,
-    since: Instant,
+    window_start: Instant,
     /// Connections accepted after `since`.
     observed: u32,
     not_before: Instant,
@@ -38,7 +38,7 @@ impl Coalescing {
         Self {
             rate_before: None,
             batch: 0,
-            since: now,
+            window_start: now,
             observed: 0,
             not_before: now,
         }
@@ -70,9 +70,9 @@ impl Coalescing {
 
     /// Returns the connects per second at the end of each measurement window.
     fn rate(&mut self, now: Instant) -> Option<f64> {
-        let span = now.duration_since(self.since);
+        let span = now.duration_since(self.window_start);
         (span >= RATE_WINDOW).then(|| {
-            self.since = now;
+            self.window_start = now;
             f64::from(std::mem::take(&mut self.observed)) / span.as_secs_f64()
         })
     }

@@ -15,7 +15,7 @@ pub struct ListenerConfig {
     pub id: ListenerId,
     /// Port 0 selects a free port.
     pub bind: SocketAddr,
-    pub wire: TransportConfig,
+    pub transport: TransportConfig,
     /// Every connection starts with a PROXY header, version 1 or 2.
     pub proxy_protocol: bool,
     /// Largest payload of a TLS record; `None`: what the protocol allows. A client that asks for less gets less.

@@ -53,7 +53,7 @@ struct Entry {
     is_protected: bool,
     is_paused: bool,
     /// Dropped to evict the connection.
-    _keep: oneshot::Sender<()>,
+    _evict_on_drop: oneshot::Sender<()>,
 }
 
 /// A slot for a half-open connection, released on drop.
@@ -102,7 +102,7 @@ impl HalfOpen {
             idle_timeout: table.idle_timeout,
             is_protected: false,
             is_paused: false,
-            _keep: evict_on_drop,
+            _evict_on_drop: evict_on_drop,
         };
         let id = table.next_id;
         table.next_id += 1;

@@ -35,15 +35,15 @@ struct PendingConnection<G> {
     address: SocketAddr,
     /// See [`Peer::target`].
     target: Option<SocketAddr>,
-    edge: Arc<ServerContext<G>>,
-    admitted: HalfOpenSlot,
+    context: Arc<ServerContext<G>>,
+    half_open: HalfOpenSlot,
     opening: Opening<G>,
     upgrade: Option<Arc<UpgradeRequest>>,
 }
 
 /// Counted as opening until dropped.
 struct Opening<G> {
-    edge: Arc<ServerContext<G>>,
+    context: Arc<ServerContext<G>>,
     transport: Transport,
 }
 
@@ -52,16 +52,13 @@ impl<G> Opening<G> {
         if let Some(gauge) = context.counters.connections(transport, false) {
             gauge.increment(1.0);
         }
-        Self {
-            edge: context,
-            transport,
-        }
+        Self { context, transport }
     }
 }
 
 impl<G> Drop for Opening<G> {
     fn drop(&mut self) {
-        if let Some(gauge) = self.edge.counters.connections(self.transport, false) {
+        if let Some(gauge) = self.context.counters.connections(self.transport, false) {
             gauge.decrement(1.0);
         }
     }
@@ -89,7 +86,7 @@ impl<G: Admission> AcceptLoop<G> {
     }
 
     fn reserve_half_open(&self, address: SocketAddr) -> Option<PendingConnection<G>> {
-        let context = &self.edge;
+        let context = &self.context;
         // Behind a load balancer, the source address is unknown until the PROXY header is read.
         let source = (!self.config.proxy_protocol).then(|| address.ip());
         let Some(half_open) = context.half_open.admit(source) else {
@@ -97,14 +94,14 @@ impl<G: Admission> AcceptLoop<G> {
             return None;
         };
 
-        let transport = self.config.wire.transport();
+        let transport = self.config.transport.transport();
         Some(PendingConnection {
             listener: self.config.id.clone(),
             transport,
             address,
             target: None,
-            edge: Arc::clone(context),
-            admitted: half_open,
+            context: Arc::clone(context),
+            half_open,
             opening: Opening::new(Arc::clone(context), transport),
             upgrade: None,
         })
@@ -119,7 +116,7 @@ impl<G: Admission> AcceptLoop<G> {
         let is_proxied = self.config.proxy_protocol;
         let record_limit = self.config.tls_record_bytes_max;
 
-        if let TransportConfig::Tls(handle) = self.config.wire.clone() {
+        if let TransportConfig::Tls(handle) = self.config.transport.clone() {
             self.spawn(permit, async move {
                 let (stream, pending) = pending.read_proxy_header(stream, is_proxied).await?;
                 let (stream, pending) = pending.accept_tls(stream, (&handle, record_limit)).await?;
@@ -143,7 +140,7 @@ impl<G: Admission> AcceptLoop<G> {
         let is_proxied = self.config.proxy_protocol;
         let record_limit = self.config.tls_record_bytes_max;
 
-        match self.config.wire.clone() {
+        match self.config.transport.clone() {
             TransportConfig::Tcp | TransportConfig::Tls(_) => {
                 self.start_tcp_or_tls(stream, pending, permit);
             },
@@ -153,7 +150,7 @@ impl<G: Admission> AcceptLoop<G> {
                     let (stream, pending) = pending.read_proxy_header(stream, is_proxied).await?;
                     let (stream, pending) =
                         pending.accept_tls(stream, (&handle, record_limit)).await?;
-                    Box::pin(pending.dispatch(stream, (origins, https), (&tasks, permit))).await
+                    Box::pin(pending.dispatch(stream, origins, https, &tasks, permit)).await
                 }));
             },
             TransportConfig::Ws(origins) => self.spawn(permit, async move {
@@ -191,7 +188,7 @@ impl<G: Admission> PendingConnection<G> {
             return Some((stream, self));
         }
 
-        let time_limit = self.edge.limits.handshake_timeout;
+        let time_limit = self.context.limits.handshake_timeout;
         let header = self
             .unless_evicted(Box::pin(timeout(
                 time_limit,
@@ -203,7 +200,7 @@ impl<G: Admission> PendingConnection<G> {
             Ok(Ok(Header::Proxied { source, target })) => {
                 self.address = source;
                 self.target = Some(target);
-                if self.admitted.move_to(source.ip()).is_none() {
+                if self.half_open.move_to(source.ip()).is_none() {
                     return self.refused(Refusal::HalfOpenLimit, &TOO_MANY);
                 }
             },
@@ -221,8 +218,8 @@ impl<G: Admission> PendingConnection<G> {
         stream: S,
         tls_config: (&TlsHandle, Option<usize>),
     ) -> Step<TlsStream<S>, G> {
-        let context = Arc::clone(&self.edge);
-        let idle_timer = self.admitted.timer.clone();
+        let context = Arc::clone(&self.context);
+        let idle_timer = self.half_open.timer.clone();
         let handshake = Box::pin(tls::accept(
             stream,
             tls_config,
@@ -249,7 +246,7 @@ impl<G: Admission> PendingConnection<G> {
         stream: S,
         origins: &Origins,
     ) -> Step<WebSocketBytes<S>, G> {
-        let context = Arc::clone(&self.edge);
+        let context = Arc::clone(&self.context);
         let listener = self.listener.clone();
         let mut upgrade = None;
         let check = |request| {
@@ -283,8 +280,8 @@ impl<G: Admission> PendingConnection<G> {
             transport,
             address,
             target,
-            edge: context,
-            admitted: half_open,
+            context,
+            half_open,
             opening,
             upgrade,
         } = self;
@@ -308,13 +305,14 @@ impl<G: Admission> PendingConnection<G> {
         tokio::select! {
             biased;
             done = step => return Some(done),
-            _ = &mut self.admitted.evicted => {},
+            _ = &mut self.half_open.evicted => {},
         }
         self.refused(Refusal::HalfOpenEvicted, &"within a handshake")
     }
 
     fn refused<T>(&self, refusal: Refusal, detail: &dyn fmt::Display) -> Option<T> {
-        self.edge.record_refusal(refusal, self.address.ip(), detail);
+        self.context
+            .record_refusal(refusal, self.address.ip(), detail);
         None
     }
 }

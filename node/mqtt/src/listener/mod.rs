@@ -51,7 +51,7 @@ pub struct ListenError {
 
 /// The running listeners of a node and all their connections.
 pub struct Listeners<G> {
-    edge: Arc<ServerContext<G>>,
+    context: Arc<ServerContext<G>>,
     addresses: Vec<(ListenerId, SocketAddr)>,
     configs: Vec<ListenerConfig>,
     loops: Vec<JoinHandle<()>>,
@@ -78,7 +78,7 @@ impl<G: Admission> Listeners<G> {
         }
 
         let mut this = Self {
-            edge: Arc::clone(context),
+            context: Arc::clone(context),
             addresses: Vec::new(),
             configs: Vec::new(),
             loops: Vec::new(),
@@ -86,7 +86,7 @@ impl<G: Admission> Listeners<G> {
             stop: CancellationToken::new(),
         };
         for (config, listener, address) in bound {
-            let transport = config.wire.transport().label();
+            let transport = config.transport.transport().label();
             tracing::info!(listener = %config.id, transport, %address, "listening");
             this.addresses.push((config.id.clone(), address));
             this.configs.push(config.clone());
@@ -113,7 +113,7 @@ impl<G: Admission> Listeners<G> {
     ) {
         let accept_loop = AcceptLoop {
             config,
-            edge: Arc::clone(&self.edge),
+            context: Arc::clone(&self.context),
             tasks: self.tasks.clone(),
             stop: self.stop.clone(),
         };
@@ -134,12 +134,15 @@ impl<G: Admission> Listeners<G> {
     ) -> Option<SocketAddr> {
         let config = self.configs.iter().find(|config| {
             config.id.as_str() == listener
-                && matches!(config.wire, TransportConfig::Tcp | TransportConfig::Tls(_))
+                && matches!(
+                    config.transport,
+                    TransportConfig::Tcp | TransportConfig::Tls(_)
+                )
         })?;
         self.start_loop(config.clone(), acceptor, AcceptLoop::admit_stream);
 
-        let additional = connections_max.saturating_sub(self.edge.limits.connections_max);
-        self.edge.connections.add_permits(additional);
+        let additional = connections_max.saturating_sub(self.context.limits.connections_max);
+        self.context.connections.add_permits(additional);
         self.address(listener)
     }
 
@@ -165,11 +168,11 @@ impl<G: Admission> Listeners<G> {
             // A loop that panicked has stopped too.
             drop(accept_loop.await);
         }
-        self.edge.half_open.clear();
+        self.context.half_open.clear();
 
-        let open = self.edge.open_connections();
+        let open = self.context.open_connections();
         tracing::info!(open, window_secs = window.as_secs(), "draining connections");
-        self.edge.registry.drain(window).await;
+        self.context.registry.drain(window).await;
 
         self.tasks.close();
         if timeout(close_timeout, self.tasks.wait()).await.is_err() {

@@ -38,7 +38,7 @@ pub(super) struct AcceptQueue<T> {
     /// Sockets admitted in about the last [`TIMEOUT`], while others waited.
     admitted: usize,
     /// Set when `admitted` was last halved.
-    decayed: Option<Instant>,
+    decayed_at: Option<Instant>,
 }
 
 impl<T> AcceptQueue<T> {
@@ -47,7 +47,7 @@ impl<T> AcceptQueue<T> {
             sockets: VecDeque::new(),
             last_admitted: None,
             admitted: 0,
-            decayed: None,
+            decayed_at: None,
         }
     }
 
@@ -108,8 +108,8 @@ impl<T> AcceptQueue<T> {
         } else {
             self.admitted + 1
         };
-        if self.decayed.is_none_or(|at| now - at >= TIMEOUT / 2) {
-            self.decayed = Some(now);
+        if self.decayed_at.is_none_or(|at| now - at >= TIMEOUT / 2) {
+            self.decayed_at = Some(now);
             self.admitted /= 2;
         }
         Some(socket)

@@ -21,12 +21,12 @@ const REAUTHORIZE_BATCH_SIZE: usize = 500;
 #[derive(Debug)]
 pub(crate) struct Registry {
     pub(crate) hangups: HangupWatcher,
-    pub(crate) closes: ClosePacer,
-    places: Mutex<Slots>,
+    pub(crate) close_pacer: ClosePacer,
+    slots: Mutex<Slots>,
     /// Connections with a lower slot index must close.
-    drained: AtomicU32,
+    drained_below: AtomicU32,
     /// Authorization generation. Incremented to reauthorize all connections.
-    judged: AtomicU32,
+    auth_generation: AtomicU32,
 }
 
 #[derive(Debug, Default)]
@@ -45,21 +45,21 @@ impl Registry {
         };
         Self {
             hangups: HangupWatcher::default(),
-            closes: ClosePacer::default(),
-            places: Mutex::new(slots),
-            drained: AtomicU32::new(0),
-            judged: AtomicU32::new(0),
+            close_pacer: ClosePacer::default(),
+            slots: Mutex::new(slots),
+            drained_below: AtomicU32::new(0),
+            auth_generation: AtomicU32::new(0),
         }
     }
 
     pub(crate) fn len(&self) -> usize {
-        let slots = self.places.lock();
+        let slots = self.slots.lock();
         slots.wakers.len() - slots.free.len()
     }
 
     /// Registers a connection. `waker` belongs to its task and never changes.
     pub(crate) fn register(&self, waker: Waker) -> SlotIndex {
-        let mut slots = self.places.lock();
+        let mut slots = self.slots.lock();
         if let Some(index) = slots.free.pop() {
             if let Some(slot) = slots.wakers.get_mut(index as usize) {
                 *slot = Some(waker);
@@ -72,7 +72,7 @@ impl Registry {
 
     pub(crate) fn unregister(&self, index: SlotIndex) {
         self.hangups.forget(index);
-        let mut slots = self.places.lock();
+        let mut slots = self.slots.lock();
         if let Some(slot) = slots.wakers.get_mut(index as usize) {
             *slot = None;
             slots.free.push(index);
@@ -89,24 +89,24 @@ impl Registry {
 
     pub(super) async fn pace_closes(&self) {
         let wake = |slot: SlotIndex| self.wake(slot as usize, slot as usize + 1);
-        self.closes.run(wake).await;
+        self.close_pacer.run(wake).await;
     }
 
     /// Returns whether the connection in this slot must close.
     pub(crate) fn is_drained(&self, slot: SlotIndex) -> bool {
-        slot < self.drained.load(Ordering::Relaxed)
+        slot < self.drained_below.load(Ordering::Relaxed)
     }
 
     /// Returns the authorization generation. A connection that last saw an older one must be
     /// reauthorized.
     pub(crate) fn auth_generation(&self) -> u32 {
-        self.judged.load(Ordering::Acquire)
+        self.auth_generation.load(Ordering::Acquire)
     }
 
     /// Reauthorizes all connections in batches.
     pub(crate) async fn reauthorize_all(&self) {
-        self.judged.fetch_add(1, Ordering::AcqRel);
-        let total = self.places.lock().wakers.len();
+        self.auth_generation.fetch_add(1, Ordering::AcqRel);
+        let total = self.slots.lock().wakers.len();
         for from in (0..total).step_by(REAUTHORIZE_BATCH_SIZE) {
             self.wake(from, from + REAUTHORIZE_BATCH_SIZE);
             tokio::time::sleep(BATCH_INTERVAL).await;
@@ -115,7 +115,7 @@ impl Registry {
 
     /// Closes all connections, spread evenly over `window` to avoid a reconnect storm.
     pub(crate) async fn drain(&self, window: Duration) {
-        let total = self.places.lock().wakers.len();
+        let total = self.slots.lock().wakers.len();
         let steps = usize::try_from(window.as_millis() / BATCH_INTERVAL.as_millis())
             .unwrap_or(1)
             .max(1);
@@ -125,7 +125,7 @@ impl Registry {
         // The slot count is the historical peak, so stop early when no connection is left.
         while from < total && self.len() > 0 {
             let to = (from + stride).min(total);
-            self.drained
+            self.drained_below
                 .store(u32::try_from(to).unwrap_or(u32::MAX), Ordering::Relaxed);
             self.wake(from, to);
             from = to;
@@ -135,13 +135,13 @@ impl Registry {
         }
 
         // Connections that open from now on close immediately.
-        self.drained.store(u32::MAX, Ordering::Relaxed);
+        self.drained_below.store(u32::MAX, Ordering::Relaxed);
         self.wake(from, usize::MAX);
     }
 
     fn wake(&self, from: usize, to: usize) {
         let wakers: Vec<Waker> = {
-            let slots = self.places.lock();
+            let slots = self.slots.lock();
             let to = to.min(slots.wakers.len());
             let range = slots.wakers.get(from.min(to)..to).unwrap_or_default();
             range.iter().flatten().cloned().collect()

@@ -38,7 +38,7 @@ impl Session {
     pub(crate) fn expire_by(&mut self, expires_at: Timestamp) {
         let clock = &self.broker.common.clock;
         let expires_at = clock.tick() + expires_at.since(clock.wall());
-        self.until = self.until.min(expires_at);
+        self.authorized_until = self.authorized_until.min(expires_at);
     }
 
     /// Requests reauthorization on the next poll.

@@ -18,36 +18,36 @@ const TARGET_LATENCY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct CongestionWindow {
-    open: u16,
+    in_flight: u16,
     window: u16,
 }
 
 impl CongestionWindow {
     pub(super) const fn new() -> Self {
         Self {
-            open: 0,
+            in_flight: 0,
             window: INITIAL_WINDOW,
         }
     }
 
     pub(super) const fn has_capacity(&self) -> bool {
-        self.open < self.window
+        self.in_flight < self.window
     }
 
     /// Counts a new request and returns its start time.
     pub(super) fn begin(&mut self) -> Instant {
-        self.open = self.open.saturating_add(1);
+        self.in_flight = self.in_flight.saturating_add(1);
         Instant::now()
     }
 
     pub(super) fn end(&mut self, started_at: Instant) {
         if started_at.elapsed() >= TARGET_LATENCY {
             self.window = WINDOW_MIN.max(self.window - 1);
-        } else if self.open >= self.window / 2 {
+        } else if self.in_flight >= self.window / 2 {
             // Grow only under load. Infrequent requests reveal nothing about capacity.
             self.window = self.window.saturating_add(1);
         }
-        self.open = self.open.saturating_sub(1);
+        self.in_flight = self.in_flight.saturating_sub(1);
     }
 }
 

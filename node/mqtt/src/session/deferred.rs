@@ -69,23 +69,23 @@ impl fmt::Debug for Held {
 
 impl Session {
     pub(super) fn is_holding(&self) -> bool {
-        self.held
+        self.held_publish
             .as_ref()
             .is_some_and(|held| held.publish.is_some())
     }
 
     /// Ends the confirmation of earlier packets, because new bytes have arrived.
     pub(crate) fn forget_confirmation(&mut self) {
-        match &mut self.held {
+        match &mut self.held_publish {
             Some(held) if held.publish.is_some() => held.has_read_ahead = true,
-            Some(_) | None => self.held = None,
+            Some(_) | None => self.held_publish = None,
         }
     }
 
     pub(crate) fn awaits_admission(&self) -> bool {
         self.is_holding()
             && self
-                .held
+                .held_publish
                 .as_ref()
                 .is_some_and(|held| held.ping_timer.is_some())
     }
@@ -99,12 +99,19 @@ impl Session {
     }
 
     pub(crate) fn wants_pings(&self) -> bool {
-        let timer = self.held.as_ref().and_then(|held| held.ping_timer.as_ref());
+        let timer = self
+            .held_publish
+            .as_ref()
+            .and_then(|held| held.ping_timer.as_ref());
         timer.is_some_and(|timer| Instant::now() >= timer.deadline())
     }
 
     pub(crate) fn postpone_pings(&mut self, cx: &mut Context<'_>) {
-        if let Some(timer) = self.held.as_mut().and_then(|held| held.ping_timer.as_mut()) {
+        if let Some(timer) = self
+            .held_publish
+            .as_mut()
+            .and_then(|held| held.ping_timer.as_mut())
+        {
             timer.as_mut().reset(Instant::now() + PING_DELAY_MAX);
             let _pending = timer.poll_unpin(cx);
         }
@@ -128,7 +135,7 @@ impl Session {
     ) -> Result<(), Close> {
         // MQTT 3.1.1 can reject a message only by closing the connection, so it waits longer.
         let must_wait = !self.speaks_v5() && publish.qos > Qos::AtMostOnce;
-        let is_confirmed = self.held.is_some() && !self.is_holding();
+        let is_confirmed = self.held_publish.is_some() && !self.is_holding();
         let clears_retained = publish.retain && publish.payload.is_empty();
 
         let wait: BoxFuture<'static, _> = if !clears_retained
@@ -175,7 +182,7 @@ impl Session {
             PublishTurn::Later(decision) => decision,
         };
 
-        let is_confirmed = self.held.is_some();
+        let is_confirmed = self.held_publish.is_some();
         // A connection with late input has just answered its pings.
         let ping_delay = if self.is_input_late() {
             PING_DELAY_MAX
@@ -198,7 +205,7 @@ impl Session {
         wait: BoxFuture<'static, WaitResult>,
         ping_delay: Option<Duration>,
     ) {
-        self.held = Some(Box::new(Held {
+        self.held_publish = Some(Box::new(Held {
             publish: Some(publish),
             ping_timer: ping_delay.map(|delay| Box::pin(sleep(delay))),
             has_read_ahead: false,
@@ -214,14 +221,18 @@ impl Session {
     ) -> Result<(), Close> {
         if self.is_finishing
             && self.awaits_admission()
-            && let Some(publish) = self.held.take().and_then(|held| held.publish)
+            && let Some(publish) = self.held_publish.take().and_then(|held| held.publish)
         {
             cx.waker().wake_by_ref();
             return self.publish_or_hold(publish, None, out);
         }
 
         // Poll even while the socket is blocked, or a client that does not read would keep a permit.
-        let Some(held) = self.held.as_mut().filter(|held| held.publish.is_some()) else {
+        let Some(held) = self
+            .held_publish
+            .as_mut()
+            .filter(|held| held.publish.is_some())
+        else {
             return Ok(());
         };
         let Poll::Ready(outcome) = held.wait.get_mut().poll_unpin(cx) else {
@@ -242,11 +253,11 @@ impl Session {
         match outcome {
             WaitResult::Node(Ok(())) => self.admit_or_hold(publish, out),
             WaitResult::Subscribed => {
-                self.held = None;
+                self.held_publish = None;
                 self.publish_or_hold(publish, None, out)
             },
             WaitResult::Node(Err(error)) => {
-                self.held = None;
+                self.held_publish = None;
                 self.reject_for_now(publish, error, out)
             },
             WaitResult::Admission {
@@ -256,7 +267,7 @@ impl Session {
             } => {
                 self.shadow_wait_ms = u16::try_from(waited.as_millis()).unwrap_or(u16::MAX);
                 if !is_confirmed || has_read_ahead {
-                    self.held = None;
+                    self.held_publish = None;
                 }
                 self.publish_or_hold(publish, Some(admission), out)
             },

@@ -48,7 +48,7 @@ impl Session {
 
     fn next_message(&self) -> Result<Next, Close> {
         let mut state = self.state()?;
-        let may_refill = state.hungry || state.has_pending_retained();
+        let may_refill = state.needs_refill || state.has_pending_retained();
         let Some(outbound) = state.outbound_if_any() else {
             return Ok(if may_refill {
                 Next::PerhapsMore
@@ -85,7 +85,7 @@ impl Session {
             let Ok(mut state) = self.state() else {
                 return false;
             };
-            state.hungry = false;
+            state.needs_refill = false;
             state
                 .link
                 .as_ref()
@@ -173,7 +173,7 @@ impl Session {
         let Some(share) = copy.share.as_mut().filter(|_| !self.mailbox.is_proxy()) else {
             return self.skip(queued, metrics::DropReason::NotAuthorized);
         };
-        share.lender = None;
+        share.backup = None;
         self.finish_unsent(queued)?;
         self.broker.sessions.redistribute(vec![copy]);
         Ok(())

@@ -60,7 +60,7 @@ pub struct Session {
     mailbox: Arc<Mailbox>,
     epoch: SessionEpoch,
     policy: Arc<Compiled>,
-    pulse: ActivityHook,
+    activity: ActivityHook,
     version: ProtocolVersion,
     /// The client set the pre-MQTT 5 bridge flag.
     is_bridge: bool,
@@ -69,10 +69,10 @@ pub struct Session {
     /// Pending acknowledgments, in send order.
     replies: VecDeque<Reply>,
     /// Limits the pending shadow requests.
-    pace: CongestionWindow,
+    congestion_window: CongestionWindow,
     /// Set while the messages of an MQTT 3.x client are being retried.
-    trouble: Option<Box<RetryState>>,
-    held: Option<Box<Held>>,
+    retry_state: Option<Box<RetryState>>,
+    held_publish: Option<Box<Held>>,
     /// Time that shadow requests have waited since the socket was last empty. It is the age of the
     /// oldest packet that may still be unread.
     shadow_wait_ms: u16,
@@ -87,12 +87,12 @@ pub struct Session {
     /// Session expiry from CONNECT. If it is zero, DISCONNECT must not extend it.
     expiry: u32,
     /// Expiry time of the client's credentials.
-    until: Tick,
+    authorized_until: Tick,
     membership: Option<Box<crate::broker::Membership>>,
-    farewell: DisconnectOptions,
+    disconnect_options: DisconnectOptions,
     is_closed: bool,
     /// The client's record already has the reason for the disconnect.
-    is_explained: bool,
+    is_reason_recorded: bool,
 }
 
 /// Reason code and human-readable detail of a rejected request.
@@ -111,13 +111,13 @@ pub(crate) struct SessionParts {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) epoch: SessionEpoch,
     pub(crate) policy: Arc<Compiled>,
-    pub(crate) pulse: ActivityHook,
+    pub(crate) activity: ActivityHook,
     pub(crate) version: ProtocolVersion,
     pub(crate) is_bridge: bool,
     pub(crate) window: u16,
     pub(crate) alias_max: u16,
     pub(crate) expiry: u32,
-    pub(crate) until: Option<Tick>,
+    pub(crate) authorized_until: Option<Tick>,
 }
 
 impl Session {
@@ -127,14 +127,14 @@ impl Session {
             mailbox: parts.mailbox,
             epoch: parts.epoch,
             policy: parts.policy,
-            pulse: parts.pulse,
+            activity: parts.activity,
             version: parts.version,
             is_bridge: parts.is_bridge,
             window: parts.window,
             replies: VecDeque::new(),
-            pace: CongestionWindow::new(),
-            trouble: None,
-            held: None,
+            congestion_window: CongestionWindow::new(),
+            retry_state: None,
+            held_publish: None,
             shadow_wait_ms: 0,
             is_corked: false,
             is_finishing: false,
@@ -142,11 +142,11 @@ impl Session {
             aliases: None,
             alias_max: parts.alias_max,
             expiry: parts.expiry,
-            until: parts.until.unwrap_or(authorization::NEVER),
+            authorized_until: parts.authorized_until.unwrap_or(authorization::NEVER),
             membership: None,
-            farewell: DisconnectOptions::default(),
+            disconnect_options: DisconnectOptions::default(),
             is_closed: false,
-            is_explained: false,
+            is_reason_recorded: false,
         }
     }
 
@@ -160,12 +160,12 @@ impl Session {
 
     /// Returns the expiry time of the client's credentials.
     pub fn authorized_until(&self) -> Option<Tick> {
-        (self.until != authorization::NEVER).then_some(self.until)
+        (self.authorized_until != authorization::NEVER).then_some(self.authorized_until)
     }
 
     /// Records activity that does not go through [`Self::handle`].
     pub fn touch(&self, now: Tick) {
-        self.pulse.touch(now);
+        self.activity.touch(now);
     }
 
     /// Backpressure: returns false while too many acknowledgments are pending.
@@ -177,13 +177,14 @@ impl Session {
     /// behind the unread packets.
     pub fn wants_input(&self) -> bool {
         !self.is_holding()
-            && (self.pace.has_capacity() && !self.has_retry_backlog() || self.is_finishing)
+            && (self.congestion_window.has_capacity() && !self.has_retry_backlog()
+                || self.is_finishing)
             && self.replies.len() < usize::from(self.broker.config().receive_maximum.max(1)) * 2
     }
 
     /// Handles a client packet.
     pub fn handle(&mut self, packet: Packet, now: Tick, out: &mut Outgoing) -> Result<(), Close> {
-        self.pulse.touch(now);
+        self.activity.touch(now);
         self.check_current()?;
         self.broker
             .common
@@ -266,12 +267,12 @@ impl Session {
             )
         });
 
-        let catch_up_signal = self.mailbox.lock().roll_call.take();
+        let catch_up_signal = self.mailbox.lock().catch_up_signal.take();
         let is_current = self.broker.disconnect(&self.mailbox, self.epoch);
         if !is_current {
             return None; // the fleet knows: it opened the newer one, or ended the session
         }
-        if close.is_fault() && !self.is_explained {
+        if close.is_fault() && !self.is_reason_recorded {
             self.broker
                 .common
                 .connection_failed(self.client(), close.cause.label());
@@ -290,7 +291,7 @@ impl Session {
             ));
         }
 
-        let reason = match (close.cause, self.farewell.prevent_will) {
+        let reason = match (close.cause, self.disconnect_options.prevent_will) {
             (CloseCause::Administrative, prevent_will) => {
                 device::DisconnectReason::ApiInitiated { prevent_will }
             },
@@ -300,10 +301,10 @@ impl Session {
             close.cause,
             CloseCause::ClientDisconnect | CloseCause::Refused | CloseCause::Abandoned
         );
-        let with_will = triggers_will && !self.farewell.prevent_will;
+        let with_will = triggers_will && !self.disconnect_options.prevent_will;
         let end = ConnectionEnd {
             reason,
-            expiry: self.farewell.expiry,
+            expiry: self.disconnect_options.expiry,
             with_will,
         };
         Some(report_disconnect(
@@ -358,11 +359,11 @@ impl Session {
                     state.waker = Some(cx.waker().clone());
                 }
 
-                if state.roll_call.is_some() && self.awaits_admission() {
+                if state.catch_up_signal.is_some() && self.awaits_admission() {
                     // A takeover must see a DISCONNECT that is behind the request.
                     self.is_finishing = true;
                 } else if !self.is_finishing {
-                    state.roll_call = None;
+                    state.catch_up_signal = None;
                 }
                 return Ok(());
             }
@@ -387,9 +388,9 @@ impl Session {
         else {
             return Close::with_reason(ReasonCode::UseAnotherServer, CloseCause::Moved);
         };
-        self.farewell.prevent_will = prevent_will;
+        self.disconnect_options.prevent_will = prevent_will;
         if end_session {
-            self.farewell.expiry = Some(0);
+            self.disconnect_options.expiry = Some(0);
         }
 
         match reason {
@@ -410,7 +411,7 @@ impl Session {
         }
 
         let expiry_max = self.broker.expiry_max();
-        self.farewell.expiry = disconnect
+        self.disconnect_options.expiry = disconnect
             .session_expiry
             .map(|expiry| expiry.min(expiry_max));
         let cause = if disconnect.reason == ReasonCode::NORMAL_DISCONNECTION {

@@ -208,7 +208,7 @@ impl Session {
     ) -> Result<(), Close> {
         self.rejected("publish", reason, &publish.topic, detail);
         if !self.speaks_v5() {
-            self.is_explained = true;
+            self.is_reason_recorded = true;
             let is_forbidden = reason == ReasonCode::NotAuthorized;
             let cause = if is_forbidden {
                 CloseCause::NotAuthorized

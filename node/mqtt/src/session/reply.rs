@@ -25,11 +25,11 @@ use crate::{
 /// A queued acknowledgment and the work that it waits for.
 #[derive(Debug)]
 pub(super) struct Reply {
-    pub(super) what: AckKind,
-    pub(super) after: Pending,
+    pub(super) kind: AckKind,
+    pub(super) effect: Pending,
     pub(super) retry: Retry,
     /// Since when it has a place in the [window of shadow requests](super::congestion).
-    paced: Option<Instant>,
+    paced_since: Option<Instant>,
 }
 
 /// The packet to acknowledge.
@@ -58,7 +58,7 @@ pub(super) struct Subscribing {
     /// The filters that were not refused at once.
     pub(super) granted: Vec<Filter>,
     /// Whether each of them was within the limit.
-    pub(super) verdicts: FilterResults,
+    pub(super) filter_results: FilterResults,
 }
 
 impl Session {
@@ -89,12 +89,12 @@ impl Session {
         }
 
         let is_paced = matches!((&retry, &effect), (Retry::ByRouter, Pending::Waiting(_)));
-        let paced_since = is_paced.then(|| self.pace.begin());
+        let paced_since = is_paced.then(|| self.congestion_window.begin());
         self.replies.push_back(Reply {
-            what: kind,
-            after: effect,
+            kind,
+            effect,
             retry,
-            paced: paced_since,
+            paced_since,
         });
         Ok(())
     }
@@ -106,10 +106,10 @@ impl Session {
         } else {
             let kind = AckKind::Ready(Box::new(packet));
             self.replies.push_back(Reply {
-                what: kind,
-                after: Pending::Ready(Outcome::Done),
+                kind,
+                effect: Pending::Ready(Outcome::Done),
                 retry: Retry::Never,
-                paced: None,
+                paced_since: None,
             });
         }
     }
@@ -130,7 +130,7 @@ impl Session {
             let Some(first) = self.replies.front().filter(|_| !out.is_full()) else {
                 break;
             };
-            let Poll::Ready(outcome) = first.after.poll(cx) else {
+            let Poll::Ready(outcome) = first.effect.poll(cx) else {
                 return Ok(());
             };
             let Some(reply) = self.replies.pop_front() else {
@@ -141,10 +141,10 @@ impl Session {
                 self.replies.push_front(reply);
                 continue;
             }
-            if let Some(since) = reply.paced {
-                self.pace.end(since);
+            if let Some(since) = reply.paced_since {
+                self.congestion_window.end(since);
             }
-            self.send_ack(reply.what, outcome, out)?;
+            self.send_ack(reply.kind, outcome, out)?;
         }
 
         if self.replies.is_empty() && self.replies.capacity() > 0 {
@@ -204,7 +204,7 @@ impl Session {
         let Subscribing {
             mut ack,
             granted,
-            verdicts: filter_results,
+            filter_results,
         } = subscribing;
 
         apply_filter_results(&mut ack, filter_results.get(), ReasonCode::QuotaExceeded);
@@ -245,7 +245,7 @@ impl Session {
                 },
             };
             self.rejected("publish", reason, "", detail);
-            self.is_explained = true;
+            self.is_reason_recorded = true;
         }
 
         if !outcome.is_done() && !self.speaks_v5() {

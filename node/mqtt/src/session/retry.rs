@@ -51,17 +51,17 @@ const BACKOFF: Backoff = Backoff {
 };
 
 pub(super) struct RetryState {
-    began: Instant,
+    started_at: Instant,
     /// The start of [`RETRY_TIMEOUT`]. Overload and outages postpone it.
-    since: Instant,
+    timeout_start: Instant,
     /// The end of the current backoff.
-    due: Instant,
+    backoff_end: Instant,
     retries: u32,
     /// The last failure was a busy shard or a quota.
     is_rejected: bool,
     /// The backoff and the wait for admission. Locked only to make the session `Sync`.
-    next: Option<parking_lot::Mutex<BoxFuture<'static, PublishAdmission>>>,
-    _counted: Retrying,
+    next_attempt: Option<parking_lot::Mutex<BoxFuture<'static, PublishAdmission>>>,
+    _retry_guard: Retrying,
 }
 
 impl fmt::Debug for RetryState {
@@ -94,7 +94,7 @@ impl Session {
     pub(super) fn has_retry_backlog(&self) -> bool {
         self.replies.len() >= BACKLOG_MAX
             && self
-                .trouble
+                .retry_state
                 .as_ref()
                 .is_some_and(|retry_state| retry_state.is_rejected)
     }
@@ -116,50 +116,50 @@ impl Session {
             // The attempt has already waited for an owner.
             (Retry::BySession(attempt), Outcome::Unavailable) => attempt.1,
             _ => {
-                self.trouble = None;
+                self.retry_state = None;
                 return false;
             },
         };
-        if !reply.after.has_retry() {
+        if !reply.effect.has_retry() {
             return false;
         }
 
         let backpressure = Arc::clone(&self.broker.backpressure);
-        let retry_state = self.trouble.get_or_insert_with(|| {
+        let retry_state = self.retry_state.get_or_insert_with(|| {
             Box::new(RetryState {
-                began: attempted_at,
-                since: attempted_at,
-                due: Instant::now(),
+                started_at: attempted_at,
+                timeout_start: attempted_at,
+                backoff_end: Instant::now(),
                 retries: 0,
                 is_rejected: false,
-                next: None,
-                _counted: backpressure.begin_retries(),
+                next_attempt: None,
+                _retry_guard: backpressure.begin_retries(),
             })
         });
 
         if backpressure.is_congested() {
             // Overload is no reason to disconnect.
-            retry_state.since = Instant::now();
+            retry_state.timeout_start = Instant::now();
         }
         retry_state.is_rejected = outcome == Outcome::QuotaExceeded;
         if !retry_state.is_rejected
             && is_delayed_by_outage(
-                retry_state.began.elapsed(),
+                retry_state.started_at.elapsed(),
                 attempted_at.elapsed(),
                 backpressure.has_ownerless_shard(),
             )
         {
             // If other nodes can reach that shard, the link checks move the client.
-            retry_state.since = Instant::now();
+            retry_state.timeout_start = Instant::now();
         }
 
-        if retry_state.since.elapsed() >= RETRY_TIMEOUT {
+        if retry_state.timeout_start.elapsed() >= RETRY_TIMEOUT {
             return false;
         }
 
         let backoff = sleep(BACKOFF.delay(retry_state.retries, 0));
-        retry_state.due = backoff.deadline();
-        retry_state.next = Some(parking_lot::Mutex::new(Box::pin(async move {
+        retry_state.backoff_end = backoff.deadline();
+        retry_state.next_attempt = Some(parking_lot::Mutex::new(Box::pin(async move {
             backoff.await;
             match backpressure.admit() {
                 PublishTurn::Now(admission) => admission,
@@ -172,15 +172,18 @@ impl Session {
 
     /// Runs a scheduled retry when it is due. Ready if none is pending.
     pub(super) fn poll_retry(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Close>> {
-        let next_attempt = self.trouble.as_mut().and_then(|state| state.next.as_mut());
+        let next_attempt = self
+            .retry_state
+            .as_mut()
+            .and_then(|state| state.next_attempt.as_mut());
         let Some(next_attempt) = next_attempt else {
             return Poll::Ready(Ok(()));
         };
         let admission = std::task::ready!(next_attempt.get_mut().as_mut().poll(cx));
-        if let Some(retry_state) = &mut self.trouble {
-            retry_state.next = None;
+        if let Some(retry_state) = &mut self.retry_state {
+            retry_state.next_attempt = None;
             // The wait for admission does not count toward the timeout.
-            retry_state.since += retry_state.due.elapsed();
+            retry_state.timeout_start += retry_state.backoff_end.elapsed();
         }
         Poll::Ready(self.retry_failed(admission))
     }
@@ -202,7 +205,7 @@ impl Session {
             };
 
             let failed = reply
-                .after
+                .effect
                 .take_settled()
                 .filter(|settled| !settled.outcome.is_done());
             let writes_state = failed.as_ref().is_some_and(|failed| failed.writes_state);
@@ -211,7 +214,7 @@ impl Session {
                 // The first message holds the permit of the whole round.
                 let admission = std::mem::take(&mut admission);
                 let retry = || failed.retry(context).holding(admission);
-                reply.after = if let AckKind::PubRec(id) = reply.what {
+                reply.effect = if let AckKind::PubRec(id) = reply.kind {
                     self.begin_exactly_once(id, retry)?
                 } else {
                     retry()
@@ -222,7 +225,7 @@ impl Session {
                 overwritten.insert(context.message.topic.clone());
             } else if overwritten.contains(&context.message.topic) {
                 let rewritten = self.broker.routing.rewrite_state(context);
-                reply.after = reply.after.clone().and(rewritten);
+                reply.effect = reply.effect.clone().and(rewritten);
             }
         }
 

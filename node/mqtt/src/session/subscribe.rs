@@ -64,7 +64,7 @@ impl Session {
                 .into_iter()
                 .map(|subscription| subscription.filter)
                 .collect(),
-            verdicts: filter_results,
+            filter_results,
         };
         self.reply(AckKind::SubAck(Box::new(subscribing)), commit, out)
     }
@@ -105,8 +105,8 @@ impl Session {
         let replies = self
             .replies
             .iter()
-            .filter(|reply| is_kind(&reply.what) && reply.after.known().is_none());
-        replies.map(|reply| reply.after.clone()).collect()
+            .filter(|reply| is_kind(&reply.kind) && reply.effect.known().is_none());
+        replies.map(|reply| reply.effect.clone()).collect()
     }
 
     /// Validates and authorizes a filter. The session store checks the subscription limit.

@@ -114,10 +114,10 @@ fn parse_text(line: &str) -> Option<Header> {
 
     let is_at_end = fields.next().is_none();
     let matches_family = source.is_ipv6() == is_v6 && destination.is_ipv6() == is_v6;
-    (is_at_end && matches_family).then(|| proxied((source, destination), ports))
+    (is_at_end && matches_family).then(|| proxied(source, destination, ports))
 }
 
-fn proxied((source, target): (IpAddr, IpAddr), (source_port, target_port): (u16, u16)) -> Header {
+fn proxied(source: IpAddr, target: IpAddr, (source_port, target_port): (u16, u16)) -> Header {
     Header::Proxied {
         source: SocketAddr::new(source.to_canonical(), source_port),
         target: SocketAddr::new(target.to_canonical(), target_port),
@@ -173,7 +173,7 @@ fn parse_address(family: u8, bytes: &[u8]) -> Result<Header, ProxyError> {
         u16::from_be_bytes(source_port),
         u16::from_be_bytes(target_port),
     );
-    Ok(proxied((source, target), ports))
+    Ok(proxied(source, target, ports))
 }
 
 fn take<const N: usize>(bytes: &[u8]) -> Result<([u8; N], &[u8]), ProxyError> {

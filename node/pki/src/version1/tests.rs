@@ -46,7 +46,8 @@ fn issue(ca: &Signer) -> (CertificateDer<'static>, String) {
 
 fn handshake(
     ca: &Signer,
-    (leaf, key): (CertificateDer<'static>, &str),
+    leaf: CertificateDer<'static>,
+    key: &str,
     version: &'static SupportedProtocolVersion,
 ) -> Result<(), Error> {
     let private = |pem: &str| PrivateKeyDer::from_pem_slice(pem.as_bytes()).unwrap();
@@ -57,7 +58,7 @@ fn handshake(
         vec![rcgen::SanType::DnsName("a".try_into().unwrap())],
     );
     let own_key = NewKey::generate(umbel_core::certificates::KeyKind::default()).unwrap();
-    let (own, own_key) = ca.issue_server(names, "a", own_key, (DAY, now())).unwrap();
+    let (own, own_key) = ca.issue_server(names, "a", own_key, DAY, now()).unwrap();
     let server = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[version])?
         .with_client_cert_verifier(client_verifier(Arc::clone(&roots), false).unwrap())
@@ -90,9 +91,9 @@ fn a_version_1_certificate_needs_its_key_a_trusted_signature_and_a_valid_period(
     let other_key = KeyPair::generate().unwrap().serialize_pem();
     let (forged, forged_key) = issue(&impostor);
     for version in [&TLS12, &TLS13] {
-        assert_eq!(handshake(&ca, (leaf.clone(), &key), version), Ok(()));
-        assert!(handshake(&ca, (leaf.clone(), &other_key), version).is_err());
-        assert!(handshake(&ca, (forged.clone(), &forged_key), version).is_err());
+        assert_eq!(handshake(&ca, leaf.clone(), &key, version), Ok(()));
+        assert!(handshake(&ca, leaf.clone(), &other_key, version).is_err());
+        assert!(handshake(&ca, forged.clone(), &forged_key, version).is_err());
     }
     let late = verify_client(&[ca.certificate().der.clone()], &[leaf], now() + 2 * DAY);
     assert_eq!(late, Err(CertificateError::Expired.into()));

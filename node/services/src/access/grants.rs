@@ -26,20 +26,20 @@ use crate::{
 #[derive(Clone, Copy)]
 pub struct Grantor<'a> {
     services: &'a Services,
-    rights: &'a Permissions,
+    permissions: &'a Permissions,
 }
 
 impl<'a> Grantor<'a> {
     pub const fn new(services: &'a Services, permissions: &'a Permissions) -> Self {
         Self {
             services,
-            rights: permissions,
+            permissions,
         }
     }
 
     pub fn check(self, grant: Grant<'_>) -> Result<(), EscalationError> {
         let catalog = &self.services.catalog;
-        catalog.read(|catalog| self.rights.check(catalog, grant))
+        catalog.read(|catalog| self.permissions.check(catalog, grant))
     }
 
     /// Checks a write of a device's attributes. `current` is `None` if the write creates the device.
@@ -53,7 +53,7 @@ impl<'a> Grantor<'a> {
         let after = known(id, &record, current);
         let before = current.map(|device| known(id, &device.record, current));
         self.check(Grant::Record { before, after })?;
-        if current.is_some() || !self.rights.is_scoped() {
+        if current.is_some() || !self.permissions.is_scoped() {
             return Ok(());
         }
 
@@ -174,7 +174,7 @@ impl<'a> Grantor<'a> {
 
     /// Checks that the caller may trust a certificate without its CA. Its creator chooses the fields that policies read.
     pub fn check_registration_without_ca(self) -> Result<(), ServiceError> {
-        if self.rights.manages_all_devices() {
+        if self.permissions.manages_all_devices() {
             return Ok(());
         }
         Err(ServiceError::new(Kind::Forbidden).with_detail("registering a certificate without its CA needs all permissions on devices, shadows and clients, without a device scope"))
@@ -199,7 +199,7 @@ impl<'a> Grantor<'a> {
         area: Area,
         verb: Verb,
     ) -> Result<bool, Refused> {
-        Ok(match self.rights.scope(area, verb) {
+        Ok(match self.permissions.scope(area, verb) {
             AccessScope::Nothing => false,
             AccessScope::Everything => true,
             AccessScope::Devices(scope) => {

@@ -15,8 +15,8 @@ pub struct Principal {
     /// A person (`anna`), a token (`token:deploy`), a device (`device:door-7`), `local`, or `anonymous`.
     pub name: Arc<str>,
     /// The authentication method.
-    pub by: AuthMethod,
-    pub rights: Arc<Permissions>,
+    pub auth_method: AuthMethod,
+    pub permissions: Arc<Permissions>,
 }
 
 /// The method by which a caller authenticated.
@@ -36,7 +36,7 @@ pub enum AuthMethod {
 
 impl Principal {
     pub fn author(&self) -> Author {
-        match &self.by {
+        match &self.auth_method {
             AuthMethod::Session(_) | AuthMethod::Local => Author::new(AuthorKind::User, &self.name),
             AuthMethod::Token(_) | AuthMethod::Anonymous => {
                 Author::new(AuthorKind::App, &self.name)
@@ -49,8 +49,8 @@ impl Principal {
     pub fn anonymous() -> Self {
         Self {
             name: Arc::from("anonymous"),
-            by: AuthMethod::Anonymous,
-            rights: Arc::new(Permissions::none()),
+            auth_method: AuthMethod::Anonymous,
+            permissions: Arc::new(Permissions::none()),
         }
     }
 
@@ -59,7 +59,7 @@ impl Principal {
         let principal = Self::claimed(&format!("bootstrap:{common_name}"));
         match DeviceId::parse(common_name) {
             Ok(id) => Self {
-                by: AuthMethod::Certificate(id),
+                auth_method: AuthMethod::Certificate(id),
                 ..principal
             },
             Err(_) => principal,
@@ -79,7 +79,7 @@ impl fmt::Debug for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Principal")
             .field("name", &self.name)
-            .field("by", &self.by)
+            .field("by", &self.auth_method)
             .finish_non_exhaustive()
     }
 }

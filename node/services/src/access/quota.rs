@@ -51,9 +51,12 @@ impl Requester {
     /// An authenticated caller. An administrator is a caller who may change all users.
     pub fn for_principal(principal: &Principal) -> Self {
         let users = Area::Catalog(catalog::Kind::User);
-        let is_named = !matches!(principal.by, AuthMethod::Local | AuthMethod::Anonymous);
-        let is_administrator = principal.by != AuthMethod::Anonymous
-            && principal.rights.scope(users, Verb::Write) == AccessScope::Everything;
+        let is_named = !matches!(
+            principal.auth_method,
+            AuthMethod::Local | AuthMethod::Anonymous
+        );
+        let is_administrator = principal.auth_method != AuthMethod::Anonymous
+            && principal.permissions.scope(users, Verb::Write) == AccessScope::Everything;
 
         Self {
             name: is_named.then(|| Arc::clone(&principal.name)),
@@ -182,7 +185,7 @@ pub struct Pool {
     administrators: Arc<Semaphore>,
     logins: Arc<Semaphore>,
     /// The error message when the whole pool is in use.
-    exhausted: &'static str,
+    exhausted_message: &'static str,
 }
 
 /// A part of a pool. It returns when it is dropped.
@@ -196,7 +199,8 @@ impl Pool {
     /// Each reserve has `reserved` units in addition to `size`.
     pub fn new(
         shares: Shares,
-        (size, reserved): (usize, usize),
+        size: usize,
+        reserved: usize,
         exhausted_message: &'static str,
     ) -> Self {
         let semaphore = |size: usize| Arc::new(Semaphore::new(size.min(Semaphore::MAX_PERMITS)));
@@ -205,7 +209,7 @@ impl Pool {
             shared: semaphore(size),
             administrators: semaphore(reserved),
             logins: semaphore(reserved),
-            exhausted: exhausted_message,
+            exhausted_message,
         }
     }
 
@@ -230,7 +234,7 @@ impl Pool {
         let mut semaphores = std::iter::once(&self.shared).chain(reserve);
         let permit = semaphores
             .find_map(|semaphore| Arc::clone(semaphore).try_acquire_many_owned(amount).ok());
-        let overloaded = || ServiceError::new(Kind::Overloaded).with_detail(self.exhausted);
+        let overloaded = || ServiceError::new(Kind::Overloaded).with_detail(self.exhausted_message);
         Ok(Permit {
             _share: share,
             _pool: permit.ok_or_else(overloaded)?,
@@ -242,7 +246,7 @@ impl Pool {
 pub struct ByteRate {
     quota: Quota,
     limit: u32,
-    rates: RateLimiter,
+    limiter: RateLimiter,
 }
 
 impl ByteRate {
@@ -251,13 +255,13 @@ impl ByteRate {
         Self {
             quota,
             limit,
-            rates: limiter,
+            limiter,
         }
     }
 
     /// Fails with 429 while the holder is overdrawn.
     pub fn check(&self, holder: &str) -> Result<(), ServiceError> {
-        match self.rates.retry_after(holder, Instant::now()) {
+        match self.limiter.retry_after(holder, Instant::now()) {
             Some(wait) => Err(exceeded(self.quota, holder, self.limit.into()).retry_after(wait)),
             None => Ok(()),
         }
@@ -271,7 +275,7 @@ impl ByteRate {
             bytes
         };
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        self.rates.charge(holder, bytes, Instant::now());
+        self.limiter.charge(holder, bytes, Instant::now());
     }
 }
 
@@ -286,7 +290,7 @@ mod tests {
 
     #[test]
     fn administrators_and_logins_keep_their_reserves_when_the_pool_is_exhausted() {
-        let pool = Pool::new(Shares::new(Quota::Requests, 2), (3, 1), "full");
+        let pool = Pool::new(Shares::new(Quota::Requests, 2), 3, 1, "full");
         let take = |name, reserve| pool.take(&caller(name, reserve), 1).map_err(|e| e.kind);
         let held = ["a", "a", "b"].map(|name| take(name, Reserve::None).unwrap());
         assert_eq!(take("a", Reserve::None).err(), Some(Kind::TooManyRequests));

@@ -29,7 +29,7 @@ impl StreamPrincipal {
 
     /// Returns the current read scope for an area.
     pub fn read_scope(&self, area: Area) -> Scope {
-        Scope(self.0.load().rights.scope(area, Verb::Read))
+        Scope(self.0.load().permissions.scope(area, Verb::Read))
     }
 
     pub fn change_scope(&self) -> ReadScope {
@@ -41,7 +41,10 @@ impl StreamPrincipal {
 
     /// Keeps the principal up to date, and resolves when it loses read permission on `area`.
     pub async fn wait_until_unauthorized(self, gatekeeper: Arc<dyn Gatekeeper>, area: Area) {
-        if matches!(self.0.load().by, AuthMethod::Local | AuthMethod::Anonymous) {
+        if matches!(
+            self.0.load().auth_method,
+            AuthMethod::Local | AuthMethod::Anonymous
+        ) {
             // Permissions based on the caller's location cannot change while the node runs.
             return std::future::pending().await;
         }
@@ -55,7 +58,7 @@ impl StreamPrincipal {
             let Ok(principal) = gatekeeper.revalidate(&self.0.load()) else {
                 return;
             };
-            if principal.rights.scope(area, Verb::Read) == AccessScope::Nothing {
+            if principal.permissions.scope(area, Verb::Read) == AccessScope::Nothing {
                 return;
             }
             self.0.store(Arc::new(principal));

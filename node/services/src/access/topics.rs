@@ -33,7 +33,7 @@ pub async fn authorize_topics(
     }
 
     for (area, verb) in required {
-        let scope = Scope(principal.rights.scope(area, verb));
+        let scope = Scope(principal.permissions.scope(area, verb));
         let device = match device_scope(topics).filter(|_| scope.is_partial()) {
             Some(id) => services.devices.get(&id).await?,
             None => None,
@@ -63,7 +63,7 @@ pub async fn scoped_author(
     principal: &Principal,
     message: &Message,
 ) -> Result<Option<PolicyCaller>, ServiceError> {
-    let scope = Scope(principal.rights.scope(Area::Clients, Verb::Write));
+    let scope = Scope(principal.permissions.scope(Area::Clients, Verb::Write));
     let Some(device) = device_scope(&message.topic).filter(|_| scope.is_partial()) else {
         return Ok(None);
     };

@@ -40,7 +40,7 @@ pub async fn hidden(
 
     let checks = resources.into_iter().map(|(name, resource)| {
         async move {
-            let is_visible = is_visible(services, scope, (kind, &name), &resource).await?;
+            let is_visible = is_visible(services, scope, kind, &name, &resource).await?;
             Ok::<_, Refused>((!is_visible).then_some(name))
         }
         .boxed()
@@ -54,7 +54,8 @@ pub async fn hidden(
 pub async fn is_visible(
     services: &Services,
     scope: &Scope,
-    (kind, name): (Kind, &Name),
+    kind: Kind,
+    name: &Name,
     resource: &Resource,
 ) -> Result<bool, Refused> {
     if !is_filtered(scope, kind) {

@@ -103,26 +103,26 @@ impl AlertDefinitions {
 /// The state of a rule between evaluations.
 struct ScheduledRule {
     due: Instant,
-    memory: RuleState,
+    state: RuleState,
 }
 
 struct Evaluator {
     sources: Arc<Sources>,
     sender: Arc<Sender>,
-    is_on_duty: bool,
+    is_active: bool,
     /// Time of the last failed commit.
     stalled_at: Option<Instant>,
-    defined: AlertDefinitions,
-    waiting: BTreeMap<Name, ScheduledRule>,
+    definitions: AlertDefinitions,
+    scheduled: BTreeMap<Name, ScheduledRule>,
     evaluations: JoinSet<(Evaluation, ScheduledRule)>,
     /// The rule that each task evaluates, as it was when the task began.
-    evaluating: BTreeMap<Id, Rule>,
-    evaluated: Vec<(Rule, Evaluation)>,
+    rule_by_task: BTreeMap<Id, Rule>,
+    evaluation_results: Vec<(Rule, Evaluation)>,
     attempts: JoinSet<Outcome>,
     /// The delivery of each task.
-    attempting: BTreeMap<Id, u64>,
+    delivery_by_task: BTreeMap<Id, u64>,
     /// Kept until stored, because losing an outcome would send its notification again.
-    attempted: BTreeMap<u64, Outcome>,
+    attempt_outcomes: BTreeMap<u64, Outcome>,
     series: Arc<Mutex<Series>>,
     /// The task that deletes old silences, and its next run time.
     sweep: Option<(AbortOnDropHandle<()>, Instant)>,
@@ -133,16 +133,16 @@ pub(super) async fn run(sources: Arc<Sources>, sender: Arc<Sender>) {
     let mut evaluator = Evaluator {
         sources,
         sender,
-        is_on_duty: false,
+        is_active: false,
         stalled_at: None,
-        defined: AlertDefinitions::default(),
-        waiting: BTreeMap::new(),
+        definitions: AlertDefinitions::default(),
+        scheduled: BTreeMap::new(),
         evaluations: JoinSet::new(),
-        evaluating: BTreeMap::new(),
-        evaluated: Vec::new(),
+        rule_by_task: BTreeMap::new(),
+        evaluation_results: Vec::new(),
         attempts: JoinSet::new(),
-        attempting: BTreeMap::new(),
-        attempted: BTreeMap::new(),
+        delivery_by_task: BTreeMap::new(),
+        attempt_outcomes: BTreeMap::new(),
         series: Arc::default(),
         sweep: None,
     };
@@ -151,7 +151,7 @@ pub(super) async fn run(sources: Arc<Sources>, sender: Arc<Sender>) {
         let pause = evaluator.run_once().await;
         tokio::select! {
             () = umbel_storage::polling::sleep(pause) => {},
-            Ok(()) = catalog_changes.changed(), if evaluator.is_on_duty => {},
+            Ok(()) = catalog_changes.changed(), if evaluator.is_active => {},
             Some(done) = evaluator.evaluations.join_next_with_id() => evaluator.take_evaluation(done),
             Some(done) = evaluator.attempts.join_next_with_id() => evaluator.take_attempt(done),
         }
@@ -178,7 +178,7 @@ impl Evaluator {
                 return IDLE_INTERVAL;
             },
         };
-        self.attempted.clear();
+        self.attempt_outcomes.clear();
         step.log();
 
         for notification in step.due {
@@ -187,7 +187,7 @@ impl Evaluator {
             let task = self
                 .attempts
                 .spawn(async move { sender.send(&notification).await });
-            self.attempting.insert(task.id(), id);
+            self.delivery_by_task.insert(task.id(), id);
         }
         self.evaluate(&store, step.open);
         self.sweep(now);
@@ -197,7 +197,7 @@ impl Evaluator {
         } else {
             IDLE_INTERVAL
         };
-        let due = self.waiting.values().map(|scheduled| scheduled.due);
+        let due = self.scheduled.values().map(|scheduled| scheduled.due);
         due.map(|due| due.saturating_duration_since(Instant::now()))
             .fold(pause, Duration::min)
     }
@@ -211,7 +211,7 @@ impl Evaluator {
             .alerts()
             .ok()
             .filter(AlertStore::is_evaluator);
-        match (self.is_on_duty, &store) {
+        match (self.is_active, &store) {
             (false, Some(_)) => {
                 // A stale catalog would resolve the alerts of rules that it lacks. Without a
                 // quorum, use it anyway.
@@ -222,16 +222,16 @@ impl Evaluator {
             },
             (true, None) => {
                 self.evaluations = JoinSet::new();
-                self.evaluating.clear();
-                self.evaluated.clear();
-                self.waiting.clear();
+                self.rule_by_task.clear();
+                self.evaluation_results.clear();
+                self.scheduled.clear();
                 self.series.lock().clear(|_| false);
                 metrics::update_gauges(None);
             },
             (true, Some(_)) | (false, None) => {},
         }
 
-        self.is_on_duty = store.is_some();
+        self.is_active = store.is_some();
         store
     }
 
@@ -252,27 +252,27 @@ impl Evaluator {
 
     fn follow_catalog(&mut self) {
         let revision = Some(*self.sources.catalog.watch().borrow());
-        if revision == self.defined.revision {
+        if revision == self.definitions.revision {
             return;
         }
 
         let changed = self
-            .defined
+            .definitions
             .follow(self.sources.catalog.read(Catalog::clone));
-        self.defined.revision = revision;
+        self.definitions.revision = revision;
 
         // Evaluate changed rules immediately.
-        self.waiting.retain(|name, _| !changed.contains(name));
+        self.scheduled.retain(|name, _| !changed.contains(name));
         self.series
             .lock()
-            .clear(|name| self.defined.rules.contains_key(name));
+            .clear(|name| self.definitions.rules.contains_key(name));
     }
 
     fn take_evaluation(&mut self, result: Result<(Id, (Evaluation, ScheduledRule)), JoinError>) {
         let (task, (evaluation, scheduled)) = result.unwrap_or_else(|panic| {
             let scheduled = ScheduledRule {
                 due: Instant::now() + INCOMPLETE_RETRY_DELAY,
-                memory: RuleState::new(self.sources.clock.shared()),
+                state: RuleState::new(self.sources.clock.shared()),
             };
             (
                 panic.id(),
@@ -283,10 +283,11 @@ impl Evaluator {
             )
         });
 
-        let rule = self.evaluating.remove(&task);
-        if let Some(rule) = rule.filter(|rule| self.defined.rules.get(&rule.name) == Some(rule)) {
-            self.waiting.insert(rule.name.clone(), scheduled);
-            self.evaluated.push((rule, evaluation));
+        let rule = self.rule_by_task.remove(&task);
+        if let Some(rule) = rule.filter(|rule| self.definitions.rules.get(&rule.name) == Some(rule))
+        {
+            self.scheduled.insert(rule.name.clone(), scheduled);
+            self.evaluation_results.push((rule, evaluation));
         }
     }
 
@@ -299,8 +300,8 @@ impl Evaluator {
                 )),
             )
         });
-        if let Some(delivery) = self.attempting.remove(&task) {
-            self.attempted.insert(delivery, outcome);
+        if let Some(delivery) = self.delivery_by_task.remove(&task) {
+            self.attempt_outcomes.insert(delivery, outcome);
         }
     }
 
@@ -310,24 +311,28 @@ impl Evaluator {
             channels,
             silences,
             ..
-        } = &self.defined;
+        } = &self.definitions;
         let mut step = Step::default();
 
-        for (id, outcome) in &self.attempted {
+        for (id, outcome) in &self.attempt_outcomes {
             step.attempted
                 .extend(alerts.record_attempt(*id, outcome.clone(), now).cloned());
         }
-        for (rule, evaluation) in self.evaluated.drain(..) {
+        for (rule, evaluation) in self.evaluation_results.drain(..) {
             if rules.get(&rule.name) == Some(&rule) {
                 alerts.evaluate(&rule, evaluation, now);
             }
         }
         alerts.reconcile(rules, silences, now);
 
-        let is_busy = |id| self.attempting.values().any(|delivery| *delivery == id);
+        let is_busy = |id| {
+            self.delivery_by_task
+                .values()
+                .any(|delivery| *delivery == id)
+        };
         step.due = alerts.dispatch((rules, channels), is_busy, now);
         step.has_work = alerts.has_work();
-        step.news = alerts.take_log_events();
+        step.log_events = alerts.take_log_events();
 
         for alert in alerts.open() {
             let open = step.open.entry(alert.rule.clone()).or_default();
@@ -349,19 +354,19 @@ impl Evaluator {
     fn evaluate(&mut self, store: &AlertStore, mut open: BTreeMap<Name, OpenAlerts>) {
         let started_at = Instant::now();
         let busy: BTreeSet<_> = self
-            .evaluating
+            .rule_by_task
             .values()
             .map(|rule| rule.name.clone())
             .collect();
 
         for rule in self
-            .defined
+            .definitions
             .rules
             .values()
             .filter(|rule| !busy.contains(&rule.name))
         {
             let open = open.remove(&rule.name).unwrap_or_default();
-            if let Some(scheduled) = self.waiting.get_mut(&rule.name) {
+            if let Some(scheduled) = self.scheduled.get_mut(&rule.name) {
                 // Fire the alert as soon as its hold period ends, not up to a whole interval later.
                 scheduled.due = open.fires_in.map_or(scheduled.due, |remaining| {
                     scheduled.due.min(started_at + remaining)
@@ -372,15 +377,15 @@ impl Evaluator {
             }
 
             let previous_state = self
-                .waiting
+                .scheduled
                 .remove(&rule.name)
-                .map(|scheduled| scheduled.memory);
+                .map(|scheduled| scheduled.state);
             let mut state =
                 previous_state.unwrap_or_else(|| RuleState::new(self.sources.clock.shared()));
             let request = EvaluationRequest {
                 store: store.clone(),
                 rule: rule.clone(),
-                silences: Arc::clone(&self.defined.silences),
+                silences: Arc::clone(&self.definitions.silences),
                 open: open.groups,
                 tracked: open.tracked,
                 series: Arc::clone(&self.series),
@@ -389,7 +394,7 @@ impl Evaluator {
             let sources = Arc::clone(&self.sources);
             let task = self.evaluations.spawn(async move {
                 let evaluation = sources.evaluate(&request, &mut state).await;
-                let interval = request.rule.every;
+                let interval = request.rule.interval;
                 let pause = evaluation
                     .incomplete
                     .as_ref()
@@ -398,11 +403,11 @@ impl Evaluator {
                     evaluation,
                     ScheduledRule {
                         due: started_at + pause,
-                        memory: state,
+                        state,
                     },
                 )
             });
-            self.evaluating.insert(task.id(), rule.clone());
+            self.rule_by_task.insert(task.id(), rule.clone());
         }
     }
 
@@ -427,7 +432,7 @@ struct Step {
     due: Vec<Notification>,
     has_work: bool,
     open: BTreeMap<Name, OpenAlerts>,
-    news: Vec<(u64, String)>,
+    log_events: Vec<(u64, String)>,
     attempted: Vec<Delivery>,
 }
 
@@ -442,7 +447,7 @@ struct OpenAlerts {
 
 impl Step {
     fn log(&self) {
-        for (alert, headline) in &self.news {
+        for (alert, headline) in &self.log_events {
             tracing::info!(alert, headline, "alert changed");
         }
 

@@ -103,7 +103,7 @@ impl AlertService {
             let Condition::Devices(devices) = &rule.condition else {
                 return None;
             };
-            let metric = devices.concern.metric()?;
+            let metric = devices.condition.metric()?;
             let sources = &self.sources;
             let now = sources.clock.shared();
             let probe = sources

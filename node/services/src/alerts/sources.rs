@@ -165,7 +165,8 @@ impl Sources {
             statuses.missing.is_empty() || now.since(*last_message_at) < silent_for
         });
         let finding = Finding::for_stream(
-            (name.as_str(), silent_for),
+            name.as_str(),
+            silent_for,
             last_message_at,
             now.since(state.since),
             now,
@@ -329,7 +330,7 @@ impl Sources {
         let backlogs = store.backlogs(None, SiteStore::COUNTED_MAX).await?;
         let findings = links.iter().map(|(site, link)| {
             let backlog = backlogs.get(site).copied().unwrap_or_default();
-            Finding::for_site(site, (link, backlog), max_lag, now)
+            Finding::for_site(site, link, backlog, max_lag, now)
         });
         Ok(findings.collect())
     }
@@ -392,7 +393,7 @@ impl Sources {
 
         let statuses = self.sinks.statuses().await;
         let now = self.clock.shared();
-        let findings = statuses.found.iter();
+        let findings = statuses.merged.iter();
         let findings =
             findings.map(|(name, status)| Finding::for_sink(name.as_str(), status, max_lag, now));
 

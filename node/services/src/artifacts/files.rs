@@ -30,9 +30,9 @@ const UNUSED_LIFETIME: Duration = Duration::from_hours(1);
 pub struct Files {
     dir: Arc<Path>,
     reads: Semaphore,
-    verified: Arc<parking_lot::Mutex<BTreeMap<Digest, Arc<Verification>>>>,
+    verifications: Arc<parking_lot::Mutex<BTreeMap<Digest, Arc<Verification>>>>,
     /// Allows one verification at a time.
-    verifying: Arc<tokio::sync::Mutex<()>>,
+    verify_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Files {
@@ -40,8 +40,8 @@ impl Files {
         Self {
             dir: data_dir.join("artifacts").into(),
             reads: Semaphore::new(READS_MAX),
-            verified: Arc::default(),
-            verifying: Arc::default(),
+            verifications: Arc::default(),
+            verify_lock: Arc::default(),
         }
     }
 
@@ -50,7 +50,7 @@ impl Files {
     }
 
     fn last_verification(&self, digest: &Digest, file: &fs::Metadata) -> Option<Arc<Verification>> {
-        self.verified
+        self.verifications
             .lock()
             .get(digest)
             .filter(|last| last.applies_to(file))
@@ -98,13 +98,13 @@ impl Files {
             return Ok(last);
         }
 
-        let guard = Arc::clone(&self.verifying).lock_owned().await;
+        let guard = Arc::clone(&self.verify_lock).lock_owned().await;
         if let Some(last) = cached() {
             return Ok(last);
         }
 
         // The thread stores the result, because the caller may time out first.
-        let verifications = Arc::clone(&self.verified);
+        let verifications = Arc::clone(&self.verifications);
         let digest = *digest;
         spawn_blocking(move || {
             let verification = Arc::new(Verification::run(&fs::File::open(path)?, digest)?);
@@ -204,7 +204,7 @@ impl Files {
     }
 
     pub(super) async fn delete_unused(&self, used: Vec<Digest>) -> io::Result<()> {
-        self.verified
+        self.verifications
             .lock()
             .retain(|digest, _| used.contains(digest));
         let (dir, used): (_, BTreeSet<_>) = (

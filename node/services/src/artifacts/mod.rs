@@ -48,7 +48,7 @@ pub struct ArtifactStore {
     /// Looks up the types of devices.
     access: OnceLock<Weak<AccessControl>>,
     device_types: parking_lot::Mutex<type_cache::TypeCache>,
-    fetching: tokio::sync::Mutex<()>,
+    fetch_lock: tokio::sync::Mutex<()>,
     availability: parking_lot::Mutex<Availability>,
     /// Signals an upload through this node. The upload of a lost file does not change the catalog.
     pub(crate) uploads: watch::Sender<()>,
@@ -70,7 +70,7 @@ impl ArtifactStore {
             access: OnceLock::new(),
             device_types: parking_lot::Mutex::default(),
             stream_requests: parking_lot::Mutex::new(streams::RequestQueues::new()),
-            fetching: tokio::sync::Mutex::default(),
+            fetch_lock: tokio::sync::Mutex::default(),
             availability: parking_lot::Mutex::default(),
             uploads: watch::Sender::new(()),
             catalog: Arc::downgrade(catalog),

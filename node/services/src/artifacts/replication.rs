@@ -75,7 +75,7 @@ fn all_nodes(cluster: &ClusterService) -> Vec<NodeId> {
         .nodes
         .peers()
         .iter()
-        .map(|peer| (peer.reach != Reachability::Connected, peer.node))
+        .map(|peer| (peer.reachability != Reachability::Connected, peer.node))
         .collect();
     peers.sort_unstable();
     std::iter::once(cluster.0.nodes.me())
@@ -130,7 +130,7 @@ impl FetchArtifact {
             return Ok(());
         }
 
-        let _guard = store.fetching.lock().await;
+        let _guard = store.fetch_lock.lock().await;
         if store.files.is_intact(&digest, size).await {
             return Ok(());
         }

@@ -28,7 +28,7 @@ pub(super) struct Verification {
     metadata: Metadata,
     checksums: Vec<u32>,
     is_damaged: AtomicBool,
-    at: Instant,
+    verified_at: Instant,
 }
 
 impl Verification {
@@ -39,7 +39,7 @@ impl Verification {
             metadata: file.metadata()?,
             checksums: Vec::new(),
             is_damaged: AtomicBool::new(false),
-            at: Instant::now(),
+            verified_at: Instant::now(),
         };
         if let Err(error) = verification.scan(file) {
             verification.mark_damaged(&error);
@@ -84,7 +84,7 @@ impl Verification {
     }
 
     pub(super) fn is_scrub_due(&self) -> bool {
-        self.at.elapsed()
+        self.verified_at.elapsed()
             >= if self.is_damaged() {
                 DAMAGED_SCRUB_INTERVAL
             } else {

@@ -20,8 +20,8 @@ use crate::jwt::{ExpectedClaims, KeySet, UnverifiedToken};
 
 pub(super) const DOWNLOAD_FAILURES: &str = "umbel_authorizer_key_download_failures_total";
 const LIMITS: ResponseLimits = ResponseLimits {
-    bytes: 256 << 10,
-    time: Duration::from_secs(5),
+    body_bytes_max: 256 << 10,
+    timeout: Duration::from_secs(5),
 };
 
 pub(super) struct Endpoint {

@@ -37,7 +37,7 @@ pub(super) struct Lease {
     revision: u64,
     decision: Arc<Decision>,
     /// The time of the last connect or refresh. A change shows that the client has reconnected.
-    since: Instant,
+    renewed_at: Instant,
     /// Connects that are authenticated, but that the broker does not list yet.
     pending_connects: u32,
     /// Kept only if the decision has to be refreshed.
@@ -53,7 +53,7 @@ impl Authorizers {
             revision: grant.revision,
             attempt: grant.decision.refresh_after.map(|_| Arc::new(attempt)),
             decision: grant.decision,
-            since: Instant::now(),
+            renewed_at: Instant::now(),
             pending_connects: leases
                 .get(&key)
                 .map_or(0, |old| old.pending_connects)
@@ -94,16 +94,16 @@ impl Authorizers {
         let mut renewals = Vec::new();
         for (key, lease) in self.settled_leases() {
             if !is_connected(&key) {
-                self.replace_decision(&key, lease.since, None);
+                self.replace_decision(&key, lease.renewed_at, None);
             } else if lease
                 .decision
                 .refresh_after
-                .is_some_and(|interval| interval <= lease.since.elapsed())
+                .is_some_and(|interval| interval <= lease.renewed_at.elapsed())
             {
                 renewals.push((key, lease));
             }
         }
-        renewals.sort_by_key(|(_, lease)| lease.since);
+        renewals.sort_by_key(|(_, lease)| lease.renewed_at);
 
         // The rest stays due for the next round, so that a slow authorizer does not delay the finished renewals.
         stream::iter(renewals)
@@ -118,7 +118,7 @@ impl Authorizers {
     fn settled_leases(&self) -> Vec<(LeaseKey, Lease)> {
         let leases = self.leases.lock();
         let settled = leases.iter().filter(|(_, lease)| {
-            lease.pending_connects == 0 || lease.since.elapsed() >= CONNECT_TIME_MAX
+            lease.pending_connects == 0 || lease.renewed_at.elapsed() >= CONNECT_TIME_MAX
         });
         settled
             .map(|(key, lease)| (key.clone(), lease.clone()))
@@ -130,7 +130,7 @@ impl Authorizers {
             Some((entry, attempt)) => self.decide(&entry, &attempt, Purpose::Refresh).await.ok(),
             None => None,
         };
-        self.replace_decision(&key, lease.since, decision);
+        self.replace_decision(&key, lease.renewed_at, decision);
         key
     }
 
@@ -144,13 +144,13 @@ impl Authorizers {
         let mut leases = self.leases.lock();
         let Some(lease) = leases
             .get_mut(key)
-            .filter(|lease| lease.since == renewed_at)
+            .filter(|lease| lease.renewed_at == renewed_at)
         else {
             return;
         };
         if let Some(decision) = decision {
             lease.decision = decision;
-            lease.since = Instant::now();
+            lease.renewed_at = Instant::now();
             lease.pending_connects = 0;
         } else {
             leases.remove(key);

@@ -62,7 +62,7 @@ pub(crate) struct Grant {
     pub(crate) has_group_allows: bool,
     pub(crate) is_aws: bool,
     is_http: bool,
-    pub(crate) until: Option<Timestamp>,
+    pub(crate) expires_at: Option<Timestamp>,
     authorizer: Name,
     revision: u64,
     decision: Arc<Decision>,
@@ -119,7 +119,7 @@ impl Entry {
             has_group_allows: self.definition.has_group_allows,
             is_aws: self.is_aws(),
             is_http: self.definition.dialect == Dialect::Http,
-            until: decision.until,
+            expires_at: decision.expires_at,
             authorizer: self.name.clone(),
             revision: self.revision,
             decision,
@@ -330,7 +330,10 @@ impl Authorizers {
 
     async fn decide(&self, entry: &Entry, attempt: &Attempt, purpose: Purpose) -> Outcome {
         let mut outcome = self.check_credentials(entry, attempt, purpose).await;
-        if let Some(expires_at) = outcome.as_ref().ok().and_then(|decision| decision.until)
+        if let Some(expires_at) = outcome
+            .as_ref()
+            .ok()
+            .and_then(|decision| decision.expires_at)
             && expires_at <= self.clock.wall()
         {
             outcome = Err(Refusal::Rejected(format!(
@@ -369,7 +372,7 @@ impl Authorizers {
         let limits = match &outcome {
             Ok(decision) => [
                 decision.refresh_after,
-                decision.until.map(|expires_at| expires_at.since(now)),
+                decision.expires_at.map(|expires_at| expires_at.since(now)),
             ],
             Err(Refusal::Rejected(_)) => [Some(REJECTION_CACHE_TIME), None],
             Err(Refusal::Undecided(_)) => return outcome,

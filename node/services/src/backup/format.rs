@@ -239,7 +239,7 @@ fn json(value: &impl Serialize) -> Vec<u8> {
 /// Reads a file frame by frame.
 pub struct Reader<R> {
     input: R,
-    at: u64,
+    offset: u64,
 }
 
 impl<R: Read> Reader<R> {
@@ -252,7 +252,7 @@ impl<R: Read> Reader<R> {
         match start {
             [magic @ .., 1..=FORMAT_WITH_OMISSIONS] if magic == *MAGIC => Ok(Self {
                 input,
-                at: start.len() as u64,
+                offset: start.len() as u64,
             }),
             [magic @ .., format] if magic == *MAGIC => Err(FormatError::Format(format)),
             _ => Err(FormatError::Magic),
@@ -265,7 +265,7 @@ impl<R: Read> Reader<R> {
         reason = "the end of a backup is a frame, not `None`"
     )]
     pub fn next(&mut self) -> Result<Frame, FormatError> {
-        let offset = self.at;
+        let offset = self.offset;
         let damaged = |detail: String| FormatError::Damaged { at: offset, detail };
 
         let mut head = [0; FRAME_HEADER_BYTES];
@@ -309,8 +309,8 @@ impl<R: Read> Reader<R> {
     fn fill(&mut self, bytes: &mut [u8]) -> Result<(), FormatError> {
         self.input
             .read_exact(bytes)
-            .map_err(|error| map_eof(error, FormatError::Truncated(self.at)))?;
-        self.at += bytes.len() as u64;
+            .map_err(|error| map_eof(error, FormatError::Truncated(self.offset)))?;
+        self.offset += bytes.len() as u64;
         Ok(())
     }
 }

@@ -60,7 +60,7 @@ impl NodeRpc for OpenHistory {
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
         let store = cluster.store_of(self.origin);
-        let readers = &cluster.0.cuts;
+        let readers = &cluster.0.snapshot_readers;
         readers.check_capacity()?;
         Ok(match cluster.0.history.snapshot(store, self.path).await? {
             Snapshot::Open(file) => Snapshot::Open(readers.open(Box::new(file), 0).ticket),

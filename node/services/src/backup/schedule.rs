@@ -46,7 +46,7 @@ const PARTIAL: &str = ".partial";
 pub struct BackupSettings {
     pub destination: Destination,
     /// At least one second.
-    pub every: Duration,
+    pub interval: Duration,
     pub offset: Duration,
     pub keep: usize,
     pub max_age: Duration,
@@ -62,7 +62,7 @@ pub struct BackupSettings {
 impl BackupSettings {
     fn is_due(&self, last: Option<&StoredBackup>, now: Timestamp) -> bool {
         let interval = |at: Timestamp| {
-            at.seconds().saturating_sub(self.offset.as_secs()) / self.every.as_secs()
+            at.seconds().saturating_sub(self.offset.as_secs()) / self.interval.as_secs()
         };
         last.is_none_or(|last| interval(last.started_at.0) < interval(now))
     }
@@ -139,8 +139,8 @@ fn file_name(prefix: &str, at: Timestamp, suffix: &str) -> String {
 /// Ends the backoff after a repair, which leaves the cluster without a current backup.
 struct RepairTrigger {
     /// Returns the number of repairs, or `None` during a repair.
-    completed: Box<dyn Fn() -> Option<u32> + Send>,
-    seen: u32,
+    completed_repairs: Box<dyn Fn() -> Option<u32> + Send>,
+    last_count: u32,
     period: Duration,
 }
 
@@ -148,13 +148,13 @@ impl Trigger for RepairTrigger {
     fn fired(&mut self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             loop {
-                let completed = (self.completed)();
+                let completed = (self.completed_repairs)();
                 // The pause also lets the repaired shards elect their owners.
                 polling::sleep(self.period).await;
                 if let Some(count) = completed
-                    && count != self.seen
+                    && count != self.last_count
                 {
-                    self.seen = count;
+                    self.last_count = count;
                     return true;
                 }
             }
@@ -168,7 +168,7 @@ struct Scheduler {
     /// The start of this cluster's file names. Empty until the cluster's ID is known.
     prefix: String,
     listing: Listing,
-    list_at: Instant,
+    next_list_at: Instant,
 }
 
 impl ClusterService {
@@ -177,11 +177,11 @@ impl ClusterService {
         let settings = settings?.clone();
         self.0.backups.enable(&settings);
 
-        let period = POLL_INTERVAL.min(settings.every / 2);
+        let period = POLL_INTERVAL.min(settings.interval / 2);
         let cluster = self.clone();
         let trigger = RepairTrigger {
-            completed: Box::new(move || cluster.completed_repairs()),
-            seen: self.repair_count(),
+            completed_repairs: Box::new(move || cluster.completed_repairs()),
+            last_count: self.repair_count(),
             period,
         };
 
@@ -192,7 +192,7 @@ impl ClusterService {
             .backoff(Backoff {
                 first: period,
                 // A retry can read all data again.
-                max: period.max(settings.every / 12),
+                max: period.max(settings.interval / 12),
                 jitter: Jitter::None,
             });
 
@@ -201,7 +201,7 @@ impl ClusterService {
             settings,
             prefix: String::new(),
             listing: Listing::default(),
-            list_at: Instant::now(),
+            next_list_at: Instant::now(),
         };
         Some(task.spawn(scheduler, |scheduler| Box::pin(scheduler.run())))
     }
@@ -219,9 +219,9 @@ impl Scheduler {
         let prefix = self.current_prefix().await?;
         if prefix != self.prefix {
             self.prefix = prefix;
-            self.list_at = Instant::now();
+            self.next_list_at = Instant::now();
         }
-        if self.list_at <= Instant::now() {
+        if self.next_list_at <= Instant::now() {
             self.list().await?;
         }
         if self.cluster.0.shards.term(ShardId::META).is_none() {
@@ -310,7 +310,7 @@ impl Scheduler {
             names.context("cannot list the backups")?,
             self.now(),
         );
-        self.list_at = Instant::now() + LIST_INTERVAL.min(self.settings.every / 2);
+        self.next_list_at = Instant::now() + LIST_INTERVAL.min(self.settings.interval / 2);
         self.cluster
             .0
             .backups
@@ -388,8 +388,8 @@ mod tests {
     async fn a_completed_repair_ends_the_backoff_once() {
         let done_at = Instant::now() + Duration::from_mins(1);
         let mut trigger = RepairTrigger {
-            completed: Box::new(move || (Instant::now() >= done_at).then_some(1)),
-            seen: 0,
+            completed_repairs: Box::new(move || (Instant::now() >= done_at).then_some(1)),
+            last_count: 0,
             period: POLL_INTERVAL,
         };
         assert!(trigger.fired().await);
@@ -403,7 +403,7 @@ mod tests {
     fn a_backup_is_due_once_per_interval_from_its_offset() {
         let settings = BackupSettings {
             destination: Destination::Folder(PathBuf::new()),
-            every: Duration::from_hours(24),
+            interval: Duration::from_hours(24),
             offset: Duration::from_hours(2),
             keep: 1,
             max_age: Duration::MAX,

@@ -85,7 +85,7 @@ impl ScheduleState {
         gauge!(MAX_AGE).set(settings.max_age);
         let schedule = BackupSchedule {
             destination: settings.destination.to_string(),
-            every_seconds: settings.every.as_secs(),
+            every_seconds: settings.interval.as_secs(),
             max_age_seconds: settings.max_age.as_secs(),
             keep: settings.keep as u64,
             encrypted: settings.is_encrypted,

@@ -194,7 +194,7 @@ impl Writer {
             || nodes
                 .peers()
                 .iter()
-                .any(|peer| peer.node == node && peer.reach == Reachability::Connected)
+                .any(|peer| peer.node == node && peer.reachability == Reachability::Connected)
     }
 
     async fn write_shard(&self, shard: ShardId, attempts: u32) -> Result<(), BackupWriteError> {

@@ -236,7 +236,7 @@ impl CameraService {
         let events = EventService::from_backend(&self.services)?;
         let bytes_max = self.settings.upload_bytes_max;
 
-        let permit = Arc::clone(&self.unpacking).acquire_owned().await;
+        let permit = Arc::clone(&self.unpack_permits).acquire_owned().await;
         let mut media = events.media().upload(&info.camera, bytes_max).await?;
         let unpacked = spawn_blocking(move || {
             let _permit = permit;

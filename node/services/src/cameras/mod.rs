@@ -46,7 +46,7 @@ pub struct CameraService {
     pub secrets: CameraSecrets,
     pub settings: CameraSettings,
     services: Arc<Services>,
-    unpacking: Arc<Semaphore>,
+    unpack_permits: Arc<Semaphore>,
 }
 
 impl CameraService {
@@ -58,7 +58,7 @@ impl CameraService {
             secrets: CameraSecrets::new(issuer, vault, ca),
             settings,
             services,
-            unpacking: Arc::new(Semaphore::new(UNPACKING_MAX)),
+            unpack_permits: Arc::new(Semaphore::new(UNPACKING_MAX)),
         }
     }
 

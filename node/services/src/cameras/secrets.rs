@@ -36,7 +36,7 @@ pub struct CameraSecrets {
     /// The CA bundle that cameras should trust.
     ca: PathBuf,
     /// Ensures that concurrent requests generate only one key.
-    making: Mutex<()>,
+    issue_lock: Mutex<()>,
 }
 
 /// The stored certificate and key before encryption, in PEM.
@@ -57,7 +57,7 @@ impl CameraSecrets {
             issuer,
             vault,
             ca,
-            making: Mutex::default(),
+            issue_lock: Mutex::default(),
         }
     }
 
@@ -87,7 +87,7 @@ impl CameraSecrets {
             return Ok(pair);
         }
 
-        let _guard = self.making.lock().await;
+        let _guard = self.issue_lock.lock().await;
         let stored = store.get(STORAGE_KEY).await.map_err(unavailable)?;
         if let Some(pair) = decrypt_if_valid(stored.as_deref()) {
             return Ok(pair);
@@ -124,10 +124,10 @@ impl CameraSecrets {
 
         let issued = self.issuer.signers.sign(&IssueRequest {
             device: Some(&name),
-            request: Some(&key.signing_request().map_err(unavailable)?),
-            authority: None,
+            csr: Some(&key.signing_request().map_err(unavailable)?),
+            ca: None,
             site: None,
-            life: self.issuer.validity.camera,
+            validity: self.issuer.validity.camera,
         });
         let issued = issued.map_err(|error| CameraSecretError::Missing(error.to_string()))?;
 
@@ -146,7 +146,7 @@ impl CameraSecrets {
             .put_certificate(row, CertificatePrecondition::Anything)
             .await;
         let row = row.map_err(unavailable)?;
-        tracing::info!(certificate = %row.id, authority = %issued.authority, "issued a new shared camera certificate");
+        tracing::info!(certificate = %row.id, authority = %issued.ca, "issued a new shared camera certificate");
 
         let pair = CertificateAndKey {
             certificate: issued.certificate.pem,

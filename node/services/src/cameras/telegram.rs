@@ -88,7 +88,7 @@ struct Telegram {
 struct OpenChat {
     chat: Chat,
     console_url: Option<String>,
-    turns: Semaphore,
+    send_permits: Semaphore,
 }
 
 /// Sends notifications for the cameras that this node owns, until the handle is dropped.
@@ -277,7 +277,7 @@ impl Telegram {
         };
         let open_chat = self.open_chat(channel).await?;
         let post = open_chat.post(cameras::connection_text(is_online, &name, at), camera);
-        let _permit = open_chat.turns.acquire().await;
+        let _permit = open_chat.send_permits.acquire().await;
         open_chat.chat.send(&post, None).await.map(drop)
     }
 
@@ -354,7 +354,7 @@ impl Telegram {
         event: &watch::Receiver<Event>,
     ) -> Result<Option<i64>, DeliveryError> {
         let open_chat = self.open_chat(channel).await?;
-        let _permit = open_chat.turns.acquire().await;
+        let _permit = open_chat.send_permits.acquire().await;
         let post = open_chat.post(text.to_owned(), &event.borrow().device);
 
         // Do not delay the text for a picture whose node is unreachable.
@@ -377,7 +377,7 @@ impl Telegram {
         event: &watch::Receiver<Event>,
     ) -> Result<(), DeliveryError> {
         let open_chat = self.open_chat(channel).await?;
-        let _permit = open_chat.turns.acquire().await;
+        let _permit = open_chat.send_permits.acquire().await;
         let post = open_chat.post(text.to_owned(), &event.borrow().device);
         let picture = self.picture(event).await?;
         open_chat
@@ -424,7 +424,7 @@ impl Telegram {
         let open_chat = Arc::new(OpenChat {
             chat: Chat::open(&channel).await?,
             console_url: channel.console_url,
-            turns: Semaphore::new(SEND_CONCURRENCY),
+            send_permits: Semaphore::new(SEND_CONCURRENCY),
         });
         let channels = self.catalog.read(Catalog::channels);
         let mut chats = self.chats.lock();

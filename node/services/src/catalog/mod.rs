@@ -34,7 +34,7 @@ use crate::{
 pub struct CatalogSettings {
     /// The resources that the configuration file of this node defines.
     pub configured: Vec<ConfiguredResource>,
-    pub terms: ConfigDelivery,
+    pub config_delivery: ConfigDelivery,
     pub shadow_fields: ShadowFields,
 }
 
@@ -89,13 +89,13 @@ pub struct ConfiguredResource {
 /// Reads, validates and changes catalog resources for the API.
 pub struct CatalogService {
     pub(crate) store: Arc<CatalogStore>,
-    pub(crate) checks: Arc<PasswordChecker>,
+    pub(crate) password_checker: Arc<PasswordChecker>,
     cluster: ClusterService,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) configured: Vec<ConfiguredResource>,
     pub(crate) signers: Arc<Signers>,
     /// Settings for delivering configurations to devices.
-    pub(crate) terms: ConfigDelivery,
+    pub(crate) config_delivery: ConfigDelivery,
     pub(crate) shadow_fields: ShadowFields,
 }
 
@@ -159,12 +159,12 @@ impl CatalogService {
     ) -> Self {
         Self {
             store: Arc::clone(store),
-            checks: password_checker,
+            password_checker,
             clock: Arc::clone(&cluster.0.clock),
             cluster: cluster.clone(),
             configured: settings.configured,
             signers: Arc::clone(signers),
-            terms: settings.terms,
+            config_delivery: settings.config_delivery,
             shadow_fields: settings.shadow_fields,
         }
     }
@@ -213,7 +213,8 @@ impl CatalogService {
         Box::pin(async move {
             sinks::check(&self.store, &change)?;
             let change = secrets::encrypt_secrets(self.store.as_ref(), change).await?;
-            let prepared = prepare_change(&self.checks, self.store.as_ref(), now, change).await?;
+            let prepared =
+                prepare_change(&self.password_checker, self.store.as_ref(), now, change).await?;
 
             match prepared.change.kind {
                 Kind::Authority => {
@@ -221,8 +222,12 @@ impl CatalogService {
                     Ok(PreparedChange { change, ..prepared })
                 },
                 Kind::Configuration => {
-                    let validation =
-                        configurations::check(&self.store, &self.terms, &prepared.change, now);
+                    let validation = configurations::check(
+                        &self.store,
+                        &self.config_delivery,
+                        &prepared.change,
+                        now,
+                    );
                     validation.await.map_err(Refused::Rejected)?;
                     Ok(prepared)
                 },

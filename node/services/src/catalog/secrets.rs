@@ -70,7 +70,7 @@ pub fn decrypt_secrets(
     let cipher: &dyn Cipher = secret_cipher
         .as_ref()
         .map_or(&NoKey, |secret_cipher| secret_cipher);
-    sealed::decrypt_secrets((kind, name), resource, cipher).map_err(DecryptError)
+    sealed::decrypt_secrets(kind, name, resource, cipher).map_err(DecryptError)
 }
 
 /// A cipher without a key, which suffices for resources without secrets.

@@ -18,7 +18,7 @@ impl CertificateIssuer {
         self.check_not_revoked(chain)?;
         let result = self
             .signers
-            .trusted
+            .trusted_cas
             .validate_bootstrap(chain, self.signers.now());
         let valid = result.map_err(|(_, error)| match error {
             InvalidCertificate::Untrusted => {
@@ -28,7 +28,7 @@ impl CertificateIssuer {
             InvalidCertificate::NoSubject | InvalidCertificate::NotYetValid(_) | InvalidCertificate::Expired(_) => error.to_string(),
         })?;
 
-        match template_of_claim(&valid.bearer.common_name) {
+        match template_of_claim(&valid.leaf.common_name) {
             Some(claim_template) if Some(claim_template) != template.map(Name::as_str) => Err(
                 format!("the certificate is for the template `{claim_template}` only"),
             ),
@@ -51,7 +51,7 @@ impl CertificateIssuer {
                     "the CA `{name}` does not accept new devices: it must be active and have `newcomers: register`"
                 ));
             }
-            if jit_settings.recipe != Some(JitTemplate::Named(template.clone())) {
+            if jit_settings.template != Some(JitTemplate::Named(template.clone())) {
                 return Err(format!(
                     "the CA `{name}` of the certificate does not have `template: {template}`"
                 ));

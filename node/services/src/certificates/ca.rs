@@ -48,13 +48,13 @@ pub struct IssueRequest<'a> {
     /// The subject, or `None` if the certificate is assigned to a device later.
     pub device: Option<&'a DeviceId>,
     /// The device's CSR. If `None`, a key is generated.
-    pub request: Option<&'a SigningRequest>,
+    pub csr: Option<&'a SigningRequest>,
     /// The issuing CA. If `None`, it is chosen by site.
-    pub authority: Option<&'a Name>,
+    pub ca: Option<&'a Name>,
     /// The device's site.
     pub site: Option<&'a str>,
     /// The validity period.
-    pub life: Duration,
+    pub validity: Duration,
 }
 
 /// An issued device certificate. Does not implement `Debug`, because it may hold a private key.
@@ -63,7 +63,7 @@ pub struct IssuedCertificate {
     /// The private key, if it was generated here. It is returned once and never stored.
     pub key: Option<String>,
     /// The name of the issuing CA.
-    pub authority: Name,
+    pub ca: Name,
     /// The certificate of the issuing CA.
     pub issuer: CertificateDer<'static>,
 }
@@ -97,8 +97,8 @@ pub enum SignError {
 pub struct Signers {
     pub(super) vault: Arc<dyn Vault>,
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) trusted: ClientCaStore,
-    known: Mutex<Arc<Vec<CatalogCa>>>,
+    pub(super) trusted_cas: ClientCaStore,
+    cached_cas: Mutex<Arc<Vec<CatalogCa>>>,
 }
 
 impl Signers {
@@ -107,8 +107,8 @@ impl Signers {
         Self {
             vault,
             clock,
-            trusted: trusted_cas,
-            known: Mutex::default(),
+            trusted_cas,
+            cached_cas: Mutex::default(),
         }
     }
 
@@ -119,8 +119,8 @@ impl Signers {
 
     /// Checks that a CA can sign for the devices of a site.
     pub(crate) fn check_ca(&self, site: Option<&str>) -> Result<(), SignError> {
-        let trusts = |certificate: &CertificateDer<'_>| self.trusted.contains(certificate);
-        match select_ca(&self.catalog_cas(), None, site, (self.now(), &trusts)) {
+        let trusts = |certificate: &CertificateDer<'_>| self.trusted_cas.contains(certificate);
+        match select_ca(&self.catalog_cas(), None, site, self.now(), &trusts) {
             Some(_) => Ok(()),
             None => Err(no_eligible_ca(site)),
         }
@@ -130,34 +130,34 @@ impl Signers {
     pub fn sign(&self, request: &IssueRequest<'_>) -> Result<IssuedCertificate, SignError> {
         let now = self.clock.wall();
         let cas = self.catalog_cas();
-        let is_trusted = |certificate: &CertificateDer<'_>| self.trusted.contains(certificate);
-        let ca = select_ca(&cas, request.authority, request.site, (now, &is_trusted));
-        let ca = ca.ok_or_else(|| match request.authority {
+        let is_trusted = |certificate: &CertificateDer<'_>| self.trusted_cas.contains(certificate);
+        let ca = select_ca(&cas, request.ca, request.site, now, &is_trusted);
+        let ca = ca.ok_or_else(|| match request.ca {
             Some(name) => SignError::UnusableCa(name.clone()),
             None => no_eligible_ca(request.site),
         })?;
 
         let signer = self.signer(ca)?;
-        let (certificate, key) = match (request.device, request.request) {
+        let (certificate, key) = match (request.device, request.csr) {
             (Some(device), Some(csr)) => {
-                let signed = signer.sign_device(device, csr, request.life, now)?;
-                (signed, None)
+                let certificate = signer.sign_device(device, csr, request.validity, now)?;
+                (certificate, None)
             },
-            (None, Some(csr)) => (signer.sign_unnamed(csr, request.life, now)?, None),
+            (None, Some(csr)) => (signer.sign_unnamed(csr, request.validity, now)?, None),
             (Some(device), None) => {
-                let (signed, key) = signer.issue_device(device, request.life, now)?;
-                (signed, Some(key))
+                let (certificate, key) = signer.issue_device(device, request.validity, now)?;
+                (certificate, Some(key))
             },
             (None, None) => {
-                let (signed, key) = signer.issue_unnamed(request.life, now)?;
-                (signed, Some(key))
+                let (certificate, key) = signer.issue_unnamed(request.validity, now)?;
+                (certificate, Some(key))
             },
         };
 
         Ok(IssuedCertificate {
             certificate,
             key,
-            authority: ca.name.clone(),
+            ca: ca.name.clone(),
             issuer: ca.certificate.clone(),
         })
     }
@@ -168,7 +168,7 @@ impl Signers {
         certificate: &CertificateDer<'_>,
     ) -> Option<Result<SignedCertificate, SignError>> {
         let cas = self.catalog_cas();
-        let mut with_key = cas.iter().filter(|ca| ca.authority.key.is_some());
+        let mut with_key = cas.iter().filter(|ca| ca.spec.key.is_some());
         let signer = with_key.find(|ca| has_signed(&ca.certificate, certificate))?;
         let signer = self.signer(signer);
         Some(signer.and_then(|signer| Ok(signer.renew_server(certificate, self.now())?)))
@@ -177,9 +177,9 @@ impl Signers {
     /// The type of key to generate for a device of this site.
     pub(crate) fn device_keys(&self, site: Option<&str>) -> KeyKind {
         let cas = self.catalog_cas();
-        let is_trusted = |certificate: &CertificateDer<'_>| self.trusted.contains(certificate);
-        let ca = select_ca(&cas, None, site, (self.now(), &is_trusted));
-        ca.map_or_else(KeyKind::default, |ca| ca.authority.device_keys)
+        let is_trusted = |certificate: &CertificateDer<'_>| self.trusted_cas.contains(certificate);
+        let ca = select_ca(&cas, None, site, self.now(), &is_trusted);
+        ca.map_or_else(KeyKind::default, |ca| ca.spec.device_keys)
     }
 
     /// Issues a claim certificate for one provisioning template, and returns it with its private
@@ -198,7 +198,7 @@ impl Signers {
 
     /// Returns the CAs currently in the catalog. Unchanged CAs keep their cached decrypted key.
     pub fn catalog_cas(&self) -> Arc<Vec<CatalogCa>> {
-        let mut cached = self.known.lock();
+        let mut cached = self.cached_cas.lock();
         let mut reloaded = None;
         self.vault.read(&mut |catalog| {
             let resources = || catalog.list(Kind::Authority, None);
@@ -222,9 +222,9 @@ impl Signers {
             return Ok(Arc::clone(signer));
         }
         let undecryptable = || SignError::UndecryptableKey(ca.name.clone());
-        let key = ca.authority.key.as_deref().unwrap_or_default();
+        let key = ca.spec.key.as_deref().unwrap_or_default();
         let key = self.decrypt_key(&ca.name, key).ok_or_else(undecryptable)?;
-        let signer = Arc::new(Signer::read(&ca.authority.certificate, &key)?);
+        let signer = Arc::new(Signer::read(&ca.spec.certificate, &key)?);
         Ok(Arc::clone(ca.signer.get_or_init(|| signer)))
     }
 

@@ -112,7 +112,7 @@ impl Signers {
         };
 
         let mut retries = 0;
-        let signs_for_all = |catalog_ca: &CatalogCa| catalog_ca.authority.signs_for_all();
+        let signs_for_all = |catalog_ca: &CatalogCa| catalog_ca.spec.signs_for_all();
         while !self.catalog_cas().iter().any(signs_for_all) {
             match self.create_default_ca(local_ca.signer()).await {
                 Ok(()) => {

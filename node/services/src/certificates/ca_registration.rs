@@ -37,7 +37,7 @@ impl Signers {
         Some(RegisteringCa {
             name: issuer.name.clone(),
             id: certificate_id(&issuer.certificate),
-            first_connect: issuer.authority.first_connect.clone(),
+            first_connect: issuer.spec.first_connect.clone(),
         })
     }
 
@@ -63,7 +63,7 @@ impl Signers {
 
 impl CatalogCa {
     fn requires_registration(&self, chain: &[CertificateDer<'_>]) -> bool {
-        let issuers = self.registers.as_deref();
+        let issuers = self.registration_issuers.as_deref();
         let period = issuers.map(|issuers| issuers.period(chain));
         matches!(period, Some(Ok(Some(_))))
     }

@@ -13,13 +13,13 @@ use super::{ca_registration::issuers, site_ca::LINK_CA_PREFIX};
 pub struct CatalogCa {
     pub name: Name,
     revision: u64,
-    pub authority: CaSpec,
+    pub spec: CaSpec,
     pub certificate: CertificateDer<'static>,
     pub(super) period: ValidityPeriod,
     /// Matches chains issued by this CA. Set only if its certificates must be registered.
-    pub(super) registers: Option<Arc<Issuers>>,
+    pub(super) registration_issuers: Option<Arc<Issuers>>,
     /// Matches chains issued by this CA. Set only if its certificates are restricted to one site.
-    pub(super) confined: Option<Arc<Issuers>>,
+    pub(super) site_issuers: Option<Arc<Issuers>>,
     /// The decrypted key, cached on first use.
     pub(super) signer: Arc<OnceLock<Arc<Signer>>>,
 }
@@ -30,14 +30,14 @@ impl CatalogCa {
         let certificate = CertificateDer::from_pem_slice(spec.certificate.as_bytes()).ok()?;
         let own_issuers = Issuers::from_certificates(std::slice::from_ref(&certificate)).ok();
         Some(Self {
-            confined: own_issuers
+            site_issuers: own_issuers
                 .filter(|_| spec.only_site)
                 .map(|own_issuers| Arc::new(own_issuers.with_signature_check(true))),
             name,
             revision,
             period: ValidityPeriod::from_certificate(&certificate).ok()?,
-            registers: issuers(&spec.first_connect, &certificate).map(Arc::new),
-            authority: spec,
+            registration_issuers: issuers(&spec.first_connect, &certificate).map(Arc::new),
+            spec,
             certificate,
             signer: Arc::default(),
         })
@@ -52,9 +52,9 @@ impl CatalogCa {
         now: Timestamp,
         is_trusted: &dyn Fn(&CertificateDer<'_>) -> bool,
     ) -> bool {
-        self.authority.key.is_some()
+        self.spec.key.is_some()
             && self.period.status_at(now) == ValidityStatus::Valid
-            && (!self.authority.signs_only || is_trusted(&self.certificate))
+            && (!self.spec.signs_only || is_trusted(&self.certificate))
     }
 }
 
@@ -64,7 +64,8 @@ pub(super) fn select_ca<'a>(
     cas: &'a [CatalogCa],
     requested: Option<&Name>,
     site: Option<&str>,
-    (now, is_trusted): (Timestamp, &dyn Fn(&CertificateDer<'_>) -> bool),
+    now: Timestamp,
+    is_trusted: &dyn Fn(&CertificateDer<'_>) -> bool,
 ) -> Option<&'a CatalogCa> {
     let eligible = || cas.iter().filter(|ca| ca.can_sign(now, is_trusted));
     if let Some(name) = requested {
@@ -73,8 +74,8 @@ pub(super) fn select_ca<'a>(
 
     let newest = |ca_site: Option<&str>| {
         eligible()
-            .filter(|ca| !ca.authority.is_bootstrap)
-            .filter(|ca| ca.authority.site.as_ref().map(Name::as_str) == ca_site)
+            .filter(|ca| !ca.spec.is_bootstrap)
+            .filter(|ca| ca.spec.site.as_ref().map(Name::as_str) == ca_site)
             // Prefer a site link's CA regardless of its dates, which come from the cloud's clock.
             .max_by_key(|ca| {
                 (
@@ -92,7 +93,7 @@ pub(super) fn select_ca<'a>(
 /// Returns the newest bootstrap CA. Its certificates are valid only for enrollment.
 pub(super) fn select_bootstrap_ca(cas: &[CatalogCa], now: Timestamp) -> Option<&CatalogCa> {
     cas.iter()
-        .filter(|ca| ca.authority.is_bootstrap && ca.can_sign(now, &|_| true))
+        .filter(|ca| ca.spec.is_bootstrap && ca.can_sign(now, &|_| true))
         .max_by_key(|ca| (ca.period.not_before, ca.revision))
 }
 
@@ -136,7 +137,7 @@ mod tests {
         let now = NOW + YEAR * 3;
         let chosen = |named: Option<&str>, site| {
             let named = named.map(|name| Name::parse(name).unwrap());
-            let chosen = select_ca(&all, named.as_ref(), site, (now, &|_| false));
+            let chosen = select_ca(&all, named.as_ref(), site, now, &|_| false);
             chosen.map(|one| one.name.as_str())
         };
         assert_eq!(chosen(None, None), Some("new"));
@@ -147,10 +148,10 @@ mod tests {
         assert_eq!(chosen(Some("without-key"), None), None);
         assert_eq!(chosen(Some("nobody"), None), None);
         // The newer CA is not valid for another year.
-        let early = select_ca(&all, None, None, (NOW, &|_| false)).unwrap();
+        let early = select_ca(&all, None, None, NOW, &|_| false).unwrap();
         assert_eq!(early.name.as_str(), "old");
-        assert!(select_ca(&all, None, None, (NOW + YEAR * 20, &|_| true)).is_none());
-        let trusted = select_ca(&all, None, None, (now, &|_| true)).unwrap();
+        assert!(select_ca(&all, None, None, NOW + YEAR * 20, &|_| true).is_none());
+        let trusted = select_ca(&all, None, None, now, &|_| true).unwrap();
         assert_eq!(trusted.name.as_str(), "of-a-file");
         let bootstrap = select_bootstrap_ca(&all, now).unwrap();
         assert_eq!(bootstrap.name.as_str(), "factory");

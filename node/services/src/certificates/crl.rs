@@ -21,12 +21,12 @@ impl CertificateIssuer {
         let cas = self.signers.catalog_cas();
         let ca = cas.iter().find(|item| item.name == *ca_name);
         let ca = ca.ok_or_else(|| IssuanceError::UnknownCa(ca_name.clone()))?;
-        if ca.authority.key.is_none() {
+        if ca.spec.key.is_none() {
             return Err(SignError::UnusableCa(ca_name.clone()).into());
         }
 
         // Build one CRL at a time, since each may scan all certificates.
-        let _guard = self.lists.lock().await;
+        let _guard = self.crl_lock.lock().await;
         let now = self.signers.clock.wall();
         let filter = Filter {
             statuses: vec![Status::Revoked, Status::Inactive],
@@ -42,7 +42,7 @@ impl CertificateIssuer {
             let page = page.await?;
             entries.extend(page.certificates.into_iter().map(|item| CrlEntry {
                 serial: item.serial,
-                since: item.changed_at,
+                revoked_at: item.changed_at,
                 is_on_hold: item.status == Status::Inactive,
             }));
             after = page.next;

@@ -144,7 +144,7 @@ pub async fn move_from_catalog(
         let policy = catalog.get(Kind::Policy, name)?;
         let versions = Versions::from_resource(policy);
         let is_required = catalog.required_by(Kind::Policy, name).next().is_some();
-        (!is_required && !versions.is_attached && versions.all.len() == 1).then(|| {
+        (!is_required && !versions.is_attached && versions.by_number.len() == 1).then(|| {
             (
                 policy.revision,
                 Kind::Policy.redact(&policy.spec).into_owned(),

@@ -88,7 +88,7 @@ pub struct PendingCertificate {
     pub status: Status,
     pub policies: Vec<Name>,
     /// Set on a retry, when the certificate already belongs to this device.
-    pub is_its_own: bool,
+    pub is_already_assigned: bool,
 }
 
 /// A new certificate that is not attached to a device.
@@ -103,7 +103,7 @@ pub struct ClaimCertificate {
     pub id: certificates::CertificateId,
     pub pem: String,
     pub keys: PemKeyPair,
-    pub ends_at: Timestamp,
+    pub expires_at: Timestamp,
 }
 
 /// A PEM key pair, returned once and never stored. Deliberately not `Debug`.
@@ -117,16 +117,16 @@ pub struct PemKeyPair {
 pub struct SigningOrder {
     pub device: DeviceId,
     /// The device's CSR.
-    pub request: SigningRequest,
+    pub csr: SigningRequest,
     pub site: Option<String>,
     /// The signing CA. By default, the site determines it.
-    pub authority: Option<Name>,
+    pub ca: Option<Name>,
     /// Overrides the configured validity.
     pub validity: Option<Duration>,
     /// The current certificate, which is retired after the first use of the new one.
     pub replaces: Option<CertificateDer<'static>>,
     /// Name of the provisioning method.
-    pub door: &'static str,
+    pub method: &'static str,
 }
 
 /// A certificate that was signed.
@@ -134,7 +134,7 @@ pub struct SigningOrder {
 pub struct SignedCertificate {
     pub der: CertificateDer<'static>,
     pub pem: String,
-    pub ends_at: Timestamp,
+    pub expires_at: Timestamp,
 }
 
 /// Failure to issue a certificate.

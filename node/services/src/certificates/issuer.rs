@@ -48,17 +48,17 @@ pub struct CertificateIssuer {
     pub(crate) validity: ValiditySettings,
     admission: Admission,
     /// The name of the listener advertised to devices, and its port once bound.
-    mqtt: Option<(String, OnceLock<u16>)>,
+    mqtt_listener: Option<(String, OnceLock<u16>)>,
     api_port: OnceLock<u16>,
     /// `tls.certificate`. An automatic renewal keeps its names and its issuer.
     server_certificate: Option<PathBuf>,
     /// Common names of certificates that many devices share.
-    shared: Vec<String>,
+    shared_names: Vec<String>,
     /// Generates keys for devices that send no CSR.
-    pub(crate) keys: KeyGenerator,
+    pub(crate) key_generator: KeyGenerator,
     /// Held while a CRL is generated.
-    pub(super) lists: Mutex<()>,
-    fresh: RecentEnrolments,
+    pub(super) crl_lock: Mutex<()>,
+    recent_enrolments: RecentEnrolments,
 }
 
 impl CertificateIssuer {
@@ -75,7 +75,7 @@ impl CertificateIssuer {
             hooks: Hooks::new(&settings.hooks),
             validity: settings.validity,
             admission: settings.admission,
-            mqtt: settings.mqtt_listener.map(|(name, port)| {
+            mqtt_listener: settings.mqtt_listener.map(|(name, port)| {
                 let port = match port {
                     0 => OnceLock::new(),
                     port => port.into(),
@@ -84,10 +84,10 @@ impl CertificateIssuer {
             }),
             api_port: OnceLock::new(),
             server_certificate: settings.server_certificate,
-            shared: settings.shared_names,
-            keys: KeyGenerator::default(),
-            lists: Mutex::default(),
-            fresh: RecentEnrolments::default(),
+            shared_names: settings.shared_names,
+            key_generator: KeyGenerator::default(),
+            crl_lock: Mutex::default(),
+            recent_enrolments: RecentEnrolments::default(),
         }
     }
 
@@ -100,7 +100,7 @@ impl CertificateIssuer {
         if let Some(api) = api {
             self.api_port.get_or_init(|| api.port());
         }
-        if let Some((name, port)) = &self.mqtt
+        if let Some((name, port)) = &self.mqtt_listener
             && let Some(bound) = listeners.get(name)
         {
             port.get_or_init(|| bound.port());
@@ -111,9 +111,9 @@ impl CertificateIssuer {
         &self,
         order: &SigningOrder,
     ) -> Result<SignedCertificate, IssuanceError> {
-        if let Some(name) = &order.authority {
+        if let Some(name) = &order.ca {
             let cas = self.signers.catalog_cas();
-            let is_requested_ca = |ca: &CatalogCa| ca.name == *name && !ca.authority.is_bootstrap;
+            let is_requested_ca = |ca: &CatalogCa| ca.name == *name && !ca.spec.is_bootstrap;
             if !cas.iter().any(is_requested_ca) {
                 return Err(IssuanceError::UnknownCa(name.clone()));
             }
@@ -121,20 +121,20 @@ impl CertificateIssuer {
 
         let issued = self.signers.sign(&IssueRequest {
             device: Some(&order.device),
-            request: Some(&order.request),
-            authority: order.authority.as_ref(),
+            csr: Some(&order.csr),
+            ca: order.ca.as_ref(),
             site: order.site.as_deref(),
-            life: order.validity.unwrap_or(self.validity.device),
+            validity: order.validity.unwrap_or(self.validity.device),
         })?;
         let period = ValidityPeriod::from_certificate(&issued.certificate.der);
         let period = period.map_err(|error| IssuanceError::Failed(error.to_string()))?;
 
         self.register_issued(&issued, order).await?;
-        tracing::info!(device = %order.device, authority = %issued.authority, "issued a device certificate");
+        tracing::info!(device = %order.device, authority = %issued.ca, "issued a device certificate");
         Ok(SignedCertificate {
             der: issued.certificate.der,
             pem: issued.certificate.pem,
-            ends_at: period.expires_at(),
+            expires_at: period.expires_at(),
         })
     }
 
@@ -175,7 +175,7 @@ impl CertificateIssuer {
         Ok(SignedCertificate {
             der,
             pem: stored.pem,
-            ends_at: stored.not_after,
+            expires_at: stored.not_after,
         })
     }
 
@@ -205,7 +205,7 @@ impl CertificateIssuer {
         let inherited = replaced.unwrap_or_else(|| row.clone());
         let row = certificates::Certificate {
             device: Some(order.device.clone()),
-            origin: order.door.to_owned(),
+            origin: order.method.to_owned(),
             replaces: retired.map(certificate_id),
             client_ids: inherited.client_ids,
             policies: inherited.policies,
@@ -225,7 +225,7 @@ impl CertificateIssuer {
         id: CertificateId,
         device: &DeviceId,
     ) -> Result<Option<certificates::Certificate>, IssuanceError> {
-        if self.shared.iter().any(|name| name == device.as_str()) {
+        if self.shared_names.iter().any(|name| name == device.as_str()) {
             return Ok(None);
         }
         if let Some(existing) = self.router.certificate(&id).await? {
@@ -246,7 +246,7 @@ impl CertificateIssuer {
     /// them renews.
     fn is_shared(&self, certificate: &CertificateDer<'_>) -> bool {
         let identity = CertificateIdentity::from_certificate(certificate);
-        identity.is_ok_and(|identity| self.shared.contains(&identity.common_name))
+        identity.is_ok_and(|identity| self.shared_names.contains(&identity.common_name))
     }
 
     /// Finds the certificate issued for the same key when the device enrolled.
@@ -283,7 +283,7 @@ impl CertificateIssuer {
             return Ok(existing);
         }
 
-        let cas = self.signers.trusted.device_cas();
+        let cas = self.signers.trusted_cas.device_cas();
         let row = parse_certificate_record(presented, &cas).map_err(IssuanceError::Failed)?;
         let row = certificates::Certificate {
             device: Some(order.device.clone()),
@@ -323,17 +323,21 @@ impl CertificateIssuer {
 
         let key = match csr {
             Some(_) => None,
-            None => Some(self.keys.generate(self.signers.device_keys(None)).await?),
+            None => Some(
+                self.key_generator
+                    .generate(self.signers.device_keys(None))
+                    .await?,
+            ),
         };
         let generated_csr = key.as_ref().map(NewKey::signing_request).transpose();
         let generated_csr = generated_csr.map_err(SignError::from)?;
 
         let mut issued = self.signers.sign(&IssueRequest {
             device: None,
-            request: csr.or(generated_csr.as_ref()),
-            authority: None,
+            csr: csr.or(generated_csr.as_ref()),
+            ca: None,
             site: None,
-            life: self.validity.device,
+            validity: self.validity.device,
         })?;
         issued.key = key.as_ref().map(NewKey::pem);
 
@@ -378,7 +382,7 @@ impl CertificateIssuer {
             },
             id: certificate_id(&certificate.der),
             pem: certificate.pem,
-            ends_at: self.signers.now() + CLAIM_VALIDITY,
+            expires_at: self.signers.now() + CLAIM_VALIDITY,
         })
     }
 
@@ -398,7 +402,7 @@ impl CertificateIssuer {
 
     /// Returns the port of the MQTT listener that accepts client certificates.
     pub fn mqtt_port(&self) -> Option<u16> {
-        self.mqtt.as_ref()?.1.get().copied()
+        self.mqtt_listener.as_ref()?.1.get().copied()
     }
 
     /// The port of the HTTPS API.
@@ -422,7 +426,7 @@ impl CertificateIssuer {
 
     /// Generates a key of the type that the site's CA specifies.
     pub fn new_key(&self, site: Option<&str>) -> BoxFuture<'_, Result<NewKey, IssuanceError>> {
-        Box::pin(self.keys.generate(self.signers.device_keys(site)))
+        Box::pin(self.key_generator.generate(self.signers.device_keys(site)))
     }
 
     /// Returns the CRL of a CA (RFC 5280, DER).
@@ -444,7 +448,7 @@ impl CertificateIssuer {
 
     /// Returns `true` if a listener or a profile accepts this common name for many devices.
     pub(crate) fn is_shared_name(&self, common_name: &str) -> bool {
-        self.shared.iter().any(|name| name == common_name)
+        self.shared_names.iter().any(|name| name == common_name)
             || self
                 .router
                 .local()
@@ -460,7 +464,7 @@ impl CertificateIssuer {
 
     /// Devices of this node that have just enrolled.
     pub(crate) fn fresh(&self) -> &RecentEnrolments {
-        &self.fresh
+        &self.recent_enrolments
     }
 
     /// Returns the device's existing valid certificate for the key of this CSR.
@@ -501,7 +505,7 @@ impl CertificateIssuer {
             let (certificate, issued) = self
                 .sign_and_register_unassigned(csr.as_ref(), status, method, client_ids)
                 .await?;
-            tracing::info!(certificate = %certificate.id, authority = %issued.authority, "issued a certificate that is not assigned to a device yet");
+            tracing::info!(certificate = %certificate.id, authority = %issued.ca, "issued a certificate that is not assigned to a device yet");
             let public = public_key_pem(&issued.certificate.der);
             let keys = issued.key.map(|private| PemKeyPair { public, private });
             Ok(UnattachedCertificate { certificate, keys })

@@ -15,16 +15,16 @@ const WAITING_MAX: usize = 32;
 
 pub(crate) struct KeyGenerator {
     /// Limits the queue length.
-    places: Semaphore,
+    queue_slots: Semaphore,
     /// Limits the concurrency.
-    turns: Semaphore,
+    permits: Semaphore,
 }
 
 impl Default for KeyGenerator {
     fn default() -> Self {
         Self {
-            places: Semaphore::new(WAITING_MAX),
-            turns: Semaphore::new(RSA_CONCURRENCY),
+            queue_slots: Semaphore::new(WAITING_MAX),
+            permits: Semaphore::new(RSA_CONCURRENCY),
         }
     }
 }
@@ -37,14 +37,14 @@ impl KeyGenerator {
                 .map_err(|error| IssuanceError::Failed(error.to_string()));
         }
 
-        let Ok(_queue_slot) = self.places.try_acquire() else {
+        let Ok(_queue_slot) = self.queue_slots.try_acquire() else {
             tracing::debug!(
                 waiting = WAITING_MAX,
                 "too many RSA key requests are waiting"
             );
             return Err(Refused::Overloaded.into());
         };
-        let _permit = self.turns.acquire().await;
+        let _permit = self.permits.acquire().await;
 
         let result = spawn_blocking(move || NewKey::generate(kind)).await;
         let result = result.map_err(|panic| IssuanceError::Failed(panic.to_string()))?;
@@ -59,7 +59,7 @@ mod tests {
     #[tokio::test]
     async fn a_full_rsa_queue_rejects_immediately() {
         let keys = KeyGenerator::default();
-        let all = keys.places.acquire_many(32).await.unwrap();
+        let all = keys.queue_slots.acquire_many(32).await.unwrap();
         let refused = keys.generate(KeyKind::Rsa2048).await.err();
         assert_eq!(refused, Some(IssuanceError::Storage(Refused::Overloaded)));
         assert!(

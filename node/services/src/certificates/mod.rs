@@ -74,9 +74,9 @@ pub struct CertificateService {
     pub(crate) cluster: ClusterService,
     pub(crate) catalog: Arc<CatalogStore>,
     /// The kind of authentication on each listener.
-    pub(crate) proofs: ListenerProofs,
+    pub(crate) listener_proofs: ListenerProofs,
     /// The file with the trusted CAs, if any.
-    pub(crate) authorities: Option<PathBuf>,
+    pub(crate) ca_file: Option<PathBuf>,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
@@ -93,8 +93,8 @@ impl CertificateService {
             revocations,
             cluster: cluster.clone(),
             catalog,
-            proofs: settings.proofs,
-            authorities: settings.ca_file,
+            listener_proofs: settings.listener_proofs,
+            ca_file: settings.ca_file,
             clock: Arc::clone(&cluster.0.clock),
         }
     }
@@ -311,7 +311,7 @@ impl CertificateService {
         let view = self.router.device(device).await?;
         let session = view.and_then(|view| view.record.session.clone());
         let own_session = session.filter(|session| {
-            let proof = self.proofs.get(&session.listener);
+            let proof = self.listener_proofs.get(&session.listener);
             proof.is_none_or(|proof| *proof == ClientIdProof::Own)
                 && IdClaim::of(&session.listener) != IdClaim::Policy
                 && !session
@@ -367,7 +367,7 @@ impl CertificateService {
 
     /// Returns the CAs from the trust file and the catalog.
     pub fn known_cas(&self) -> Vec<CertificateDer<'static>> {
-        let files = self.authorities.iter();
+        let files = self.ca_file.iter();
         let files = files.filter_map(|file| load_certificates(file).ok());
         let mut trusted: Vec<_> = files.flatten().collect();
 

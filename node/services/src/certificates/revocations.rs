@@ -54,7 +54,7 @@ pub fn follow(
         access: Arc::clone(access),
         broker: Arc::clone(broker),
         revocations: Arc::clone(revocations),
-        adopted: freshness.cache(Source::Revocations),
+        applied_revision: freshness.cache(Source::Revocations),
         reauthorize,
         cursor: 0,
     };
@@ -68,7 +68,7 @@ struct Enforcer {
     access: Arc<AccessControl>,
     broker: Arc<Broker>,
     revocations: Arc<RevocationStore>,
-    adopted: watch::Sender<u64>,
+    applied_revision: watch::Sender<u64>,
     reauthorize: Box<dyn Fn() + Send + Sync>,
     /// The number of enforced updates.
     cursor: usize,
@@ -125,7 +125,7 @@ impl Enforcer {
             .await
         };
 
-        self.adopted.send_replace(revision);
+        self.applied_revision.send_replace(revision);
         counter!(REVOKED_CONNECTIONS).increment(disconnected? as u64);
         Ok(Next::Scheduled)
     }

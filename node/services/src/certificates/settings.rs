@@ -12,7 +12,7 @@ use crate::provisioning::HookSettings;
 #[derive(Default)]
 pub struct CertificateSettings {
     /// The authentication strength of each MQTT listener.
-    pub proofs: ListenerProofs,
+    pub listener_proofs: ListenerProofs,
     /// The file of the CAs that the listeners trust.
     pub ca_file: Option<PathBuf>,
 }

@@ -37,9 +37,9 @@ impl Signers {
 
         let site_cas = signers
             .into_iter()
-            .filter(|candidate| candidate.authority.only_site);
+            .filter(|candidate| candidate.spec.only_site);
         Ok(site_cas
-            .filter_map(|candidate| candidate.authority.site.clone())
+            .filter_map(|candidate| candidate.spec.site.clone())
             .collect())
     }
 
@@ -48,8 +48,8 @@ impl Signers {
         let cas = self.catalog_cas();
         let now = self.now();
         let is_eligible = |ca: &&CatalogCa| {
-            ca.authority.signs_for_all()
-                && ca.can_sign(now, &|certificate| self.trusted.contains(certificate))
+            ca.spec.signs_for_all()
+                && ca.can_sign(now, &|certificate| self.trusted_cas.contains(certificate))
         };
         let mut eligible: Vec<_> = cas.iter().filter(is_eligible).collect();
         eligible.sort_by_key(|ca| Reverse(ca.period.not_before));
@@ -62,9 +62,9 @@ impl Signers {
     /// otherwise impersonate this cluster.
     pub(super) fn device_trust_bundle(&self) -> Vec<CertificateDer<'static>> {
         let cas = self.catalog_cas();
-        let mut trusted = self.trusted.device_cas();
+        let mut trusted = self.trusted_cas.device_cas();
         for site_ca in cas.iter().filter(|ca| {
-            ca.authority.only_site
+            ca.spec.only_site
                 && [LINK_CA_PREFIX, RETIRED_CA_PREFIX]
                     .iter()
                     .any(|prefix| ca.name.as_str().starts_with(prefix))
@@ -76,14 +76,14 @@ impl Signers {
 
     /// Returns whether this CA is trusted for device authentication.
     pub(crate) fn trusts(&self, certificate: &CertificateDer<'_>) -> bool {
-        self.trusted.contains(certificate)
+        self.trusted_cas.contains(certificate)
     }
 }
 
 impl CatalogCa {
     fn restricts_to_site(&self, chain: &[CertificateDer<'_>]) -> bool {
         let period = self
-            .confined
+            .site_issuers
             .as_deref()
             .map(|issuers| issuers.period(chain));
         matches!(period, Some(Ok(Some(_))))

@@ -114,7 +114,8 @@ impl CertificateService {
     pub(crate) async fn mirror_certificate(
         &self,
         link: &LinkedSite,
-        (device, id): (Option<DeviceId>, CertificateId),
+        device: Option<DeviceId>,
+        id: CertificateId,
         fields: &Content,
     ) -> Result<(), Refused> {
         let Some((status, pem)) = content::decode_certificate(fields) else {

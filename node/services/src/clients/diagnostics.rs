@@ -11,7 +11,7 @@ use super::ClientService;
 /// The nodes' responses to a diagnostics request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Diagnosis {
-    pub answers: BTreeMap<NodeId, DiagnosticsResponse>,
+    pub responses: BTreeMap<NodeId, DiagnosticsResponse>,
     /// Nodes that did not respond.
     pub missing: Vec<NodeId>,
 }
@@ -26,7 +26,7 @@ impl ClientService {
         // This may scan a million sessions.
         let local = tokio::task::spawn_blocking(move || broker.diagnose(&request)).await;
         diagnosis
-            .answers
+            .responses
             .extend([local.map_err(|_error| Refused::Stopping)?]);
         Ok(diagnosis)
     }

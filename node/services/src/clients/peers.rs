@@ -106,7 +106,7 @@ impl ClusterService {
             }
             let mut diagnosis = Diagnosis::default();
             let replies = self.call_peers(Diagnose(request), RPC_TIMEOUT).await;
-            diagnosis.answers.extend(replies.by_node);
+            diagnosis.responses.extend(replies.by_node);
             diagnosis.missing = replies.missing;
             Ok(diagnosis)
         })

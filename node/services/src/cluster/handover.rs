@@ -65,7 +65,7 @@ impl ClusterService {
         let cleanup = Task::new("inherited_history")
             .every(CLEANUP_INTERVAL)
             .spawn(self.clone(), |cluster| {
-                cluster.0.cuts.evict_idle();
+                cluster.0.snapshot_readers.evict_idle();
                 Box::pin(cluster.maintain_inherited())
             });
         [handover, cleanup]
@@ -97,7 +97,7 @@ impl ClusterService {
                 .map(|origin| map.history_holder(*origin));
             let inherited = holders.filter(|holder| *holder == Some(peer.node)).count();
             let rank = (!node.profile.roles.shards, inherited, Reverse(peer.node));
-            (peer.reach == Reachability::Connected).then_some(rank)
+            (peer.reachability == Reachability::Connected).then_some(rank)
         });
 
         let mut candidates: Vec<_> = candidates.collect();

@@ -65,7 +65,7 @@ impl NodeRpc for GetOverload {
             cause: episode.cause.label().to_owned(),
             detail: episode.cause.detail().to_owned(),
             rejected: episode.rejected,
-            seconds_ago: episode.latest.elapsed().as_secs(),
+            seconds_ago: episode.last_rejected_at.elapsed().as_secs(),
         });
         Ok(items.collect())
     }

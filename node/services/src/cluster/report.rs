@@ -49,13 +49,13 @@ impl NodeReport {
 
 /// Describes disk problems.
 pub(super) fn describe_disk_problems(disk: Health) -> Vec<String> {
-    let sync_ms = disk.pace.usual.as_millis();
+    let sync_ms = disk.sync_stats.average.as_millis();
     let slow_message = format!(
         "its disk is slow (a sync takes {sync_ms} ms): its shards move to faster nodes, if there are any"
     );
     let problems = [
         (disk.full, DISK_FULL_MESSAGE.to_owned()),
-        (disk.pace.is_slow, slow_message),
+        (disk.sync_stats.is_slow, slow_message),
     ];
     let problems = problems.into_iter().filter(|(applies, _)| *applies);
     problems.map(|(_, message)| message).collect()

@@ -67,9 +67,9 @@ pub struct LocalNode {
     pub control_plane: Arc<dyn ControlPlane>,
     pub clock: Arc<dyn Clock>,
     /// `None` in a single-node cluster.
-    pub clocks: Option<Arc<ClockOffsets>>,
+    pub clock_offsets: Option<Arc<ClockOffsets>>,
     pub started_at: Timestamp,
-    pub cuts: SnapshotReaders,
+    pub snapshot_readers: SnapshotReaders,
     pub backups: backup::ScheduleState,
     pub usage: UsageLog,
     pub handover: HandoverProgress,
@@ -93,7 +93,7 @@ impl ClusterService {
             self.0.nodes.me(),
             &self.0.control_plane.links(),
         ));
-        let offsets = self.0.clocks.as_ref();
+        let offsets = self.0.clock_offsets.as_ref();
         problems.extend(
             offsets
                 .and_then(|offsets| offsets.local_skew())

@@ -41,14 +41,14 @@ pub(crate) struct SnapshotChunk {
 struct OpenSnapshot {
     reader: Box<dyn Read + Send>,
     offset: u64,
-    touched: Instant,
+    last_used: Instant,
 }
 
 /// The snapshots being read.
 #[derive(Default)]
 pub struct SnapshotReaders {
-    open: Mutex<BTreeMap<u64, OpenSnapshot>>,
-    tickets: AtomicU64,
+    snapshots: Mutex<BTreeMap<u64, OpenSnapshot>>,
+    next_ticket: AtomicU64,
 }
 
 impl SnapshotReaders {
@@ -80,20 +80,20 @@ impl SnapshotReaders {
 
     pub(crate) fn check_capacity(&self) -> Result<(), String> {
         self.evict_idle();
-        if self.open.lock().len() >= OPEN_MAX {
+        if self.snapshots.lock().len() >= OPEN_MAX {
             return Err("too many backups at once".to_owned());
         }
         Ok(())
     }
 
     pub(crate) fn open(&self, reader: Box<dyn Read + Send>, index: u64) -> SnapshotHandle {
-        let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
+        let ticket = self.next_ticket.fetch_add(1, Ordering::Relaxed);
         let snapshot = OpenSnapshot {
             reader,
             offset: 0,
-            touched: Instant::now(),
+            last_used: Instant::now(),
         };
-        self.open.lock().insert(ticket, snapshot);
+        self.snapshots.lock().insert(ticket, snapshot);
         SnapshotHandle { ticket, index }
     }
 
@@ -104,7 +104,7 @@ impl SnapshotReaders {
         offset: u64,
     ) -> Result<SnapshotChunk, String> {
         // Remove the entry during the read, to avoid holding the lock across disk I/O.
-        let snapshot = self.open.lock().remove(&ticket);
+        let snapshot = self.snapshots.lock().remove(&ticket);
         let mut snapshot = snapshot.ok_or("this snapshot is not there any more")?;
         if snapshot.offset != offset {
             return Err(format!("{offset} is not the next read offset"));
@@ -122,8 +122,8 @@ impl SnapshotReaders {
         let is_last = bytes.len() < CHUNK_BYTES;
         if !is_last {
             snapshot.offset += bytes.len() as u64;
-            snapshot.touched = Instant::now();
-            self.open.lock().insert(ticket, snapshot);
+            snapshot.last_used = Instant::now();
+            self.snapshots.lock().insert(ticket, snapshot);
         }
         Ok(SnapshotChunk {
             bytes: bytes.into(),
@@ -133,9 +133,9 @@ impl SnapshotReaders {
 
     /// Closes the files of interrupted backups, which frees their disk space.
     pub(super) fn evict_idle(&self) {
-        self.open
+        self.snapshots
             .lock()
-            .retain(|_, snapshot| snapshot.touched.elapsed() < IDLE_TIMEOUT);
+            .retain(|_, snapshot| snapshot.last_used.elapsed() < IDLE_TIMEOUT);
     }
 }
 
@@ -147,7 +147,11 @@ impl NodeRpc for SnapshotShard {
     type Reply = SnapshotHandle;
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
-        cluster.0.cuts.take(&cluster.0.shards, self.0).await
+        cluster
+            .0
+            .snapshot_readers
+            .take(&cluster.0.shards, self.0)
+            .await
     }
 }
 
@@ -161,7 +165,11 @@ impl NodeRpc for ReadSnapshot {
     type Reply = SnapshotChunk;
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
-        cluster.0.cuts.read_chunk(self.ticket, self.offset).await
+        cluster
+            .0
+            .snapshot_readers
+            .read_chunk(self.ticket, self.offset)
+            .await
     }
 }
 
@@ -173,7 +181,11 @@ impl NodeRpc for SnapshotCatalog {
     type Reply = SnapshotHandle;
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
-        cluster.0.cuts.take_catalog(&cluster.0.shards).await
+        cluster
+            .0
+            .snapshot_readers
+            .take_catalog(&cluster.0.shards)
+            .await
     }
 }
 

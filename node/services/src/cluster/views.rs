@@ -230,7 +230,7 @@ impl ClusterObservation {
         }
 
         let peer = self.peers.iter().find(|peer| peer.node == id);
-        let (state, reason) = match peer.map(|peer| peer.reach) {
+        let (state, reason) = match peer.map(|peer| peer.reachability) {
             Some(Reachability::Connected) => {
                 (NodeState::Degraded, "its link is up and it does not answer")
             },

@@ -54,7 +54,7 @@ pub(super) struct Effects {
 
 pub(super) struct RowImporter<'a> {
     services: &'a Services,
-    rights: Arc<Permissions>,
+    permissions: Arc<Permissions>,
     options: ImportOptions,
     /// Keeps a batch from filling the queue for RSA keys, which other clients share.
     key_generation: Mutex<()>,
@@ -90,7 +90,7 @@ impl<'a> RowImporter<'a> {
     ) -> Self {
         Self {
             services,
-            rights,
+            permissions: rights,
             options,
             key_generation: Mutex::default(),
         }
@@ -149,7 +149,7 @@ impl<'a> RowImporter<'a> {
     async fn plan(&self, row: &ValidRow) -> Result<Plan, ServiceError> {
         let stored = self.services.devices.get(&row.device).await?;
         let current = stored.as_ref();
-        let scope = Scope(self.rights.scope(Area::Devices, Verb::Write));
+        let scope = Scope(self.permissions.scope(Area::Devices, Verb::Write));
         if current.is_some_and(|device| !scope.contains(device)) {
             return Err(invalid("this ID is not available within your device scope"));
         }
@@ -161,7 +161,7 @@ impl<'a> RowImporter<'a> {
         let next = before
             .patched(&patch.clone().into())
             .map_err(|error| invalid(error.to_string()))?;
-        let grantor = Grantor::new(self.services, &self.rights);
+        let grantor = Grantor::new(self.services, &self.permissions);
         Box::pin(grantor.check_record(&row.device, current, &next)).await?;
         validate_attributes(self.services, &before, &next)?;
 
@@ -279,12 +279,12 @@ impl<'a> RowImporter<'a> {
 
         let order = SigningOrder {
             device: device.clone(),
-            request,
+            csr: request,
             site: plan.site.clone(),
-            authority: None,
+            ca: None,
             validity: self.options.validity,
             replaces: None,
-            door: ORIGIN,
+            method: ORIGIN,
         };
         let signed = issuer.sign(order).await?;
         Ok(DeviceImportCertificate {
@@ -292,7 +292,7 @@ impl<'a> RowImporter<'a> {
             id: certificate_id(&signed.der).to_string(),
             certificate: signed.pem,
             private_key,
-            expires_at: signed.ends_at.into(),
+            expires_at: signed.expires_at.into(),
         })
     }
 }

@@ -28,7 +28,7 @@ const RPC_TIMEOUT: Duration = Duration::from_mins(10);
 pub(crate) struct MediaHandover {
     shard: u16,
     revision: u64,
-    moved: u64,
+    files_moved: u64,
 }
 
 impl MediaHandover {
@@ -63,7 +63,7 @@ impl MediaHandover {
                     shard,
                     files: batch.to_vec(),
                 };
-                self.moved += cluster.call(successor, request, RPC_TIMEOUT).await?;
+                self.files_moved += cluster.call(successor, request, RPC_TIMEOUT).await?;
                 self.report(cluster, successor);
             }
 
@@ -79,9 +79,7 @@ impl MediaHandover {
 
     fn report(&self, cluster: &ClusterService, successor: NodeId) {
         let Self {
-            shard,
-            moved: files_moved,
-            ..
+            shard, files_moved, ..
         } = self;
         let shards = cluster.shard_count();
         cluster.0.handover.report(format!(
@@ -128,7 +126,7 @@ impl NodeRpc for AdoptFiles {
         let store = cluster.0.media.router.event_store().map_err(describe)?;
         let events = EventService {
             store,
-            nodes: cluster.clone(),
+            cluster: cluster.clone(),
         };
         Box::pin(events.adopt(self)).await
     }

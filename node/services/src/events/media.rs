@@ -38,7 +38,7 @@ pub struct LocalMedia {
     pub files: Media,
     pub(super) router: FleetRouter,
     nodes: Arc<dyn Nodes>,
-    collecting: Arc<Mutex<()>>,
+    collect_lock: Arc<Mutex<()>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -53,11 +53,12 @@ impl LocalMedia {
     /// The background tasks run until the returned handle is dropped.
     pub fn start(
         settings: MediaSettings,
-        (router, shards): (&FleetRouter, u16),
+        router: &FleetRouter,
+        shards: u16,
         nodes: &Arc<dyn Nodes>,
         clock: &Arc<dyn Clock>,
     ) -> io::Result<(Self, [TaskHandle; 2])> {
-        let retention = (settings.event_retention, settings.files.keep);
+        let retention = (settings.event_retention, settings.files.retention);
         let machine = Machine {
             clock: Arc::clone(clock),
             // The directory may be a symlink to a separate disk, or may not exist yet.
@@ -67,10 +68,10 @@ impl LocalMedia {
             ],
         };
         let media = Self {
-            files: Media::open(settings.files, (nodes.me(), shards), Arc::new(machine))?,
+            files: Media::open(settings.files, nodes.me(), shards, Arc::new(machine))?,
             router: router.clone(),
             nodes: Arc::clone(nodes),
-            collecting: Arc::default(),
+            collect_lock: Arc::default(),
         };
 
         let expiry = Task::new("event_expiry")
@@ -129,7 +130,7 @@ impl LocalMedia {
     /// Deletes unreferenced files: those on this disk, and those in the bucket whose shard this
     /// node owns.
     pub async fn collect(&self) -> Result<(), CleanupError> {
-        let _guard = self.collecting.lock().await;
+        let _guard = self.collect_lock.lock().await;
         let store = self.router.event_store()?;
         while self
             .collect_some(&store, MediaLocation::Node(self.nodes.me()))

@@ -33,7 +33,7 @@ const REPAIR_CONCURRENCY: usize = 8;
 #[derive(Clone)]
 pub struct EventService {
     pub store: EventStore,
-    nodes: ClusterService,
+    cluster: ClusterService,
 }
 
 impl EventService {
@@ -41,13 +41,13 @@ impl EventService {
     pub fn from_backend(services: &Services) -> Result<Self, Refused> {
         Ok(Self {
             store: services.fleet.event_store()?,
-            nodes: services.cluster.clone(),
+            cluster: services.cluster.clone(),
         })
     }
 
     /// Returns the local store for uploads.
     pub fn media(&self) -> &Media {
-        self.nodes.media()
+        self.cluster.media()
     }
 
     /// Merges parts and their attachments into a device's events, and deletes the files that no
@@ -94,7 +94,7 @@ impl EventService {
 
     /// Deletes the files of deleted events on all nodes. Returns the nodes that will do so later.
     pub async fn collect(&self) -> Vec<NodeId> {
-        self.nodes.collect_media().await
+        self.cluster.collect_media().await
     }
 
     /// A whole attachment, in memory.
@@ -110,7 +110,7 @@ impl EventService {
         offset: u64,
         bytes: u64,
     ) -> impl Stream<Item = Result<Bytes, MediaError>> + Send + use<> {
-        let cluster = self.nodes.clone();
+        let cluster = self.cluster.clone();
         let end = offset.saturating_add(bytes);
         stream::try_unfold(offset, move |offset| {
             let cluster = cluster.clone();

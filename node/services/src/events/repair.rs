@@ -58,7 +58,11 @@ impl EventService {
             return Ok(false);
         };
 
-        match self.nodes.read_media(replacement.old, last_offset, 1).await {
+        match self
+            .cluster
+            .read_media(replacement.old, last_offset, 1)
+            .await
+        {
             Ok(_) => Ok(false),
             Err(MediaError::Gone) => Ok(true),
             // The stored file may return, so only what looks like a retry may replace it.

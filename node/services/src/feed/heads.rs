@@ -23,7 +23,7 @@ pub(crate) struct Heads {
 }
 
 struct Sample {
-    at: Instant,
+    requested_at: Instant,
     request: Request,
 }
 
@@ -39,7 +39,7 @@ impl Heads {
     pub(crate) fn get(&self, age_max: Duration) -> Request {
         let mut latest = self.latest.lock();
         if let Some(sample) = latest.as_ref()
-            && (sample.request.peek().is_none() || sample.at.elapsed() < age_max)
+            && (sample.request.peek().is_none() || sample.requested_at.elapsed() < age_max)
         {
             return sample.request.clone();
         }
@@ -47,7 +47,7 @@ impl Heads {
         let router = self.router.clone();
         let request = async move { read_heads(&router).await }.boxed().shared();
         *latest = Some(Sample {
-            at: Instant::now(),
+            requested_at: Instant::now(),
             request: request.clone(),
         });
         request

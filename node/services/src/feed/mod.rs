@@ -46,14 +46,14 @@ pub struct FeedService {
     pub(crate) heads: Arc<Heads>,
     previous_run: OnceLock<PreviousRun>,
     /// Distinguishes the sequence numbers of this process from those of others.
-    run: String,
+    run_id: String,
 }
 
 impl FeedService {
     pub(crate) fn new(router: FleetRouter, cluster: ClusterService) -> Self {
         Self {
             relay: Relay::new(cluster.0.clock.wall()),
-            run: format!("{:08x}", rand::random::<u32>()),
+            run_id: format!("{:08x}", rand::random::<u32>()),
             heads: Heads::new(router.clone()),
             previous_run: OnceLock::new(),
             router,

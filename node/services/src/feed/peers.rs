@@ -86,7 +86,7 @@ async fn listen(cluster: ClusterService, sender: mpsc::Sender<FeedItem>) {
 
         followers.retain(|_, task| !task.is_finished());
         for peer in cluster.0.nodes.peers() {
-            if peer.reach == Reachability::Connected && !followers.contains_key(&peer.node) {
+            if peer.reachability == Reachability::Connected && !followers.contains_key(&peer.node) {
                 let task = follow(cluster.clone(), peer.node, is_late, sender.clone());
                 followers.insert(peer.node, tasks.spawn(critical("feed_follower", task)));
             }

@@ -91,7 +91,7 @@ impl FeedService {
         options: StreamOptions,
         principal: StreamPrincipal,
     ) -> BoxFuture<'static, BoxStream<'static, Frame>> {
-        let point = last_id.map(|id| ResumePoint::parse(id, &self.run));
+        let point = last_id.map(|id| ResumePoint::parse(id, &self.run_id));
         let after = point
             .as_ref()
             .map(|point| if point.is_local { point.sequence } else { 0 });
@@ -108,7 +108,7 @@ impl FeedService {
             progress_id: String::new(),
             live: self.events(after),
             heads: heads.boxed(),
-            run: self.run.clone(),
+            run_id: self.run_id.clone(),
             live_sequence: after.unwrap_or_else(|| self.position().saturating_sub(1)),
             sent_sequence: 0,
             cursor: Cursor::unknown(self.router.shard_count()),
@@ -131,9 +131,9 @@ impl FeedService {
 #[derive(Default)]
 struct ShardState {
     /// Live events up to this offset are duplicates.
-    replayed: u64,
+    replayed_offset: u64,
     /// The highest offset among the live events since the last gap.
-    highest: u64,
+    highest_offset: u64,
     /// The end of the log at the previous check.
     head: Position,
 }
@@ -146,7 +146,7 @@ struct Reader {
     progress_id: String,
     live: EventStream,
     heads: BoxStream<'static, ByShard<Position>>,
-    run: String,
+    run_id: String,
     live_sequence: u64,
     sent_sequence: u64,
     /// All changes before it were sent.
@@ -241,19 +241,22 @@ impl Reader {
         let position = self.cursor.get(mark.shard);
         let state = self.shards.entry(mark.shard).or_default();
         let is_same_log = position.tag == mark.end.tag;
-        if is_same_log && mark.end.offset <= state.replayed {
+        if is_same_log && mark.end.offset <= state.replayed_offset {
             return false;
         }
 
         let is_contiguous = is_same_log
             && mark.before.complete <= position.offset
-            && mark.before.highest <= position.offset.max(state.highest);
+            && mark.before.highest <= position.offset.max(state.highest_offset);
         if position.is_known() && (needs_log || !is_contiguous) {
             self.schedule_replay(mark.shard);
             return false;
         }
 
-        state.highest = state.highest.max(mark.before.highest).max(mark.end.offset);
+        state.highest_offset = state
+            .highest_offset
+            .max(mark.before.highest)
+            .max(mark.end.offset);
         let offset = position.offset.max(mark.complete);
         self.cursor.set(mark.shard, Position { offset, ..mark.end });
         true
@@ -286,7 +289,7 @@ impl Reader {
             let seen_offset = if self.options.is_resumable {
                 position.offset
             } else {
-                position.offset.max(state.highest)
+                position.offset.max(state.highest_offset)
             };
             if !position.is_known() {
                 self.cursor.set(shard, previous);
@@ -316,13 +319,13 @@ impl Reader {
     }
 
     fn schedule_replay(&mut self, shard: ShardId) {
-        self.shards.entry(shard).or_default().highest = 0;
+        self.shards.entry(shard).or_default().highest_offset = 0;
         self.to_replay.insert(shard);
     }
 
     fn set_replayed(&mut self, shard: ShardId, position: Position) {
         self.cursor.set(shard, position);
-        self.shards.entry(shard).or_default().replayed = position.offset;
+        self.shards.entry(shard).or_default().replayed_offset = position.offset;
     }
 
     async fn replay(&mut self) {
@@ -390,7 +393,7 @@ impl Reader {
 
     fn id(&self) -> String {
         if self.sends_cursor() {
-            format!("{}.{}.{}", self.live_sequence, self.run, self.cursor)
+            format!("{}.{}.{}", self.live_sequence, self.run_id, self.cursor)
         } else {
             self.live_sequence.to_string()
         }

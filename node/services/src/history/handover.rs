@@ -40,7 +40,9 @@ impl HistoryHandover {
             send_file(
                 cluster,
                 successor,
-                (origin, &path, version.0),
+                origin,
+                &path,
+                version.0,
                 &mut bytes_left,
             )
             .await?;
@@ -97,7 +99,9 @@ async fn read_manifests(cluster: &ClusterService) -> Result<BTreeMap<NodeId, Man
 async fn send_file(
     cluster: &ClusterService,
     successor: NodeId,
-    (origin, path, bytes): (NodeId, &str, u64),
+    origin: NodeId,
+    path: &str,
+    bytes: u64,
     bytes_left: &mut u64,
 ) -> Result<(), String> {
     let store = cluster.store_of(origin);

@@ -191,7 +191,7 @@ impl NodeRpc for QueryInherited {
             return Ok(Box::default());
         }
 
-        let permit = Arc::clone(&history.readers).acquire_owned().await;
+        let permit = Arc::clone(&history.read_permits).acquire_owned().await;
         let result = history.with_inherited(move |inherited| {
             let _permit = permit;
             let mut merged = Box::<QueryResult>::default();

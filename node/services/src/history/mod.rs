@@ -56,7 +56,7 @@ pub struct LocalHistory {
     disabled_stores: erasure::DisabledStores,
     /// An earlier configuration has left rows for ClickHouse on this node.
     has_stranded_spool: bool,
-    readers: Arc<Semaphore>,
+    read_permits: Arc<Semaphore>,
 }
 
 impl LocalHistory {
@@ -117,7 +117,7 @@ impl LocalHistory {
             empty_log: erasure::EmptyLogFlag::new(data_dir),
             disabled_stores: erasure::DisabledStores::open(data_dir, enabled),
             has_stranded_spool,
-            readers: Arc::new(Semaphore::new(READERS_MAX)),
+            read_permits: Arc::new(Semaphore::new(READERS_MAX)),
         })
     }
 
@@ -147,7 +147,7 @@ impl LocalHistory {
         let Some(store) = self.store.clone() else {
             return Some(QueryResult::default());
         };
-        let permit = Arc::clone(&self.readers).acquire_owned().await.ok()?;
+        let permit = Arc::clone(&self.read_permits).acquire_owned().await.ok()?;
         let task = spawn_blocking(move || {
             // Hold the permit until the query finishes, even if the caller cancels.
             let _permit = permit;

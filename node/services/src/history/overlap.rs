@@ -167,7 +167,12 @@ mod tests {
                         value: 2.0,
                     });
                 },
-                _ => {},
+                Query::Samples { .. }
+                | Query::Series { .. }
+                | Query::Timeline { .. }
+                | Query::FirstChanges { .. }
+                | Query::Outages { .. }
+                | Query::Devices { .. } => {},
             }
             all.merge(one, query);
         }

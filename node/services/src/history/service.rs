@@ -42,7 +42,7 @@ const OVERLAP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The merged result of a history query.
 #[derive(Clone, Debug, Default)]
 pub struct Gathered {
-    pub answer: QueryResult,
+    pub result: QueryResult,
     /// Nodes that did not answer.
     pub missing: BTreeSet<NodeId>,
     /// Nodes that could not read all of their files.
@@ -54,7 +54,7 @@ pub struct Gathered {
 impl Gathered {
     fn add(&mut self, node: NodeId, result: QueryResult, query: &Query) {
         self.damaged.extend(result.is_damaged.then_some(node));
-        self.answer.merge(result, query);
+        self.result.merge(result, query);
     }
 }
 
@@ -83,14 +83,14 @@ impl<'a> HistoryReader<'a> {
         }
 
         let mut gathered = self.services.history.query_loaded(query).await?;
-        self.gaps.truncated |= is_series && gathered.answer.cut.take().is_some();
+        self.gaps.truncated |= is_series && gathered.result.cut.take().is_some();
         let to_ids = |nodes: BTreeSet<NodeId>| nodes.into_iter().map(|node| node.0);
         self.gaps.missing_nodes.extend(to_ids(gathered.missing));
         self.gaps.damaged_nodes.extend(to_ids(gathered.damaged));
         self.gaps.lost_nodes.extend(to_ids(gathered.lost));
 
-        match gathered.answer.exceeded {
-            None => Ok(Some(gathered.answer)),
+        match gathered.result.exceeded {
+            None => Ok(Some(gathered.result)),
             Some(LimitExceeded::Size) => Ok(None),
             Some(LimitExceeded::Time) => Err(ServiceError::new(Kind::Overloaded).with_detail(
                 "the query timed out: use a shorter time range, fewer devices, or a step of whole hours",
@@ -194,10 +194,10 @@ impl HistoryService {
             if let Some(clickhouse) = self.cluster.0.history.clickhouse() {
                 match clickhouse.query(&query).await {
                     Ok(result) => {
-                        let mut result = result.without_copies_in(&gathered.answer);
+                        let mut result = result.without_copies_in(&gathered.result);
                         let read_both = |part: Query| self.query_backends(part);
                         let correction =
-                            subtract_copies(&query, &gathered.answer, &mut result, &read_both);
+                            subtract_copies(&query, &gathered.result, &mut result, &read_both);
                         if timeout(OVERLAP_TIMEOUT, Box::pin(correction))
                             .await
                             .is_err()
@@ -206,10 +206,10 @@ impl HistoryService {
                                 "timed out comparing the history backends: an aggregate may count a retried report twice"
                             );
                         }
-                        gathered.answer.merge(result, &query);
+                        gathered.result.merge(result, &query);
                         // The node with the original may have missed the first query.
                         gathered
-                            .answer
+                            .result
                             .buckets
                             .retain(|bucket| bucket.summary.count > 0);
                     },
@@ -229,7 +229,7 @@ impl HistoryService {
     fn query_backends(&self, query: Query) -> BoxFuture<'_, Option<[QueryResult; 2]>> {
         Box::pin(async move {
             let clickhouse = self.cluster.0.history.clickhouse()?;
-            let embedded = Box::pin(self.gather_history(&query)).await.answer;
+            let embedded = Box::pin(self.gather_history(&query)).await.result;
             let remote = clickhouse.query(&query).await.ok()?;
             let is_whole = embedded.exceeded.is_none() && remote.exceeded.is_none();
             is_whole.then_some([embedded, remote])

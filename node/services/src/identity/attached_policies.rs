@@ -105,8 +105,8 @@ struct CachedAttachment {
     changed_at: Timestamp,
     policies: AttachedPolicies,
     /// Set if the entry came from a change notification.
-    is_told: bool,
-    looks: u8,
+    is_notified: bool,
+    sweeps_left: u8,
 }
 
 impl CachedAttachment {
@@ -127,7 +127,7 @@ impl AttachedPolicyCache {
     /// Returns the cached policies if they were refreshed in the last few minutes.
     fn get_fresh(&self, id: &CertificateId) -> Option<AttachedPolicies> {
         let cache = self.0.read();
-        let entry = cache.get(id).filter(|entry| entry.looks > 0);
+        let entry = cache.get(id).filter(|entry| entry.sweeps_left > 0);
         entry.map(|entry| entry.policies.clone())
     }
 
@@ -137,7 +137,7 @@ impl AttachedPolicyCache {
         if let Some(entry) = cache.get_mut(&attachment.id)
             && !entry.is_older_than(&attachment)
         {
-            entry.looks = SWEEPS_BEFORE_EVICTION;
+            entry.sweeps_left = SWEEPS_BEFORE_EVICTION;
             return entry.policies.clone();
         }
 
@@ -149,8 +149,8 @@ impl AttachedPolicyCache {
             revision,
             changed_at,
             policies: policies.clone(),
-            is_told: is_notified,
-            looks: SWEEPS_BEFORE_EVICTION,
+            is_notified,
+            sweeps_left: SWEEPS_BEFORE_EVICTION,
         };
         cache.insert(id, entry);
         policies
@@ -161,7 +161,7 @@ impl AttachedPolicyCache {
         let cache = self.0.read();
         cache
             .get(id)
-            .is_some_and(|entry| entry.is_told && entry.looks > 0)
+            .is_some_and(|entry| entry.is_notified && entry.sweeps_left > 0)
     }
 
     /// Evicts the entries that no connection uses. `each` visits the principals of all connections.
@@ -181,8 +181,8 @@ impl AttachedPolicyCache {
         let connected = connected.into_inner();
 
         self.0.write().retain(|id, entry| {
-            let is_fresh = entry.looks > 0;
-            entry.looks = entry.looks.saturating_sub(1);
+            let is_fresh = entry.sweeps_left > 0;
+            entry.sweeps_left = entry.sweeps_left.saturating_sub(1);
             // An entry without policies is equivalent to no entry.
             is_fresh || !entry.policies.names.is_empty() && connected.contains(id)
         });
@@ -204,12 +204,12 @@ impl AccessControl {
             return Ok(AttachedPolicies::default());
         };
 
-        let cached = || self.attached.get(&id);
+        let cached = || self.attached_policies.get(&id);
         if row.is_none() && !self.policies.may_attach() {
             // A change notification may arrive before the catalog update.
             return Ok(cached().unwrap_or_default());
         }
-        let fresh = (is_request && row.is_none()).then(|| self.attached.get_fresh(&id));
+        let fresh = (is_request && row.is_none()).then(|| self.attached_policies.get_fresh(&id));
         if let Some(attached) = fresh.flatten() {
             return Ok(attached);
         }
@@ -226,7 +226,7 @@ impl AccessControl {
                 let row = row.unwrap_or_else(|| Certificate::from_id(id, Status::Active));
                 // Do not cache an empty entry for each of a million connecting devices.
                 if is_request || !row.policies.is_empty() || cached().is_some() {
-                    self.attached.insert_if_newer((&row).into(), false)
+                    self.attached_policies.insert_if_newer((&row).into(), false)
                 } else {
                     AttachedPolicies::default()
                 }
@@ -240,20 +240,20 @@ impl AccessControl {
     /// Returns the cached policies for an open connection.
     pub(super) fn cached_policies(&self, leaf: &CertificateIdentity) -> AttachedPolicies {
         let id = leaf.certificate_id.parse::<CertificateId>().ok();
-        let attached = id.and_then(|id| self.attached.get(&id));
+        let attached = id.and_then(|id| self.attached_policies.get(&id));
         attached.unwrap_or_default()
     }
 
     /// Returns `true` if the certificate's policies changed recently.
     pub(super) fn is_reattached(&self, principal: &str) -> bool {
         let id = principal.parse::<CertificateId>();
-        id.is_ok_and(|id| self.attached.is_recently_changed(&id))
+        id.is_ok_and(|id| self.attached_policies.is_recently_changed(&id))
     }
 
     /// Applies a change notification from another node. The caller must then reauthorize
     /// connections.
     pub(crate) fn apply_attachment(&self, attachment: Attachment) {
-        self.attached.insert_if_newer(attachment, true);
+        self.attached_policies.insert_if_newer(attachment, true);
     }
 
     /// Returns `true` if this node has all these policies. A new policy may not have replicated
@@ -270,10 +270,10 @@ impl AccessControl {
 
     /// Evicts the cached records that no connection uses.
     pub(crate) fn evict_unused(&self, broker: &Broker) {
-        self.attached.evict_unused(|visit| {
+        self.attached_policies.evict_unused(|visit| {
             broker.for_each_connection(|connection| visit(&connection.principal));
         });
-        self.members
+        self.memberships
             .evict_unused(|device| !broker.connections_of_device(device).is_empty());
     }
 }

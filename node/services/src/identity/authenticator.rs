@@ -46,7 +46,7 @@ impl Authenticator for AccessControl {
         device: &'a DeviceId,
         profile: &'a ProfileMatch,
     ) -> BoxFuture<'a, ()> {
-        Box::pin(self.assign_profile(device, &profile.name, profile.is_sure))
+        Box::pin(self.assign_profile(device, &profile.name, profile.ignores_type))
     }
 
     fn dependencies(&self, connection: ConnectedClient<'_>) -> Vec<u64> {
@@ -82,7 +82,10 @@ impl Authenticator for AccessControl {
     }
 
     fn check_upgrade(&self, listener: &ListenerId, request: &UpgradeRequest) -> Result<(), String> {
-        let method = self.rules.get(listener.as_str()).map(|rule| rule.identity);
+        let method = self
+            .listeners
+            .get(listener.as_str())
+            .map(|rule| rule.auth_method);
         match (method, PresignedUrl::read(&request.0)) {
             (Some(AuthMethod::RegisteredCertificate | AuthMethod::Authorizer), Some(url)) => {
                 self.verify_url(&url).map(drop)
@@ -104,7 +107,7 @@ impl AccessControl {
     /// Rechecks only CA trust, revocation and permissions. The connection enforces certificate
     /// expiry itself.
     fn current_policy(&self, connection: ConnectedClient<'_>) -> Reauthorization {
-        let Some(rule) = self.rules.get(connection.listener.as_str()) else {
+        let Some(rule) = self.listeners.get(connection.listener.as_str()) else {
             return Reauthorization::Unchanged;
         };
         if let Some(context) = connection
@@ -115,7 +118,7 @@ impl AccessControl {
             return self.reauthorize_registered(connection, context);
         }
 
-        match rule.identity {
+        match rule.auth_method {
             AuthMethod::Authorizer => self.reauthorize_external(connection),
             AuthMethod::RegisteredCertificate if connection.certificates.is_none() => {
                 self.reauthorize_external(connection)
@@ -135,8 +138,8 @@ impl AccessControl {
             | AuthMethod::SharedCertificate
             | AuthMethod::RegisteredCertificate => {
                 let chain = connection.certificates.unwrap_or_default();
-                let leaf = match self.authorities.validate(chain, self.clock.wall()) {
-                    Ok(valid) => valid.bearer,
+                let leaf = match self.client_cas.validate(chain, self.clock.wall()) {
+                    Ok(valid) => valid.leaf,
                     Err((_, InvalidCertificate::Untrusted)) if self.is_bootstrap(chain) => {
                         return Reauthorization::Unchanged;
                     },
@@ -147,7 +150,7 @@ impl AccessControl {
                     return Reauthorization::Revoked;
                 }
 
-                let has_own_certificate = rule.identity != AuthMethod::SharedCertificate;
+                let has_own_certificate = rule.auth_method != AuthMethod::SharedCertificate;
                 if let Some(result) = self.reauthorize_by_profile(
                     connection.client,
                     &leaf,

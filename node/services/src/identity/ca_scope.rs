@@ -13,7 +13,7 @@ use super::{AccessControl, denied};
 
 impl AccessControl {
     pub(super) fn sites_of(&self, chain: &[CertificateDer<'_>]) -> Result<Vec<Name>, String> {
-        let provisioner = self.reception.get();
+        let provisioner = self.jit_provisioner.get();
         provisioner.map_or(Ok(Vec::new()), |provisioner| provisioner.sites_of(chain))
     }
 

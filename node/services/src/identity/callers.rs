@@ -26,8 +26,8 @@ impl AccessControl {
             return Err(Refused::Unavailable);
         }
 
-        let leaf = match self.authorities.validate(chain, self.clock.wall()) {
-            Ok(valid) => valid.bearer,
+        let leaf = match self.client_cas.validate(chain, self.clock.wall()) {
+            Ok(valid) => valid.leaf,
             Err((leaf, reason)) => {
                 let leaf = leaf.map(|leaf| leaf.common_name);
                 tracing::debug!(bearer = leaf, why = %reason, "data plane caller rejected");
@@ -83,7 +83,7 @@ impl AccessControl {
 
     /// Whether a device CA or a bootstrap CA has signed a chain that is valid now.
     pub fn is_signed_by_ca(&self, chain: &[CertificateDer<'_>]) -> bool {
-        self.authorities.verifies(chain, self.clock.wall())
+        self.client_cas.verifies(chain, self.clock.wall())
     }
 
     /// Reads the type of a device from its shard owner.
@@ -98,9 +98,9 @@ impl AccessControl {
 
     /// Whether the node accepts registered certificates. The TLS handshakes of its APIs then verify no chain.
     pub fn accepts_registered(&self) -> bool {
-        self.rules
+        self.listeners
             .values()
-            .any(|rule| rule.identity == AuthMethod::RegisteredCertificate)
+            .any(|rule| rule.auth_method == AuthMethod::RegisteredCertificate)
     }
 
     /// Authenticates an unsigned request to the AWS data plane, by its certificate or by the authorizer that it names.

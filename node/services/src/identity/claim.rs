@@ -55,10 +55,7 @@ impl AccessControl {
         client: &ClientId,
         chain: Option<&[CertificateDer<'static>]>,
     ) -> Option<Identity> {
-        let ValidCertificate {
-            bearer: leaf,
-            until: expires_at,
-        } = self.validate_bootstrap(chain?)?;
+        let ValidCertificate { leaf, expires_at } = self.validate_bootstrap(chain?)?;
         let prefix = match template_of_claim(&leaf.common_name) {
             Some(template) => format!("{TEMPLATE_CLAIM_PREFIX}{template}/"),
             None => CLAIM_PREFIX.to_owned(),
@@ -70,7 +67,7 @@ impl AccessControl {
 
         let claimant = Authenticated::app(Credential::Bootstrap(&leaf), client);
         Some(Identity {
-            until: Some(expires_at),
+            expires_at: Some(expires_at),
             ..self.identity(claimant, None).await.ok()?
         })
     }
@@ -82,10 +79,10 @@ impl AccessControl {
 
     /// Returns `true` if the listener requires a per-device certificate or a bootstrap certificate.
     pub(crate) fn requires_device_certificates(&self, listener: &ListenerId) -> bool {
-        let rule = self.rules.get(listener.as_str());
+        let rule = self.listeners.get(listener.as_str());
         rule.is_some_and(|rule| {
             matches!(
-                rule.identity,
+                rule.auth_method,
                 AuthMethod::Certificate | AuthMethod::RegisteredCertificate
             )
         })
@@ -103,9 +100,8 @@ impl AccessControl {
             Some(leaf),
             InvalidCertificate::NotYetValid(_) | InvalidCertificate::Expired(_),
         ))
-        | Ok(ValidCertificate { bearer: leaf, .. })) = self
-            .authorities
-            .validate_bootstrap(chain, self.clock.wall())
+        | Ok(ValidCertificate { leaf, .. })) =
+            self.client_cas.validate_bootstrap(chain, self.clock.wall())
         else {
             return None;
         };
@@ -116,7 +112,7 @@ impl AccessControl {
             address: credentials.address,
             chain,
         };
-        let reason = self.reception.get()?.reject_claim(request)?;
+        let reason = self.jit_provisioner.get()?.reject_claim(request)?;
         Some(denied(
             client.clone(),
             Kind::App,
@@ -126,11 +122,9 @@ impl AccessControl {
     }
 
     fn validate_bootstrap(&self, chain: &[CertificateDer<'_>]) -> Option<ValidCertificate> {
-        let result = self
-            .authorities
-            .validate_bootstrap(chain, self.clock.wall());
+        let result = self.client_cas.validate_bootstrap(chain, self.clock.wall());
         let valid = result.ok()?;
-        (!self.has_revoked(&valid.bearer.certificate_id)).then_some(valid)
+        (!self.has_revoked(&valid.leaf.certificate_id)).then_some(valid)
     }
 }
 

@@ -46,7 +46,7 @@ pub(super) struct Invalidations {
     keys: Mutex<BTreeSet<u64>>,
     added: Arc<Notify>,
     /// Held while changes are applied, so that no caller returns before its own are.
-    applying: tokio::sync::Mutex<()>,
+    apply_lock: tokio::sync::Mutex<()>,
 }
 
 impl Invalidations {
@@ -67,12 +67,12 @@ impl AccessControl {
         let mut keys = Vec::new();
         let mut add = |dependency: Dependency<'_>| keys.push(dependency.key());
         let method = self
-            .rules
+            .listeners
             .get(connection.listener.as_str())
-            .map(|rule| rule.identity);
+            .map(|rule| rule.auth_method);
         let groups = connection
             .device
-            .map(|device| self.members.get(device))
+            .map(|device| self.memberships.get(device))
             .unwrap_or_default();
 
         match (method, connection.certificates) {
@@ -108,7 +108,7 @@ impl AccessControl {
                     .principal
                     .parse()
                     .ok()
-                    .and_then(|id| self.attached.get(&id));
+                    .and_then(|id| self.attached_policies.get(&id));
                 self.policies.device_dependencies(
                     &attached.unwrap_or_default().names,
                     &groups,
@@ -121,8 +121,8 @@ impl AccessControl {
 
     /// Applies the changes since the last call. On return, no affected connection handles a packet under its old permissions.
     pub async fn apply_changes(&self, broker: &Broker) {
-        let invalidations = self.authorities.invalidations();
-        let _guard = invalidations.applying.lock().await;
+        let invalidations = self.client_cas.invalidations();
+        let _guard = invalidations.apply_lock.lock().await;
         let dependencies = invalidations.take();
         let accounts = self.policies.take_account_changes();
         if !dependencies.is_empty() || !accounts.is_empty() {
@@ -146,7 +146,7 @@ impl AccessControl {
 pub(super) fn start(cluster: &ClusterService) -> TaskHandle {
     Task::new("access_reauthorization")
         .on(Arc::clone(
-            &cluster.0.access.authorities.invalidations().added,
+            &cluster.0.access.client_cas.invalidations().added,
         ))
         .spawn(cluster.clone(), |cluster| {
             Box::pin(async {

@@ -91,7 +91,7 @@ impl AccessControl {
             client,
         };
         Ok(Identity {
-            until: grant.until,
+            expires_at: grant.expires_at,
             claim,
             ..self.identity(authenticated, None).await?
         })

@@ -18,14 +18,14 @@ use super::{AccessControl, attached_policies::SWEEPS_BEFORE_EVICTION};
 #[derive(Debug, Default)]
 pub(super) struct MembershipCache {
     devices: RwLock<HashMap<DeviceId, CachedMembership>>,
-    reads: AtomicU64,
+    next_read_id: AtomicU64,
 }
 
 #[derive(Debug)]
 struct CachedMembership {
     groups: Vec<Name>,
     /// The read that started last wins. Any later change starts another one.
-    read: u64,
+    read_id: u64,
     sweeps_left: u8,
 }
 
@@ -42,13 +42,13 @@ impl MembershipCache {
         let mut devices = self.devices.write();
         if devices
             .get(device)
-            .map_or(!groups.is_empty(), |cached| cached.read < read_id)
+            .map_or(!groups.is_empty(), |cached| cached.read_id < read_id)
         {
             devices.insert(
                 device.clone(),
                 CachedMembership {
                     groups: groups.to_vec(),
-                    read: read_id,
+                    read_id,
                     sweeps_left: SWEEPS_BEFORE_EVICTION,
                 },
             );
@@ -82,11 +82,11 @@ impl AccessControl {
             return Ok(Vec::new());
         }
 
-        let read_id = self.members.reads.fetch_add(1, Ordering::AcqRel);
+        let read_id = self.memberships.next_read_id.fetch_add(1, Ordering::AcqRel);
         let attributes = self.registry()?.attributes(device).await?;
         let groups = Vec::from_iter(attributes.unwrap_or_default().groups);
         if !is_request {
-            self.members.update(device, read_id, &groups);
+            self.memberships.update(device, read_id, &groups);
         }
         Ok(groups)
     }

@@ -53,14 +53,14 @@ pub trait JitProvisioner: Send + Sync {
 impl AccessControl {
     /// Sets the just-in-time provisioner. Later calls are ignored.
     pub fn set_jit_provisioner(&self, provisioner: std::sync::Arc<dyn JitProvisioner>) {
-        if self.reception.set(provisioner).is_err() {
+        if self.jit_provisioner.set(provisioner).is_err() {
             tracing::warn!("a just-in-time provisioner is already attached");
         }
     }
 
     /// Returns `true` if the certificate must be registered to authenticate.
     pub(super) fn requires_registration(&self, chain: &[CertificateDer<'_>]) -> bool {
-        let provisioner = self.reception.get();
+        let provisioner = self.jit_provisioner.get();
         provisioner.is_some_and(|provisioner| provisioner.requires_registration(chain))
     }
 
@@ -77,7 +77,7 @@ impl AccessControl {
         let chain = credentials.certificates.unwrap_or_default();
         // Exclude site CAs: a template would create any device that a site names.
         let provisioner = self
-            .reception
+            .jit_provisioner
             .get()
             .filter(|_| !chain.iter().any(is_signed_by_site));
         let provisioner =
@@ -99,7 +99,7 @@ impl AccessControl {
                 client: client.clone(),
                 kind: Kind::App,
                 principal: leaf.certificate_id.clone(),
-                why: reason,
+                reason,
             }))),
             JitOutcome::Rejected(reason) => Err(deny(&reason)),
         }

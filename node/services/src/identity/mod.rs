@@ -91,26 +91,26 @@ use crate::{
 
 /// Authenticates and authorizes MQTT clients, and devices that use HTTPS.
 pub struct AccessControl {
-    rules: BTreeMap<String, ListenerAuth>,
-    authorities: ClientCaStore,
+    listeners: BTreeMap<String, ListenerAuth>,
+    client_cas: ClientCaStore,
     policies: PolicyResolver,
     profiles: ActiveProfiles,
-    checks: Arc<PasswordChecker>,
+    password_checker: Arc<PasswordChecker>,
     rechecks: recheck::Rechecks,
     /// Device and certificate lookup, queried only when necessary.
     registry: OnceLock<Arc<dyn Registry>>,
     /// Revocation list for otherwise valid certificates.
-    revoked: OnceLock<Arc<dyn RevocationList>>,
+    revocations: OnceLock<Arc<dyn RevocationList>>,
     /// Tracks whether the catalog and the revocation list are current.
     freshness: OnceLock<Arc<Freshness>>,
     /// Provisions unknown devices just in time.
-    reception: OnceLock<Arc<dyn JitProvisioner>>,
+    jit_provisioner: OnceLock<Arc<dyn JitProvisioner>>,
     /// Recently used certificates.
     uses: CertificateUses,
     first_uses: FirstUses,
     /// Cache of the policies attached to certificates.
-    attached: AttachedPolicyCache,
-    members: MembershipCache,
+    attached_policies: AttachedPolicyCache,
+    memberships: MembershipCache,
     lookups: registered::Lookups,
     authorizers: Authorizers,
     gatekeeper: OnceLock<Weak<dyn Gatekeeper>>,
@@ -128,20 +128,20 @@ impl AccessControl {
     ) -> Self {
         let policies = PolicyResolver::new(&settings);
         Self {
-            rules: settings.listeners,
-            authorities: ClientCaStore::default(),
+            listeners: settings.listeners,
+            client_cas: ClientCaStore::default(),
             policies,
             profiles: ActiveProfiles::default(),
-            checks: password_checker,
+            password_checker,
             rechecks: recheck::Rechecks::default(),
             registry: OnceLock::new(),
-            revoked: OnceLock::new(),
+            revocations: OnceLock::new(),
             freshness: OnceLock::new(),
-            reception: OnceLock::new(),
+            jit_provisioner: OnceLock::new(),
             uses: CertificateUses::default(),
             first_uses: FirstUses::default(),
-            attached: AttachedPolicyCache::default(),
-            members: MembershipCache::default(),
+            attached_policies: AttachedPolicyCache::default(),
+            memberships: MembershipCache::default(),
             lookups: registered::Lookups::default(),
             authorizers: Authorizers::new(Arc::clone(&clock)),
             gatekeeper: OnceLock::new(),
@@ -159,7 +159,7 @@ impl AccessControl {
 
     /// Returns a handle to the trusted client CAs, through which a reload replaces them.
     pub fn authorities(&self) -> ClientCaStore {
-        self.authorities.clone()
+        self.client_cas.clone()
     }
 
     pub const fn authorizers(&self) -> &Authorizers {
@@ -179,11 +179,11 @@ impl AccessControl {
 
     /// Applies the catalog's policies, profiles and users. [`Self::apply_changes`] then updates the open connections.
     pub fn apply_catalog(&self, catalog: &Catalog) {
-        let invalidations = self.authorities.invalidations();
+        let invalidations = self.client_cas.invalidations();
         let had_group_policies = self.policies.has_group_policies();
         self.policies.apply_catalog(catalog, invalidations);
         if !self.policies.has_group_policies() {
-            self.members.clear();
+            self.memberships.clear();
         } else if !had_group_policies {
             // The open connections have not read their groups.
             self.receive_change(AccessChange::All);
@@ -203,24 +203,24 @@ impl AccessControl {
     async fn authenticate(&self, credentials: Credentials<'_>) -> Result<Identity, AuthError> {
         let client = ClientId::parse(credentials.client_id).map_err(|_bad| AuthError::ClientId)?;
         let rule = self
-            .rules
+            .listeners
             .get(credentials.listener.as_str())
             .ok_or(AuthError::NotAuthorized)?;
 
         if !self.confirm().await {
             return Err(AuthError::Busy);
         }
-        if is_unproven(rule.identity) && !credentials.address.to_canonical().is_loopback() {
+        if is_unproven(rule.auth_method) && !credentials.address.to_canonical().is_loopback() {
             // The listener is bound to loopback, but a local load balancer can proxy remote
             // clients.
             let reason = "anonymous clients may connect from this machine only";
             return Err(denied(client, Kind::App, "anonymous", reason));
         }
 
-        match rule.identity {
+        match rule.auth_method {
             AuthMethod::Certificate => self.authenticate_certificate(client, credentials).await,
             AuthMethod::SharedCertificate => {
-                self.authenticate_fleet_certificate(client, credentials, &rule.shared)
+                self.authenticate_fleet_certificate(client, credentials, &rule.shared_names)
                     .await
             },
             AuthMethod::ClientId => {
@@ -255,7 +255,7 @@ impl AccessControl {
         chain: Option<&[CertificateDer<'static>]>,
     ) -> Result<ValidCertificate, AuthError> {
         let result = self
-            .authorities
+            .client_cas
             .validate(chain.unwrap_or_default(), self.clock.wall());
         result.map_err(|(leaf, error)| {
             let principal = leaf.map(|leaf| leaf.certificate_id);
@@ -284,7 +284,7 @@ impl AccessControl {
                     .ok_or_else(|| self.reject_claim(&client, credentials).unwrap_or(error));
             },
         };
-        if let Some(profile) = self.profile_for_shared_certificate(&valid.bearer) {
+        if let Some(profile) = self.profile_for_shared_certificate(&valid.leaf) {
             return Box::pin(self.authenticate_shared_certificate(
                 &profile,
                 client,
@@ -294,10 +294,7 @@ impl AccessControl {
             .await;
         }
 
-        let ValidCertificate {
-            bearer: leaf,
-            until: expires_at,
-        } = valid;
+        let ValidCertificate { leaf, expires_at } = valid;
         let chain = credentials.certificates.unwrap_or_default();
         let resolved = self.resolve_device(&leaf, chain).await;
         let is_attached = !matches!(resolved, Ok(Ok((_, None))));
@@ -312,13 +309,11 @@ impl AccessControl {
         };
 
         if let Some(profile) = self.profile_for_device(&device) {
-            let valid = ValidCertificate {
-                bearer: leaf,
-                until: expires_at,
-            };
+            let valid = ValidCertificate { leaf, expires_at };
             return Box::pin(self.authenticate_profile_device(
                 &profile,
-                (device, row),
+                device,
+                row,
                 client,
                 credentials,
                 valid,
@@ -342,7 +337,7 @@ impl AccessControl {
 
         let device = Authenticated::device(Credential::Certificate(&leaf, None), device);
         Ok(Identity {
-            until: Some(expires_at),
+            expires_at: Some(expires_at),
             is_attached,
             ..self.identity(device, row).await?
         })
@@ -356,20 +351,15 @@ impl AccessControl {
         credentials: Credentials<'_>,
         shared_names: &[String],
     ) -> Result<Identity, AuthError> {
-        let ValidCertificate {
-            bearer: leaf,
-            until: expires_at,
-        } = self.validate_certificate(&client, credentials.certificates)?;
+        let ValidCertificate { leaf, expires_at } =
+            self.validate_certificate(&client, credentials.certificates)?;
         if !shared_names.contains(&leaf.common_name) {
             let reason = "the certificate is not one of this listener's shared certificates";
             return Err(denied(client, Kind::App, &leaf.certificate_id, reason));
         }
 
         if let Some(profile) = self.profile_for_shared_certificate(&leaf) {
-            let valid = ValidCertificate {
-                bearer: leaf,
-                until: expires_at,
-            };
+            let valid = ValidCertificate { leaf, expires_at };
             return Box::pin(self.authenticate_shared_certificate(
                 &profile,
                 client,
@@ -384,7 +374,7 @@ impl AccessControl {
             .await?;
         let device = Authenticated::device(Credential::Certificate(&leaf, None), device);
         Ok(Identity {
-            until: Some(expires_at),
+            expires_at: Some(expires_at),
             ..self.identity(device, None).await?
         })
     }
@@ -401,9 +391,9 @@ impl AccessControl {
         let account = self.policies.account(user);
         let hash = account
             .as_ref()
-            .and_then(|account| account.password.as_deref());
+            .and_then(|account| account.password_hash.as_deref());
         let check = self
-            .checks
+            .password_checker
             .check(user, hash, password.into(), credentials.address);
         check.await.map_err(|error| match error {
             PasswordError::Wrong => AuthError::BadCredentials,
@@ -415,7 +405,7 @@ impl AccessControl {
         if self
             .policies
             .account(user)
-            .and_then(|account| account.password)
+            .and_then(|account| account.password_hash)
             .as_deref()
             != hash
         {
@@ -445,7 +435,7 @@ fn denied(client: ClientId, kind: Kind, principal: &str, reason: &str) -> AuthEr
         client,
         kind,
         principal: principal.to_owned(),
-        why: reason.to_owned(),
+        reason: reason.to_owned(),
     }))
 }
 
@@ -469,6 +459,6 @@ const fn proof(method: AuthMethod) -> Option<ClientIdProof> {
 pub fn proofs(settings: &IdentitySettings) -> ListenerProofs {
     let listeners = settings.listeners.iter();
     let proofs =
-        listeners.filter_map(|(name, listener)| Some((name.clone(), proof(listener.identity)?)));
+        listeners.filter_map(|(name, listener)| Some((name.clone(), proof(listener.auth_method)?)));
     Arc::new(proofs.collect())
 }

@@ -39,9 +39,9 @@ impl AccessControl {
         denied: &Denied,
     ) -> Option<DeviceId> {
         let chain = credentials.certificates?;
-        let rule = self.rules.get(credentials.listener.as_str())?;
-        if rule.identity == AuthMethod::RegisteredCertificate {
-            let is_verified = self.authorities.verifies(chain, self.clock.wall());
+        let rule = self.listeners.get(credentials.listener.as_str())?;
+        if rule.auth_method == AuthMethod::RegisteredCertificate {
+            let is_verified = self.client_cas.verifies(chain, self.clock.wall());
             match self
                 .find_record(umbel_pki::certificate_id(chain.first()?), is_verified)
                 .await
@@ -55,15 +55,15 @@ impl AccessControl {
             }
         }
 
-        let leaf = match self.authorities.validate(chain, self.clock.wall()) {
-            Ok(valid) => valid.bearer,
+        let leaf = match self.client_cas.validate(chain, self.clock.wall()) {
+            Ok(valid) => valid.leaf,
             Err((leaf, InvalidCertificate::NotYetValid(_) | InvalidCertificate::Expired(_))) => {
                 leaf?
             },
             Err((_, InvalidCertificate::NoSubject | InvalidCertificate::Untrusted)) => return None,
         };
 
-        if rule.shared.contains(&leaf.common_name)
+        if rule.shared_names.contains(&leaf.common_name)
             || self.profile_for_shared_certificate(&leaf).is_some()
         {
             return denied

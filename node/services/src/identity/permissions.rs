@@ -200,7 +200,7 @@ impl AccessControl {
                 let account = policies.account(user);
                 let hash = account
                     .as_ref()
-                    .and_then(|account| account.password.as_deref());
+                    .and_then(|account| account.password_hash.as_deref());
                 if fingerprint.is_some() && fingerprint != hash.map(password_fingerprint).as_deref()
                 {
                     return Err("the password of this user was replaced");
@@ -281,7 +281,7 @@ impl AccessControl {
             principal,
             policy,
             client: client.client,
-            until: None,
+            expires_at: None,
             profile: None,
             claim: IdClaim::Listener,
             legacy_principal: None,
@@ -315,7 +315,7 @@ impl AccessControl {
                 .unwrap_or_default(),
             groups: client
                 .group_member()
-                .map(|device| self.members.get(device))
+                .map(|device| self.memberships.get(device))
                 .unwrap_or_default(),
         };
         self.permissions(client, &records)

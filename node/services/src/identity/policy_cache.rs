@@ -29,7 +29,7 @@ const UNIONS_MAX: usize = 1_000;
 #[derive(Clone, Debug)]
 pub(super) struct Account {
     /// The hash of the password.
-    pub(super) password: Option<Arc<str>>,
+    pub(super) password_hash: Option<Arc<str>>,
     /// An account without a policy cannot connect.
     pub(super) policy: Option<Policy>,
 }
@@ -40,7 +40,7 @@ pub(super) struct PolicyResolver {
     app: Option<Policy>,
     pub(super) inline_names: Option<String>,
     users: BTreeMap<String, (Arc<str>, UserPolicy)>,
-    catalogued: RwLock<Arc<CatalogPolicies>>,
+    catalog_policies: RwLock<Arc<CatalogPolicies>>,
     /// The principals of changed users and tokens, and whether the password was replaced.
     account_changes: Mutex<BTreeMap<String, bool>>,
 }
@@ -56,7 +56,7 @@ struct CatalogPolicies {
     /// Policies parsed for devices. `None` while attachments are disabled.
     attachable: Option<SharedMap<Name, Policy>>,
     /// The policies that groups have or inherit.
-    of_groups: SharedMap<Name, Vec<Name>>,
+    group_policies: SharedMap<Name, Vec<Name>>,
     /// Cached unions, by policy names.
     unions: Mutex<HashMap<Box<[Name]>, Policy>>,
     /// Cached `Deny` statements, by group names.
@@ -75,7 +75,7 @@ impl PolicyResolver {
             app: settings.app_policy.clone(),
             inline_names: settings.inline_policies.clone(),
             users: users.collect(),
-            catalogued: RwLock::default(),
+            catalog_policies: RwLock::default(),
             account_changes: Mutex::default(),
         }
     }
@@ -83,19 +83,19 @@ impl PolicyResolver {
     /// Returns the default policy of devices.
     pub(super) fn default_device_policy(&self) -> Policy {
         let configured = self.device.clone();
-        let from_catalog = || self.catalogued.read().device.clone();
+        let from_catalog = || self.catalog_policies.read().device.clone();
         configured
             .or_else(from_catalog)
             .unwrap_or_else(Policy::device_default)
     }
 
     pub(super) fn catalog(&self) -> Catalog {
-        self.catalogued.read().source.clone()
+        self.catalog_policies.read().source.clone()
     }
 
     /// Returns the union of catalog policies for an app. It allows nothing if one is missing, because that one could deny.
     pub(super) fn for_app(&self, names: &[Name]) -> Policy {
-        let catalog_policies = Arc::clone(&self.catalogued.read());
+        let catalog_policies = Arc::clone(&self.catalog_policies.read());
         let policies: Option<Vec<_>> = names
             .iter()
             .map(|name| catalog_policies.policies.get(name).cloned())
@@ -108,12 +108,12 @@ impl PolicyResolver {
 
     /// Returns `true` if certificates can have attached policies.
     pub(super) fn may_attach(&self) -> bool {
-        self.catalogued.read().attachable.is_some()
+        self.catalog_policies.read().attachable.is_some()
     }
 
     /// Returns `true` if any group has a policy.
     pub(super) fn has_group_policies(&self) -> bool {
-        !self.catalogued.read().of_groups.is_empty()
+        !self.catalog_policies.read().group_policies.is_empty()
     }
 
     /// Returns the union of the attached policies and the policies of `groups`.
@@ -121,24 +121,28 @@ impl PolicyResolver {
         if groups.is_empty() {
             return self.for_attachments(attached);
         }
-        let catalog_policies = Arc::clone(&self.catalogued.read());
+        let catalog_policies = Arc::clone(&self.catalog_policies.read());
         let inherited = groups
             .iter()
-            .filter_map(|group| catalog_policies.of_groups.get(group));
+            .filter_map(|group| catalog_policies.group_policies.get(group));
         let names: BTreeSet<_> = inherited.flatten().chain(attached).cloned().collect();
         self.for_attachments(&Vec::from_iter(names))
     }
 
     /// Returns the union of the policies of `groups`, if they have any.
     pub(super) fn of_groups(&self, groups: &[Name]) -> Option<Policy> {
-        let has_any = groups
-            .iter()
-            .any(|group| self.catalogued.read().of_groups.get(group).is_some());
+        let has_any = groups.iter().any(|group| {
+            self.catalog_policies
+                .read()
+                .group_policies
+                .get(group)
+                .is_some()
+        });
         has_any.then(|| self.for_group_member(&[], groups))
     }
 
     pub(super) fn denials_of_groups(&self, groups: &[Name]) -> Option<Policy> {
-        let catalog_policies = Arc::clone(&self.catalogued.read());
+        let catalog_policies = Arc::clone(&self.catalog_policies.read());
         let group_policy = self.of_groups(groups)?;
         let mut denials = catalog_policies.denials.lock();
         if denials.len() >= UNIONS_MAX {
@@ -157,7 +161,7 @@ impl PolicyResolver {
             return self.default_device_policy();
         }
 
-        let catalog_policies = Arc::clone(&self.catalogued.read());
+        let catalog_policies = Arc::clone(&self.catalog_policies.read());
         let lookup = |name: &Name| {
             if name.as_str() == DEFAULT_DEVICE_POLICY {
                 return Some(self.default_device_policy());
@@ -184,7 +188,7 @@ impl PolicyResolver {
 
     /// Returns `true` if all these policies exist.
     pub(super) fn has_policies(&self, policies: &[Name]) -> bool {
-        let catalog_policies = Arc::clone(&self.catalogued.read());
+        let catalog_policies = Arc::clone(&self.catalog_policies.read());
         let attachable = catalog_policies.attachable.as_ref();
         policies.iter().all(|name| {
             [DEFAULT_DEVICE_POLICY, NO_PERMISSIONS_POLICY].contains(&name.as_str())
@@ -194,7 +198,7 @@ impl PolicyResolver {
 
     /// Looks up an account. An app in the configuration hides a catalog user of the same name.
     pub(super) fn account(&self, name: &str) -> Option<Account> {
-        let catalog_policies = Arc::clone(&self.catalogued.read());
+        let catalog_policies = Arc::clone(&self.catalog_policies.read());
         let Some((password_hash, policy)) = self.users.get(name) else {
             return catalog_policies
                 .users
@@ -220,7 +224,7 @@ impl PolicyResolver {
         };
 
         Some(Account {
-            password: Some(Arc::clone(password_hash)),
+            password_hash: Some(Arc::clone(password_hash)),
             policy: Some(policy),
         })
     }
@@ -235,10 +239,10 @@ impl PolicyResolver {
             add(Dependency::Resource(Kind::Group, group.as_str()));
         }
 
-        let catalog_policies = self.catalogued.read();
+        let catalog_policies = self.catalog_policies.read();
         let inherited = groups
             .iter()
-            .filter_map(|group| catalog_policies.of_groups.get(group));
+            .filter_map(|group| catalog_policies.group_policies.get(group));
         let mut policies = inherited.flatten().chain(attached).peekable();
         add(match policies.peek() {
             Some(_) => Dependency::Attachments,
@@ -258,14 +262,14 @@ impl PolicyResolver {
             },
             None => {
                 if let Ok(user) = Name::parse(user) {
-                    self.catalogued.read().user_dependencies(&user, add);
+                    self.catalog_policies.read().user_dependencies(&user, add);
                 }
             },
         }
     }
 
     pub(super) fn token_dependencies(&self, name: &str, add: &mut impl FnMut(Dependency<'_>)) {
-        let catalog_policies = self.catalogued.read();
+        let catalog_policies = self.catalog_policies.read();
         let token = Name::parse(name).ok().and_then(|name| {
             Token::from_resource(catalog_policies.source.get(Kind::Token, &name)?)
         });
@@ -278,11 +282,11 @@ impl PolicyResolver {
     }
 
     pub(super) fn apply_catalog(&self, catalog: &Catalog, invalidations: &Invalidations) {
-        let previous = Arc::clone(&self.catalogued.read());
+        let previous = Arc::clone(&self.catalog_policies.read());
         let Some(updated) = previous.updated(catalog).map(Arc::new) else {
             return;
         };
-        *self.catalogued.write() = Arc::clone(&updated);
+        *self.catalog_policies.write() = Arc::clone(&updated);
 
         let changed = |kind| catalog.changed_since(&previous.source, kind);
         let users = changed(Kind::User);
@@ -301,7 +305,7 @@ impl PolicyResolver {
         {
             let versions = previous.users.get(name).zip(updated.users.get(name));
             *accounts.entry(name.to_string()).or_default() |=
-                versions.is_some_and(|(old, new)| new.password != old.password);
+                versions.is_some_and(|(old, new)| new.password_hash != old.password_hash);
         }
         for name in tokens {
             accounts
@@ -345,7 +349,7 @@ impl CatalogPolicies {
             }
         }
 
-        for group in self.of_groups.changed_since(&previous.of_groups) {
+        for group in self.group_policies.changed_since(&previous.group_policies) {
             invalidations.add(Dependency::Resource(Kind::Group, group.as_str()));
         }
         if self.attachable.is_some() != previous.attachable.is_some() {
@@ -359,7 +363,7 @@ impl CatalogPolicies {
         let policies = changed(Kind::Policy);
         let mut roles = changed(Kind::Role);
         let mut users = changed(Kind::User);
-        let has_groups = catalog.has_group_policies() || !self.of_groups.is_empty();
+        let has_groups = catalog.has_group_policies() || !self.group_policies.is_empty();
         let groups = if has_groups {
             changed(Kind::Group)
         } else {
@@ -391,7 +395,7 @@ impl CatalogPolicies {
             device: self.device.clone(),
             policies: self.policies.clone(),
             attachable: may_attach.then(|| self.attachable.clone().unwrap_or_else(all_for_devices)),
-            of_groups: self.of_groups.clone(),
+            group_policies: self.group_policies.clone(),
             unions: Mutex::default(),
             denials: Mutex::default(),
             users: self.users.clone(),
@@ -450,7 +454,7 @@ impl CatalogPolicies {
         let policies = roles.filter_map(|role| self.policies.get(&policy_of_role(role)?));
         let policies: Vec<_> = policies.cloned().collect();
         (!user.is_disabled).then(|| Account {
-            password: user.password.map(Arc::from),
+            password_hash: user.password.map(Arc::from),
             policy: (!policies.is_empty()).then(|| Policy::merge(policies)),
         })
     }
@@ -464,7 +468,7 @@ impl CatalogPolicies {
             .chain([group])
         {
             let policies = self.source.policies_of_group(name);
-            self.of_groups
+            self.group_policies
                 .set(name, (!policies.is_empty()).then_some(policies));
         }
     }
@@ -514,7 +518,7 @@ mod tests {
             app: None,
             inline_names: None,
             users: users.collect(),
-            catalogued: RwLock::default(),
+            catalog_policies: RwLock::default(),
             account_changes: Mutex::default(),
         }
     }

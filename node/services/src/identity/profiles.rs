@@ -36,7 +36,7 @@ pub(super) struct ActiveProfiles {
     /// Entries of certificate policy, profile policy and their union.
     unions: Mutex<Vec<[Policy; 3]>>,
     /// All shared common names since startup. Their connections may outlive the profile.
-    were_shared: Mutex<BTreeSet<String>>,
+    past_shared_names: Mutex<BTreeSet<String>>,
 }
 
 impl ActiveProfiles {
@@ -53,7 +53,9 @@ impl ActiveProfiles {
         }
         let profiles = catalog.profiles();
         let shared = profiles.iter().flat_map(|profile| profile.shared_names());
-        self.were_shared.lock().extend(shared.map(str::to_owned));
+        self.past_shared_names
+            .lock()
+            .extend(shared.map(str::to_owned));
         *self.profiles.write() = (revisions, Arc::new(profiles));
         true
     }
@@ -100,10 +102,7 @@ impl AccessControl {
         profile: &Profile,
         client: ClientId,
         credentials: Credentials<'_>,
-        ValidCertificate {
-            bearer: leaf,
-            until: expires_at,
-        }: ValidCertificate,
+        ValidCertificate { leaf, expires_at }: ValidCertificate,
     ) -> Result<Identity, AuthError> {
         let deny = |reason: &str| denied(client.clone(), Kind::App, &leaf.certificate_id, reason);
         let chain = credentials.certificates.unwrap_or_default();
@@ -134,11 +133,11 @@ impl AccessControl {
 
         let device = Authenticated::device(Credential::Certificate(&leaf, Some(profile)), device);
         Ok(Identity {
-            until: Some(expires_at),
+            expires_at: Some(expires_at),
             profile: Some(ProfileMatch {
                 name: profile.name.clone(),
                 is_shared: true,
-                is_sure: true,
+                ignores_type: true,
             }),
             ..self.identity(device, None).await?
         })
@@ -149,13 +148,11 @@ impl AccessControl {
     pub(super) async fn authenticate_profile_device(
         &self,
         profile: &Profile,
-        (device, row): (DeviceId, Option<Certificate>),
+        device: DeviceId,
+        row: Option<Certificate>,
         client: ClientId,
         credentials: Credentials<'_>,
-        ValidCertificate {
-            bearer: leaf,
-            until: expires_at,
-        }: ValidCertificate,
+        ValidCertificate { leaf, expires_at }: ValidCertificate,
     ) -> Result<Identity, AuthError> {
         let deny = |reason: &str| denied(client.clone(), Kind::App, &leaf.certificate_id, reason);
         let is_assigned = credentials.is_assigned || is_sdk_generated_id(client.as_str());
@@ -192,9 +189,9 @@ impl AccessControl {
             profile: Some(ProfileMatch {
                 name: profile.name.clone(),
                 is_shared: false,
-                is_sure,
+                ignores_type: is_sure,
             }),
-            until: Some(expires_at),
+            expires_at: Some(expires_at),
             ..self.identity(authenticated, row).await?
         })
     }
@@ -231,8 +228,12 @@ impl AccessControl {
             profile.filter(|candidate| !is_secondary || candidate.has_other_clients())
         else {
             // The profile that allowed a client ID other than the common name is gone.
-            let was_shared =
-                has_own_certificate && self.profiles.were_shared.lock().contains(&leaf.common_name);
+            let was_shared = has_own_certificate
+                && self
+                    .profiles
+                    .past_shared_names
+                    .lock()
+                    .contains(&leaf.common_name);
             let is_renamed = was_shared && leaf.common_name != client.as_str();
             return (is_secondary || is_renamed).then_some(Reauthorization::Revoked);
         };

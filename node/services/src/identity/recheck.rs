@@ -242,7 +242,7 @@ async fn recheck_certificate(cluster: &ClusterService, id: &CertificateId) -> Re
     let access = &cluster.0.access;
     let connections = cluster.0.broker.connections_of_principal(&id.to_string());
     // HTTPS requests use the cache too.
-    if connections.is_empty() && access.attached.get(id).is_none() {
+    if connections.is_empty() && access.attached_policies.get(id).is_none() {
         return Ok(());
     }
     // The revocation list covers a deleted record.
@@ -256,7 +256,9 @@ async fn recheck_certificate(cluster: &ClusterService, id: &CertificateId) -> Re
         .for_each(OpenConnection::disconnect);
 
     let attachment = Attachment::from(&record);
-    if access.attached.get(id).unwrap_or_default() != AttachedPolicies::from(attachment.clone()) {
+    if access.attached_policies.get(id).unwrap_or_default()
+        != AttachedPolicies::from(attachment.clone())
+    {
         cluster.apply_attachment(attachment).await;
     }
     connections.iter().for_each(OpenConnection::reauthorize);

@@ -61,7 +61,7 @@ impl Registration {
             (None, ClientIdScope::Default | ClientIdScope::Any) => Thing::Unattached,
         };
         Authenticated {
-            credential: Credential::Registered(&self.valid.bearer, thing),
+            credential: Credential::Registered(&self.valid.leaf, thing),
             device,
             client,
         }
@@ -122,7 +122,7 @@ impl AccessControl {
         };
 
         let now = self.clock.wall();
-        let is_verified = self.authorities.verifies(chain, now);
+        let is_verified = self.client_cas.verifies(chain, now);
         let (valid, record) = match self
             .find_record(certificate_id(leaf_der), is_verified)
             .await?
@@ -143,14 +143,14 @@ impl AccessControl {
 
                 (
                     ValidCertificate {
-                        bearer: leaf,
-                        until: period.expires_at(),
+                        leaf,
+                        expires_at: period.expires_at(),
                     },
                     record,
                 )
             },
             Some(record) if is_verified && self.follows_policy(&record, chain) => {
-                match self.authorities.validate(chain, now) {
+                match self.client_cas.validate(chain, now) {
                     Ok(valid) => (valid, record),
                     Err(_) => return Ok(Trust::Ca),
                 }
@@ -160,7 +160,7 @@ impl AccessControl {
         };
 
         let device = record.device_for(client);
-        if self.is_blocked(device, &valid.bearer, chain) {
+        if self.is_blocked(device, &valid.leaf, chain) {
             return rejected("the certificate is revoked, or its device is blocked");
         }
         if let Some(device) = device
@@ -285,7 +285,7 @@ impl AccessControl {
             .map_or(IdClaim::Listener, IdClaim::Device);
         if record.client_ids == ClientIdScope::Any {
             authenticated.device = self
-                .device_by_client_id(&authenticated.client, &valid.bearer, credentials)
+                .device_by_client_id(&authenticated.client, &valid.leaf, credentials)
                 .await?;
             claim = IdClaim::Policy;
         } else if let Some(device) = &authenticated.device
@@ -303,7 +303,7 @@ impl AccessControl {
         }
 
         let identity = Identity {
-            until: Some(valid.until),
+            expires_at: Some(valid.expires_at),
             claim,
             is_attached: !record.is_trusted_without_ca(),
             ..self.identity(authenticated, Some(record.clone())).await?
@@ -378,10 +378,10 @@ impl AccessControl {
     ) -> Reauthorization {
         let chain = connection.certificates.unwrap_or_default();
         let leaf = if connection.is_attached {
-            self.authorities
+            self.client_cas
                 .validate(chain, self.clock.wall())
                 .ok()
-                .map(|valid| valid.bearer)
+                .map(|valid| valid.leaf)
         } else {
             chain
                 .first()

@@ -54,14 +54,14 @@ impl AccessControl {
 
     /// Sets the revocation list. Later calls are ignored.
     pub fn set_revocation_list(&self, list: std::sync::Arc<dyn RevocationList>) {
-        if self.revoked.set(list).is_err() {
+        if self.revocations.set(list).is_err() {
             tracing::warn!("a certificate revocation list is already attached");
         }
     }
 
     /// Returns `true` if the principal is a revoked or inactive certificate.
     pub(crate) fn has_revoked(&self, principal: &str) -> bool {
-        let (Some(list), Ok(id)) = (self.revoked.get(), principal.parse()) else {
+        let (Some(list), Ok(id)) = (self.revocations.get(), principal.parse()) else {
             return false;
         };
         let mut is_revoked = false;
@@ -73,7 +73,7 @@ impl AccessControl {
     pub(crate) fn has_revoked_device(&self, device: &DeviceId) -> bool {
         let now = self.clock.wall();
         let mut is_revoked = false;
-        if let Some(list) = self.revoked.get() {
+        if let Some(list) = self.revocations.get() {
             list.with_revocations(&mut |revoked| {
                 is_revoked = revoked.is_device_banned(device, now);
             });
@@ -88,7 +88,7 @@ impl AccessControl {
         leaf: &CertificateIdentity,
         chain: &[CertificateDer<'_>],
     ) -> Option<RevocationReason> {
-        let list = self.revoked.get()?;
+        let list = self.revocations.get()?;
         let id = leaf.certificate_id.parse().ok()?;
         let now = self.clock.wall();
 

@@ -34,9 +34,9 @@ pub enum AuthMethod {
 
 /// Authentication settings of a listener.
 pub struct ListenerAuth {
-    pub identity: AuthMethod,
+    pub auth_method: AuthMethod,
     /// Common names of certificates that many devices share.
-    pub shared: Vec<String>,
+    pub shared_names: Vec<String>,
     /// The authorizer for clients that name none.
     pub authorizer: Option<Name>,
 }

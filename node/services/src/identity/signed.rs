@@ -115,7 +115,7 @@ impl AccessControl {
             .identity(Authenticated::app(credential, client), None)
             .await?;
         Ok(Identity {
-            until: self.token_expiry(&name),
+            expires_at: self.token_expiry(&name),
             ..identity
         })
     }

@@ -27,10 +27,10 @@ impl AccessControl {
         client: &ClientId,
         session: &Session,
     ) -> BoxFuture<'static, Option<Arc<Compiled>>> {
-        let Some(rule) = self.rules.get(&session.listener) else {
+        let Some(rule) = self.listeners.get(&session.listener) else {
             return Box::pin(ready(None));
         };
-        let common_name = match (rule.identity, rule.shared.as_slice()) {
+        let common_name = match (rule.auth_method, rule.shared_names.as_slice()) {
             (AuthMethod::Certificate, _) => client.as_str(),
             (AuthMethod::SharedCertificate, [only]) => only.as_str(),
             (
@@ -47,7 +47,7 @@ impl AccessControl {
             certificate_id: session.principal.clone(),
             serial: String::new(),
         };
-        Box::pin(Arc::clone(self).stored_policy(rule.identity, client.clone(), leaf))
+        Box::pin(Arc::clone(self).stored_policy(rule.auth_method, client.clone(), leaf))
     }
 
     /// For every method, `bearer` holds the session's principal.

@@ -47,8 +47,8 @@ fn settings(admission: Admission) -> IdentitySettings {
         (
             name.to_owned(),
             ListenerAuth {
-                identity,
-                shared,
+                auth_method: identity,
+                shared_names: shared,
                 authorizer: None,
             },
         )
@@ -212,7 +212,7 @@ async fn certificate_expires_on_time_at_every_listener() {
             match judged {
                 Ok(identity) => {
                     assert!(is_good, "{listener}");
-                    assert_eq!(identity.until, Some(end + Duration::from_secs(1)));
+                    assert_eq!(identity.expires_at, Some(end + Duration::from_secs(1)));
                 },
                 Err(error) => {
                     assert!(
@@ -556,7 +556,7 @@ async fn a_connection_depends_only_on_its_own_policy_and_ca() {
         principal: &identity.principal,
     });
     let is_affected = || {
-        let changed = access.authorities.invalidations().take();
+        let changed = access.client_cas.invalidations().take();
         dependencies.iter().any(|key| changed.contains(key))
     };
     assert!(is_affected(), "its CA is new");
@@ -571,11 +571,11 @@ async fn a_connection_depends_only_on_its_own_policy_and_ca() {
     }
 
     let other = umbel_pki::Signer::create("other", NOW).unwrap();
-    let mut cas = access.authorities.device_cas();
+    let mut cas = access.client_cas.device_cas();
     cas.push(CertificateDer::from_pem_slice(other.certificate().pem.as_bytes()).unwrap());
-    access.authorities.replace(&cas, &[]).unwrap();
+    access.client_cas.replace(&cas, &[]).unwrap();
     assert!(!is_affected());
-    access.authorities.replace(&[], &cas).unwrap();
+    access.client_cas.replace(&[], &cas).unwrap();
     assert!(is_affected());
 }
 

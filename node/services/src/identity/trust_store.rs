@@ -43,9 +43,9 @@ struct TrustedCas {
 #[derive(Clone, Debug)]
 pub struct ValidCertificate {
     /// The certificate's subject.
-    pub bearer: CertificateIdentity,
+    pub leaf: CertificateIdentity,
     /// Expiry time of the chain.
-    pub until: Timestamp,
+    pub expires_at: Timestamp,
 }
 
 /// Reason for rejecting a verified chain.
@@ -194,8 +194,8 @@ fn validate_chain(
 
     match period.status_at(now) {
         ValidityStatus::Valid => Ok(ValidCertificate {
-            bearer: leaf,
-            until: period.expires_at(),
+            leaf,
+            expires_at: period.expires_at(),
         }),
         ValidityStatus::NotYetValid => Err((Some(leaf), InvalidCertificate::NotYetValid(period))),
         ValidityStatus::Expired => Err((Some(leaf), InvalidCertificate::Expired(period))),

@@ -19,10 +19,10 @@ pub(crate) struct CertificateUses(Mutex<HourlyUses>);
 
 #[derive(Debug, Default)]
 struct HourlyUses {
-    begins: Timestamp,
+    hour_start: Timestamp,
     /// Prefixes of certificate IDs. Collisions are unlikely.
     seen: HashSet<u64>,
-    due: Vec<(CertificateId, Timestamp)>,
+    pending: Vec<(CertificateId, Timestamp)>,
 }
 
 impl CertificateUses {
@@ -30,28 +30,28 @@ impl CertificateUses {
     pub(super) fn add(&self, id: CertificateId, now: Timestamp) {
         let mut uses = self.0.lock();
         let hour_start = floor_to_hour(now);
-        if uses.begins != hour_start || uses.seen.len() >= SEEN_MAX {
-            uses.begins = hour_start;
+        if uses.hour_start != hour_start || uses.seen.len() >= SEEN_MAX {
+            uses.hour_start = hour_start;
             uses.seen.clear();
         }
         let [id_prefix, ..] = id.as_bytes().as_chunks::<8>().0 else {
             return;
         };
-        if uses.due.len() < PENDING_MAX && uses.seen.insert(u64::from_le_bytes(*id_prefix)) {
-            uses.due.push((id, now));
+        if uses.pending.len() < PENDING_MAX && uses.seen.insert(u64::from_le_bytes(*id_prefix)) {
+            uses.pending.push((id, now));
         }
     }
 
     /// Removes up to `limit` pending uses.
     pub(crate) fn take(&self, limit: usize) -> Vec<(CertificateId, Timestamp)> {
-        let pending = &mut self.0.lock().due;
+        let pending = &mut self.0.lock().pending;
         let rest = pending.split_off(pending.len().min(limit));
         mem::replace(pending, rest)
     }
 
     /// Requeues uses that could not be recorded.
     pub(crate) fn requeue(&self, uses: Vec<(CertificateId, Timestamp)>) {
-        let pending = &mut self.0.lock().due;
+        let pending = &mut self.0.lock().pending;
         pending.extend(uses);
         pending.truncate(PENDING_MAX);
     }

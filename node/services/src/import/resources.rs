@@ -217,7 +217,7 @@ impl Importer<'_> {
     }
 
     pub(super) fn require(&self, kind: Kind, verb: access::Verb) -> Result<(), ServiceError> {
-        if self.caller.rights.scope(Area::Catalog(kind), verb) == AccessScope::Everything {
+        if self.caller.permissions.scope(Area::Catalog(kind), verb) == AccessScope::Everything {
             return Ok(());
         }
         let detail = format!(
@@ -241,7 +241,8 @@ impl Importer<'_> {
     /// Commits a change, or evaluates it in a dry run. Returns the resulting resource.
     async fn apply(&self, change: Change, requires: &[Key]) -> ItemResult<Option<Resource>> {
         let services = self.services;
-        let grant_check = Grantor::new(services, &self.caller.rights).check(Grant::Change(&change));
+        let grant_check =
+            Grantor::new(services, &self.caller.permissions).check(Grant::Change(&change));
         grant_check.map_err(ServiceError::from)?;
         let change = services
             .catalog

@@ -348,8 +348,8 @@ pub(super) fn merge(
         ..Report::default()
     };
 
-    if !merged.kept.is_empty() {
-        let fields = merged.kept.join(", ");
+    if !merged.local_changes.is_empty() {
+        let fields = merged.local_changes.join(", ");
         report.warnings.push(format!(
             "the {kind} has changed in Umbel, and keeps that change: {fields}"
         ));

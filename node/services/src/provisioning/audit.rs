@@ -41,7 +41,7 @@ pub(super) struct ProvisioningLog {
     /// Unique per process. Together with `count`, it identifies an entry.
     origin: u64,
     count: AtomicU64,
-    refusals: Arc<Mutex<DenialAggregator>>,
+    denials: Arc<Mutex<DenialAggregator>>,
 }
 
 impl ProvisioningLog {
@@ -50,7 +50,7 @@ impl ProvisioningLog {
             services: Arc::downgrade(services),
             origin: rand::random(),
             count: AtomicU64::new(0),
-            refusals: Arc::default(),
+            denials: Arc::default(),
         }
     }
 
@@ -86,7 +86,7 @@ impl ProvisioningLog {
     ) {
         counter!(PROVISIONING_REQUESTS, "outcome" => error.code).increment(1);
 
-        let details = json!({ "door": method.as_str(), "code": error.code, "why": error.why });
+        let details = json!({ "door": method.as_str(), "code": error.code, "why": error.reason });
         let kind = if method == EnrolmentMethod::FirstConnect {
             "authority"
         } else {
@@ -99,9 +99,9 @@ impl ProvisioningLog {
             ..entry
         });
 
-        let first = entry.and_then(|entry| self.refusals.lock().add(entry.bounded()));
+        let first = entry.and_then(|entry| self.denials.lock().add(entry.bounded()));
         let Some(first) = first else { return };
-        tracing::info!(client = %requester.client, address = %requester.address, door = method.as_str(), code = error.code, why = error.why,
+        tracing::info!(client = %requester.client, address = %requester.address, door = method.as_str(), code = error.code, why = error.reason,
             "provisioning request rejected");
         self.write(vec![first]);
         self.schedule_summary();
@@ -157,7 +157,7 @@ impl ProvisioningLog {
             Err(error) => (
                 error.status,
                 error.code(),
-                json!({ "door": method, "code": error.code(), "why": error.why }),
+                json!({ "door": method, "code": error.code(), "why": error.reason }),
             ),
         };
         counter!(PROVISIONING_REQUESTS, "outcome" => label).increment(1);
@@ -180,9 +180,9 @@ impl ProvisioningLog {
             return self.write(entry.into_iter().collect());
         }
 
-        let first = entry.and_then(|entry| self.refusals.lock().add(entry.bounded()));
+        let first = entry.and_then(|entry| self.denials.lock().add(entry.bounded()));
         let Some(first) = first else { return };
-        if let Err(EnrolmentError { why: reason, .. }) = outcome {
+        if let Err(EnrolmentError { reason, .. }) = outcome {
             tracing::info!(
                 device,
                 why = reason,
@@ -194,7 +194,7 @@ impl ProvisioningLog {
     }
 
     fn schedule_summary(&self) {
-        let denials = Arc::clone(&self.refusals);
+        let denials = Arc::clone(&self.denials);
         let services = Weak::clone(&self.services);
         // The task is short-lived, and there is at most one per tracked rejection.
         drop(tokio::spawn(async move {

@@ -43,7 +43,7 @@ impl ProvisioningService {
                 Step::CreateKeys | Step::SignRequest => None,
                 Step::Register(name) => Some(name),
             };
-            self.journal
+            self.audit_log
                 .record_rejected(requester, EnrolmentMethod::Claim, template, &error);
             error.body()
         });
@@ -137,7 +137,7 @@ impl ProvisioningService {
         let mut parameters = parse_parameters(body)?;
         if let Some(hook) = &template.hook {
             let candidate = Candidate {
-                asker: requester,
+                requester,
                 template: name,
                 certificate: certificate.id,
                 pem: &certificate.pem,
@@ -167,7 +167,7 @@ impl ProvisioningService {
         let holds_name = self.holds_unused_name(requester, device).await?;
         self.apply(name, &resolved, certificate, renewal, holds_name)
             .await?;
-        self.journal.record_provisioned(requester, name, device);
+        self.audit_log.record_provisioned(requester, name, device);
         Ok(json!({
             "thingName": device.as_str(),
             "deviceConfiguration": resolved.configuration,
@@ -250,9 +250,9 @@ impl ProvisioningService {
         step: &Step,
     ) -> Result<(), ProvisioningError> {
         let (limiter, named_template) = match step {
-            Step::CreateKeys | Step::SignRequest => (&self.certificates, None),
+            Step::CreateKeys | Step::SignRequest => (&self.certificate_limiter, None),
             Step::Register(name) => (
-                &self.registrations,
+                &self.registration_limiter,
                 self.template(name, Template::is_for_claims).ok(),
             ),
         };

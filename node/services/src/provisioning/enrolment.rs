@@ -58,11 +58,11 @@ pub enum EnrolmentCredential {
 /// A request to provision a device.
 pub struct EnrolmentRequest {
     pub device: DeviceId,
-    pub paper: CertificateSource,
+    pub source: CertificateSource,
     /// Attributes from the device or its template.
-    pub said: EnrollmentAttributes,
+    pub attributes: EnrollmentAttributes,
     /// Name of the provisioning method.
-    pub door: &'static str,
+    pub method: &'static str,
 }
 
 /// The source of an enrolling device's certificate.
@@ -108,9 +108,9 @@ pub async fn enrol(
 ) -> Result<Enrolled, ServiceError> {
     let EnrolmentRequest {
         device,
-        paper: source,
-        said: attributes,
-        door: method,
+        source,
+        attributes,
+        method,
     } = enrolment;
     let issuer = &services.issuer;
 
@@ -142,12 +142,12 @@ pub async fn enrol(
             } => {
                 let signing = issuer.sign(SigningOrder {
                     device: device.clone(),
-                    request: csr.clone(),
+                    csr: csr.clone(),
                     site: next.site,
-                    authority: ca_name.clone(),
+                    ca: ca_name.clone(),
                     validity: permitted_validity(services, credential, *validity)?,
                     replaces: prior.certificate,
-                    door: method,
+                    method,
                 });
                 Either::Left(signing.await?)
             },
@@ -236,8 +236,8 @@ pub fn plan_enrolment(
     let context = EnrollmentContext {
         record: current.map(|current| current.record.as_ref()),
         admission: issuer.admission(),
-        is_fresh: issuer.fresh().has(device),
-        is_its_own: is_repeat,
+        is_just_issued: issuer.fresh().has(device),
+        owns_certificate: is_repeat,
     };
     let patch =
         provisioning::authorize_enrollment(credential.to_core(), device, attributes, context)?;
@@ -393,9 +393,9 @@ pub async fn assign(
 ) -> Result<String, ServiceError> {
     let request = EnrolmentRequest {
         device,
-        paper: CertificateSource::Pending(Box::new(pending)),
-        said: attributes,
-        door: "aws",
+        source: CertificateSource::Pending(Box::new(pending)),
+        attributes,
+        method: "aws",
     };
     let enrolled = enrol(
         services,
@@ -432,9 +432,9 @@ pub async fn claim(
 ) -> Result<(), EnrolmentError> {
     let request = EnrolmentRequest {
         device,
-        paper: CertificateSource::Pending(Box::new(pending)),
-        said: attributes,
-        door: "claim",
+        source: CertificateSource::Pending(Box::new(pending)),
+        attributes,
+        method: "claim",
     };
     let credential = renewing_device.map_or(EnrolmentCredential::Bootstrap(None), |device_id| {
         EnrolmentCredential::Renewal(device_id, None)
@@ -449,7 +449,7 @@ pub struct EnrolmentError {
     /// HTTP status code.
     pub status: u16,
     /// Human-readable cause and remedy.
-    pub why: String,
+    pub reason: String,
 }
 
 impl EnrolmentError {
@@ -470,7 +470,7 @@ impl From<ServiceError> for EnrolmentError {
     fn from(error: ServiceError) -> Self {
         Self {
             status: error.kind.status().as_u16(),
-            why: error
+            reason: error
                 .detail
                 .unwrap_or_else(|| error.kind.title().to_owned()),
         }

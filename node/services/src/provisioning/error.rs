@@ -11,7 +11,7 @@ use crate::{catalog, certificates::IssuanceError};
 pub(super) struct ProvisioningError {
     pub(super) status: u16,
     pub(super) code: &'static str,
-    pub(super) why: String,
+    pub(super) reason: String,
 }
 
 impl ProvisioningError {
@@ -20,7 +20,7 @@ impl ProvisioningError {
         Self {
             status,
             code,
-            why: reason,
+            reason,
         }
     }
 
@@ -40,7 +40,7 @@ impl ProvisioningError {
 
     /// Returns the error payload for the device.
     pub(super) fn body(&self) -> Value {
-        json!({ "statusCode": self.status, "errorCode": self.code, "errorMessage": self.why })
+        json!({ "statusCode": self.status, "errorCode": self.code, "errorMessage": self.reason })
     }
 }
 
@@ -72,6 +72,6 @@ impl From<IssuanceError> for ProvisioningError {
 
 impl From<EnrolmentError> for ProvisioningError {
     fn from(error: EnrolmentError) -> Self {
-        Self::new(error.status.min(500), error.code(), error.why)
+        Self::new(error.status.min(500), error.code(), error.reason)
     }
 }

@@ -43,14 +43,14 @@ pub struct Credentials {
     pub certificate: String,
     pub key: String,
     /// The CAs that the controller should trust.
-    pub authorities: String,
+    pub ca_bundle: String,
     pub expires_at: Timestamp,
 }
 
 /// Issues and stores the credentials of F2 controllers.
 pub struct F2Issuer {
     issuer: Arc<CertificateIssuer>,
-    journal: ProvisioningLog,
+    audit_log: ProvisioningLog,
     valid_for: Duration,
     locks: Vec<Mutex<()>>,
 }
@@ -59,7 +59,7 @@ impl F2Issuer {
     pub fn new(services: &Arc<Services>, valid_for: Duration) -> Self {
         Self {
             issuer: Arc::clone(&services.issuer),
-            journal: ProvisioningLog::new(services),
+            audit_log: ProvisioningLog::new(services),
             valid_for,
             locks: (0..LOCKS).map(|_| Mutex::default()).collect(),
         }
@@ -205,7 +205,7 @@ impl F2Issuer {
         Ok(Some(Credentials {
             certificate: stored.certificate.clone(),
             key,
-            authorities: [issuer].iter().chain(&trusted_cas).map(pem).collect(),
+            ca_bundle: [issuer].iter().chain(&trusted_cas).map(pem).collect(),
             expires_at,
         }))
     }
@@ -253,7 +253,7 @@ impl F2Issuer {
     ) -> Result<bool, EnrolmentError> {
         let key = self
             .issuer
-            .keys
+            .key_generator
             .generate(KeyKind::Rsa2048)
             .await
             .map_err(map_signing_error)?;
@@ -270,10 +270,10 @@ impl F2Issuer {
             .and_then(|csr| {
                 self.issuer.signers.sign(&IssueRequest {
                     device: Some(&mac.device()),
-                    request: Some(&csr),
-                    authority: None,
+                    csr: Some(&csr),
+                    ca: None,
                     site,
-                    life: self.valid_for,
+                    validity: self.valid_for,
                 })
             });
         let signed = signed.map_err(|error| declined(500, error))?;
@@ -301,7 +301,7 @@ impl F2Issuer {
         Box::pin(async move {
             let result = Box::pin(self.credentials(mac)).await;
             let outcome = result.as_ref().map(|(_, is_new)| *is_new);
-            self.journal
+            self.audit_log
                 .record_f2_request(Some(&mac.device()), address, outcome);
             result.map(|(credentials, _)| credentials)
         })
@@ -309,7 +309,7 @@ impl F2Issuer {
 
     /// Records a request without a valid MAC address.
     pub fn malformed(&self, reason: &str, address: Option<IpAddr>) {
-        self.journal
+        self.audit_log
             .record_f2_request(None, address, Err(&declined(400, reason)));
     }
 }
@@ -321,10 +321,7 @@ fn encryption_context(mac: Mac) -> String {
 
 fn declined(status: u16, reason: impl std::fmt::Display) -> EnrolmentError {
     let reason = reason.to_string();
-    EnrolmentError {
-        status,
-        why: reason,
-    }
+    EnrolmentError { status, reason }
 }
 
 fn busy(error: Refused) -> EnrolmentError {

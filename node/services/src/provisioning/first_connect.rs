@@ -41,15 +41,15 @@ impl ProvisioningService {
         let requester = build_requester(request, leaf);
         let result = self.try_provision_jit(&ca, &requester, leaf).await;
         result.unwrap_or_else(|error| {
-            self.journal.record_rejected(
+            self.audit_log.record_rejected(
                 &requester,
                 EnrolmentMethod::FirstConnect,
                 Some(&ca.name),
                 &error,
             );
             match error.status {
-                403 => JitOutcome::Rejected(error.why),
-                _ => JitOutcome::Pending(error.why),
+                403 => JitOutcome::Rejected(error.reason),
+                _ => JitOutcome::Pending(error.reason),
             }
         })
     }
@@ -76,7 +76,7 @@ impl ProvisioningService {
         }
         if !is_new
             && !self.try_acquire(
-                &self.registrations,
+                &self.registration_limiter,
                 &requester.principal,
                 RETRIES_PER_MINUTE,
             )
@@ -87,14 +87,14 @@ impl ProvisioningService {
         let rules = &ca.first_connect;
         // Leave certificates alone that were registered in another way.
         let is_ours = rules.registers() && certificate.origin == ORIGIN_FIRST_CONNECT;
-        if let Some(template) = rules.recipe.as_ref().filter(|_| is_ours) {
+        if let Some(template) = rules.template.as_ref().filter(|_| is_ours) {
             return self
-                .provision_from_template(ca, requester, template, (certificate, leaf))
+                .provision_from_template(ca, requester, template, certificate, leaf)
                 .await;
         }
 
         if is_new {
-            self.journal
+            self.audit_log
                 .record_jit_registration(requester, &ca.name, None);
         }
         self.publish_registration(ca, &certificate, requester.address)
@@ -125,7 +125,7 @@ impl ProvisioningService {
         }
 
         if !self.try_acquire(
-            &self.certificates,
+            &self.certificate_limiter,
             &Arc::from(name.as_str()),
             rules.per_minute,
         ) {
@@ -145,7 +145,7 @@ impl ProvisioningService {
             origin: ORIGIN_FIRST_CONNECT.to_owned(),
             client_ids: self.services.certificates.aws_client_ids(false),
             // A template determines the device later.
-            device: parsed.device.filter(|_| rules.recipe.is_none()),
+            device: parsed.device.filter(|_| rules.template.is_none()),
             ..parsed
         };
 
@@ -174,7 +174,8 @@ impl ProvisioningService {
         ca: &RegisteringCa,
         requester: &Requester,
         template: &JitTemplate,
-        (certificate, leaf): (Certificate, &CertificateDer<'static>),
+        certificate: Certificate,
+        leaf: &CertificateDer<'static>,
     ) -> Result<JitOutcome, ProvisioningError> {
         let id = certificate.id;
         let resolved = self
@@ -198,7 +199,7 @@ impl ProvisioningService {
         {
             // This also covers a concurrent connect that another node completed first.
             if result.is_ok() {
-                self.journal
+                self.audit_log
                     .record_jit_registration(requester, &ca.name, Some(device));
             }
             return Ok(final_outcome(&current));
@@ -299,13 +300,13 @@ impl JitProvisioner for ProvisioningHandle {
         let leaf = request.chain.first()?;
         let reason = service.issuer.verify_bootstrap_chain(request.chain).err()?;
         let error = ProvisioningError::new(403, "AccessDenied", reason);
-        service.journal.record_rejected(
+        service.audit_log.record_rejected(
             &build_requester(request, leaf),
             EnrolmentMethod::Claim,
             None,
             &error,
         );
-        Some(error.why)
+        Some(error.reason)
     }
 
     fn sites_of(&self, chain: &[CertificateDer<'_>]) -> Result<Vec<umbel_core::ids::Name>, String> {

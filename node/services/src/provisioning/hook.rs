@@ -29,8 +29,8 @@ const HOOK_CONCURRENCY: usize = 32;
 /// Same timeout as in AWS, including queue time. The device waits meanwhile.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(5);
 const BOUNDS: ResponseLimits = ResponseLimits {
-    bytes: HOOK_RESPONSE_BYTES_MAX,
-    time: HOOK_TIMEOUT,
+    body_bytes_max: HOOK_RESPONSE_BYTES_MAX,
+    timeout: HOOK_TIMEOUT,
 };
 /// Uses a placeholder account and region, because hooks parse the ARN.
 const TEMPLATE_ARN_PREFIX: &str = "arn:aws:iot:local:000000000000:provisioningtemplate";
@@ -54,15 +54,15 @@ pub(super) fn describe() {
 
 /// The hooks that the configuration names.
 pub struct Hooks {
-    places: BTreeMap<Name, String>,
+    urls: BTreeMap<Name, String>,
     /// `None` if no hook is configured.
     web: Option<WebClient>,
-    turns: Semaphore,
+    permits: Semaphore,
 }
 
 /// A device that awaits the hook's approval.
 pub(super) struct Candidate<'a> {
-    pub(super) asker: &'a Requester,
+    pub(super) requester: &'a Requester,
     pub(super) template: &'a Name,
     /// The device's pending certificate.
     pub(super) certificate: CertificateId,
@@ -73,9 +73,9 @@ impl Hooks {
     pub fn new(settings: &HookSettings) -> Self {
         let has_hooks = !settings.hooks.is_empty();
         Self {
-            places: settings.hooks.clone(),
+            urls: settings.hooks.clone(),
             web: has_hooks.then(|| WebClient::new(settings.roots.clone())),
-            turns: Semaphore::new(HOOK_CONCURRENCY),
+            permits: Semaphore::new(HOOK_CONCURRENCY),
         }
     }
 
@@ -85,7 +85,7 @@ impl Hooks {
     }
 
     fn url(&self, hook: &str) -> Option<&String> {
-        self.places.get(&Name::parse(hook_name(hook)).ok()?)
+        self.urls.get(&Name::parse(hook_name(hook)).ok()?)
     }
 
     /// Calls the hook and returns the parameters with its overrides. Anything except explicit
@@ -152,7 +152,7 @@ impl Hooks {
             return Err(reason.to_owned());
         };
 
-        let _permit = self.turns.acquire().await;
+        let _permit = self.permits.acquire().await;
         let request = Request::post(url.as_str())
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::ACCEPT, "application/json")
@@ -174,11 +174,11 @@ impl Candidate<'_> {
     /// Builds the request body in the AWS format.
     fn request_body(&self, parameters: &BTreeMap<String, String>) -> String {
         let body = json!({
-            "claimCertificateId": self.asker.principal.as_ref(),
+            "claimCertificateId": self.requester.principal.as_ref(),
             "certificateId": self.certificate.to_string(),
             "certificatePem": self.pem,
             "templateArn": format!("{TEMPLATE_ARN_PREFIX}/{}", self.template),
-            "clientId": Claimant::from_client_id(&self.asker.client).client,
+            "clientId": Claimant::from_client_id(&self.requester.client).client,
             "parameters": parameters,
         });
         body.to_string()
@@ -241,7 +241,7 @@ mod tests {
         };
         let template = Name::parse("lamps").unwrap();
         let candidate = Candidate {
-            asker: &requester,
+            requester: &requester,
             template: &template,
             certificate: CertificateId::new([7; 32]),
             pem: "",

@@ -47,10 +47,10 @@ pub struct ProvisioningService {
     issuer: Arc<CertificateIssuer>,
     services: Arc<Services>,
     /// Limits certificate registrations per bootstrap certificate or CA.
-    certificates: Mutex<RateLimiter>,
+    certificate_limiter: Mutex<RateLimiter>,
     /// Limits device registrations per requesting certificate.
-    registrations: Mutex<RateLimiter>,
-    journal: ProvisioningLog,
+    registration_limiter: Mutex<RateLimiter>,
+    audit_log: ProvisioningLog,
 }
 
 /// A weak handle, which does not keep the service alive during shutdown.
@@ -69,9 +69,9 @@ impl ProvisioningService {
         let service = Arc::new(Self {
             issuer: Arc::clone(&services.issuer),
             services: Arc::clone(services),
-            certificates: Mutex::default(),
-            registrations: Mutex::default(),
-            journal: ProvisioningLog::new(services),
+            certificate_limiter: Mutex::default(),
+            registration_limiter: Mutex::default(),
+            audit_log: ProvisioningLog::new(services),
         });
         let handle = ProvisioningHandle(Arc::downgrade(&service));
         (service, handle)
@@ -124,7 +124,7 @@ impl ProvisioningService {
         }
 
         let pending = PendingCertificate {
-            is_its_own: holds_name
+            is_already_assigned: holds_name
                 || certificate.device.as_ref() == Some(&thing.name)
                     && certificate.origin == ORIGIN_CLAIM,
             certificate,

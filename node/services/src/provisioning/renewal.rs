@@ -58,7 +58,7 @@ pub(super) async fn find_prior_enrolment(
     if let CertificateSource::Pending(pending) = source {
         return Ok(PriorEnrolment {
             certificate: None,
-            is_repeat: pending.is_its_own,
+            is_repeat: pending.is_already_assigned,
         });
     }
 

@@ -56,7 +56,7 @@ struct DriverState {
 
 struct RunState {
     rollouts: watch::Receiver<Arc<Rollouts>>,
-    memories: BTreeMap<u64, DriverState>,
+    driver_states: BTreeMap<u64, DriverState>,
     /// Runs since a rollout last changed or released a device.
     idle_runs: u32,
 }
@@ -80,7 +80,7 @@ impl Driver {
             .backoff(BACKOFF);
         let state = RunState {
             rollouts,
-            memories: BTreeMap::new(),
+            driver_states: BTreeMap::new(),
             idle_runs: 0,
         };
         task.spawn((self, state), |(driver, state)| Box::pin(driver.run(state)))
@@ -93,11 +93,11 @@ impl Driver {
         };
         update_gauges(&rollouts);
         if !rollouts.iter().any(|rollout| is_driven(rollout)) {
-            state.memories.clear();
+            state.driver_states.clear();
             return Ok(Next::Scheduled);
         }
 
-        let has_released = self.step_all(&rollouts, &mut state.memories).await?;
+        let has_released = self.step_all(&rollouts, &mut state.driver_states).await?;
         state.idle_runs = if has_released || has_changed {
             0
         } else {
@@ -185,7 +185,7 @@ impl Driver {
             },
             Step::Release(count) => {
                 return self
-                    .release(executions, (rollout, progress), state, count)
+                    .release(executions, rollout, progress, state, count)
                     .await;
             },
         }
@@ -196,7 +196,8 @@ impl Driver {
     async fn release(
         &self,
         executions: &Executions,
-        (rollout, progress): (&Rollout, &RolloutProgress),
+        rollout: &Rollout,
+        progress: &RolloutProgress,
         state: &mut DriverState,
         wanted: u64,
     ) -> bool {

@@ -21,8 +21,8 @@ use umbel_web::{ResponseLimits, WebClient};
 use super::alert_gate;
 
 const BOUNDS: ResponseLimits = ResponseLimits {
-    bytes: 64 << 10,
-    time: Duration::from_secs(10),
+    body_bytes_max: 64 << 10,
+    timeout: Duration::from_secs(10),
 };
 
 /// Evaluates the next gate and returns the transition. Returns `None` while a shard owner is

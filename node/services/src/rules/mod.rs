@@ -290,7 +290,7 @@ impl Rules for RuleEngine {
             Vec::new()
         };
         (is_taken || is_consumed).then_some(RuleEffects {
-            is_taken,
+            is_matched: is_taken,
             is_consumed,
             pending,
         })

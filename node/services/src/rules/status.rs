@@ -124,7 +124,7 @@ pub async fn statuses(
         sum.last_failure = sum.last_failure.take().max(status.last_failure);
     }
     Ok(Gathered {
-        found: merged,
+        merged,
         missing: replies.missing,
     })
 }

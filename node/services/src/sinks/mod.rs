@@ -25,7 +25,7 @@ pub use self::runner::{SinkRunner, SinkSettings, check};
 #[derive(Debug)]
 pub struct Gathered<T> {
     /// The merged responses.
-    pub found: T,
+    pub merged: T,
     /// Nodes that did not respond.
     pub missing: Vec<NodeId>,
 }
@@ -56,10 +56,7 @@ impl SinkService {
         // A cluster with an older node has no catalog, and so no sinks.
         if !self.cluster.supports::<R>() {
             let missing = Vec::new();
-            return Gathered {
-                found: merged,
-                missing,
-            };
+            return Gathered { merged, missing };
         }
 
         let replies = self.cluster.call_all(request, timeout).await;
@@ -67,7 +64,7 @@ impl SinkService {
             merge(&mut merged, reply);
         }
         Gathered {
-            found: merged,
+            merged,
             missing: replies.missing,
         }
     }

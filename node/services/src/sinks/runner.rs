@@ -50,7 +50,7 @@ pub struct SinkSettings {
 /// This node's sinks and the task that syncs them with the catalog.
 pub struct SinkRunner {
     pub sinks: Arc<Sinks>,
-    follower: TaskHandle,
+    reload_task: TaskHandle,
 }
 
 impl SinkRunner {
@@ -65,7 +65,7 @@ impl SinkRunner {
     ) -> Self {
         let data_dir: &Path = &settings.data_dir;
         let host = SinkHost {
-            me: nodes.me(),
+            node_id: nodes.me(),
             nodes: Arc::downgrade(nodes),
             catalog: Arc::downgrade(catalog),
             broker: Arc::downgrade(broker),
@@ -81,23 +81,20 @@ impl SinkRunner {
         let reloader = Reloader {
             catalog: Arc::clone(catalog),
             sinks: Arc::clone(&sinks),
-            adopted: adopted_revision,
-            known: None,
+            adopted_revision,
+            revisions: None,
             has_orphans: false,
         };
         let reload_task = Task::new("sink_reload")
             .every(ORPHAN_CHECK_INTERVAL)
             .on(catalog.watch())
             .spawn(reloader, |reloader| Box::pin(reloader.run()));
-        Self {
-            sinks,
-            follower: reload_task,
-        }
+        Self { sinks, reload_task }
     }
 
     /// Stops the sinks. Undelivered records stay in the spools for the next start.
     pub async fn stop(self, time_limit: Duration) {
-        drop(self.follower);
+        drop(self.reload_task);
         let stopped = self.sinks.stop(FLUSH_TIMEOUT.min(time_limit / 2));
         if timeout(time_limit.max(FLUSH_TIMEOUT), stopped)
             .await
@@ -111,9 +108,9 @@ impl SinkRunner {
 struct Reloader {
     catalog: Arc<CatalogStore>,
     sinks: Arc<Sinks>,
-    adopted: watch::Sender<u64>,
+    adopted_revision: watch::Sender<u64>,
     /// The revisions of the running sinks. `None` before the first run.
-    known: Option<Vec<u64>>,
+    revisions: Option<Vec<u64>>,
     has_orphans: bool,
 }
 
@@ -130,12 +127,12 @@ impl Reloader {
                     .collect::<Vec<_>>(),
             )
         });
-        if self.known != revisions {
-            self.known = revisions;
+        if self.revisions != revisions {
+            self.revisions = revisions;
             sinks.reconcile(read_definitions(catalog)).await;
             self.has_orphans = !sinks.orphans().await.is_empty();
         }
-        self.adopted.send_replace(revision);
+        self.adopted_revision.send_replace(revision);
 
         // After a start, the local catalog may still lack a sink whose spool exists.
         if self.has_orphans {
@@ -155,7 +152,7 @@ fn read_definitions(catalog: &CatalogStore) -> BTreeMap<Name, SinkDefinition> {
             tracing::error!(sink = %name, pointer, detail, "this release cannot run the sink");
         });
         let definition = SinkDefinition {
-            created: Sink::creation_revision(resource),
+            creation_revision: Sink::creation_revision(resource),
             revision: resource.revision,
             sink: sink.ok(),
         };
@@ -208,7 +205,7 @@ pub(super) async fn decrypt(
 
 /// Uses weak references to avoid a cycle: the broker owns the sinks.
 struct SinkHost {
-    me: NodeId,
+    node_id: NodeId,
     nodes: Weak<dyn Nodes>,
     catalog: Weak<CatalogStore>,
     broker: Weak<Broker>,
@@ -222,7 +219,7 @@ struct SinkHost {
 
 impl Host for SinkHost {
     fn node(&self) -> NodeId {
-        self.me
+        self.node_id
     }
 
     fn now(&self) -> Timestamp {
@@ -251,7 +248,7 @@ impl Host for SinkHost {
             .nodes
             .upgrade()
             .and_then(|nodes| nodes.owner(INBOUND_BRIDGE_SHARD));
-        owner.is_some_and(|owner| owner.node == self.me)
+        owner.is_some_and(|owner| owner.node == self.node_id)
     }
 
     fn shared_value<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<String>, String>> {

@@ -167,7 +167,7 @@ impl SiteService {
         let cas = self.signers.catalog_cas();
         let retired = cas.iter().filter(|ca| {
             ca.name.as_str().starts_with(RETIRED_CA_PREFIX)
-                && ca.authority.site.as_ref().map(Name::as_str) == Some(site)
+                && ca.spec.site.as_ref().map(Name::as_str) == Some(site)
         });
         retired
             .map(|ca| {

@@ -189,7 +189,7 @@ impl SiteService {
         with_commands: bool,
     ) -> Result<bool, LinkError> {
         let _permit = self
-            .waiting
+            .long_polls
             .try_acquire()
             .map_err(|_full| Refused::Overloaded)?;
         let store = self.site_store()?;

@@ -264,7 +264,7 @@ impl SiteService {
         completed: &[u64],
     ) -> Result<Vec<Deletion>, LinkError> {
         let edit = |list: &mut Vec<Deletion>| {
-            list.retain(|deletion| !completed.contains(&deletion.number))
+            list.retain(|deletion| !completed.contains(&deletion.number));
         };
         self.edit_deletions(site, edit).await
     }

@@ -18,8 +18,8 @@ use super::{
 
 /// The largest reply is a manifest, and the API times out after 30 seconds.
 const BOUNDS: ResponseLimits = ResponseLimits {
-    bytes: 8 << 20,
-    time: Duration::from_secs(45),
+    body_bytes_max: 8 << 20,
+    timeout: Duration::from_secs(45),
 };
 
 pub(super) struct Dialer {
@@ -28,7 +28,7 @@ pub(super) struct Dialer {
     urls: Vec<String>,
     secret: String,
     /// Number of failovers, which selects the first URL to try.
-    turn: AtomicUsize,
+    failovers: AtomicUsize,
 }
 
 impl Dialer {
@@ -43,7 +43,7 @@ impl Dialer {
             site: site.to_owned(),
             urls: urls.to_vec(),
             secret,
-            turn: AtomicUsize::new(0),
+            failovers: AtomicUsize::new(0),
         })
     }
 
@@ -54,13 +54,13 @@ impl Dialer {
     pub(super) async fn call(&self, request: &SiteRequest) -> Result<CloudResponse, LinkError> {
         let body = Bytes::from(wire::encode(request)?);
         let mut failure = String::new();
-        let first = self.turn.load(Ordering::Relaxed) % self.urls.len().max(1);
+        let first = self.failovers.load(Ordering::Relaxed) % self.urls.len().max(1);
         for url in self.urls.iter().cycle().skip(first).take(self.urls.len()) {
             match Box::pin(self.post(url, body.clone())).await {
                 Ok(response) => return wire::decode(&response),
                 Err(error) => failure = format!("{url}: {error}"),
             }
-            self.turn.fetch_add(1, Ordering::Relaxed);
+            self.failovers.fetch_add(1, Ordering::Relaxed);
         }
         Err(LinkError::Conflict(failure))
     }

@@ -53,21 +53,21 @@ const CATALOG_SYNC_INTERVAL: Duration = Duration::from_hours(6);
 pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: CloudEndpoint) {
     let mut exchange_loop = ExchangeLoop {
         sites,
-        party: LinkedSite {
+        linked_site: LinkedSite {
             site,
             end: SyncSide::Site,
         },
         role: Role::Site(cloud.clone()),
         receipts: Vec::new(),
-        bytes: BATCH_BYTES,
+        batch_bytes: BATCH_BYTES,
         failures: 0,
-        mirrored: None,
-        began: Timestamp::default(),
+        last_catalog_sync: None,
+        started_at: Timestamp::default(),
         commands: CommandProgress::Unknown,
         jobs: CommandProgress::Unknown,
         downloader: Downloader::default(),
         job_ledger: JobLedger::default(),
-        follow_up: BACKOFF.first,
+        follow_up_delay: BACKOFF.first,
     };
 
     let mut dialer = None;
@@ -93,11 +93,11 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: CloudEndpo
             () = Box::pin(exchange_loop.wait_for_cloud_changes(dialer.as_deref())) => {},
         }
         // An earlier exchange has another cause, such as a device that has connected and will now answer.
-        exchange_loop.follow_up = if exchange_loop.commands.max(exchange_loop.jobs)
+        exchange_loop.follow_up_delay = if exchange_loop.commands.max(exchange_loop.jobs)
             == CommandProgress::Waiting
-            && waiting_since.elapsed() >= exchange_loop.follow_up
+            && waiting_since.elapsed() >= exchange_loop.follow_up_delay
         {
-            exchange_loop.follow_up.saturating_mul(2)
+            exchange_loop.follow_up_delay.saturating_mul(2)
         } else {
             BACKOFF.first
         };
@@ -106,24 +106,24 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: CloudEndpo
 
 struct ExchangeLoop {
     sites: Arc<SiteService>,
-    party: LinkedSite,
+    linked_site: LinkedSite,
     /// Identifies this link. A new join replaces the role just before this task stops, and the task
     /// must not update the new link.
     role: Role,
     /// Acknowledgments for the changes in the last response.
     receipts: Vec<(Ticket, Verdict)>,
-    bytes: u32,
+    batch_bytes: u32,
     failures: u32,
     /// The cloud's and the local catalog edition at the last catalog sync, and its time.
-    mirrored: Option<(u64, u64, Instant)>,
+    last_catalog_sync: Option<(u64, u64, Instant)>,
     /// Start time of the last exchange.
-    began: Timestamp,
+    started_at: Timestamp,
     commands: CommandProgress,
     jobs: CommandProgress,
     downloader: Downloader,
     job_ledger: JobLedger,
     /// The pause after which a live site looks for results of open commands.
-    follow_up: Duration,
+    follow_up_delay: Duration,
 }
 
 /// Returns `true` if the change deletes a record or a shadow. A move deletes both.
@@ -137,15 +137,15 @@ fn is_deletion(change: &Change) -> bool {
 /// Outcome of one round.
 struct RoundOutcome {
     /// Set if either end sent changes. `has_moved` is set if the round made progress.
-    has_carried: bool,
-    has_moved: bool,
+    has_changes: bool,
+    has_progressed: bool,
     /// Set if either end has a backlog or deferred a change.
     has_more: bool,
 }
 
 impl ExchangeLoop {
     fn dialer(&self, cloud: &CloudEndpoint) -> Result<Dialer, LinkError> {
-        let site = &self.party.site;
+        let site = &self.linked_site.site;
         let secret = self
             .sites
             .signers
@@ -158,7 +158,7 @@ impl ExchangeLoop {
 
     /// Returns the link, and a marker that changes when this cluster is restored or repaired.
     async fn link(&self) -> Result<(Link, u64), LinkError> {
-        let site = &self.party.site;
+        let site = &self.linked_site.site;
         let (mut links, restores) = self.sites.site_store()?.links(Some(site)).await?;
         let link = links
             .remove(site)
@@ -171,7 +171,7 @@ impl ExchangeLoop {
 
     async fn change(&self, change: impl Fn(&mut Link)) -> Result<(), LinkError> {
         let store = self.sites.site_store()?;
-        let update = store.change(&self.party.site, |link| {
+        let update = store.change(&self.linked_site.site, |link| {
             let own_link = link.iter_mut().filter(|link| link.role == self.role);
             own_link.for_each(&change);
         });
@@ -180,7 +180,7 @@ impl ExchangeLoop {
 
     async fn exchange(&mut self, dialer: &Arc<Dialer>) -> Result<(), LinkError> {
         self.jobs = CommandProgress::Unknown;
-        self.began = self.sites.now();
+        self.started_at = self.sites.now();
         // First, so that deleted events are not sent.
         let has_deletions = Box::pin(self.sites.begin_deletions(dialer)).await?;
 
@@ -216,14 +216,14 @@ impl ExchangeLoop {
         loop {
             let is_last = caught_up_rounds + 1 >= CAUGHT_UP_ROUNDS;
             let round = Box::pin(self.round(dialer, is_last)).await?;
-            stalled_rounds = if round.has_moved {
+            stalled_rounds = if round.has_progressed {
                 0
             } else {
                 stalled_rounds + 1
             };
             if round.has_more {
                 caught_up_rounds = 0;
-            } else if is_last || !round.has_carried {
+            } else if is_last || !round.has_changes {
                 if !std::mem::take(&mut has_deletions) {
                     return Ok(());
                 }
@@ -252,11 +252,13 @@ impl ExchangeLoop {
         self.queue_full_sync(&link).await?;
 
         // Read events first, so that each event's device record is in this batch or an earlier one.
-        let unsent = sites.unsent_events(&link.events, self.bytes / 2).await?;
+        let unsent = sites
+            .unsent_events(&link.events, self.batch_bytes / 2)
+            .await?;
         let bytes = self
-            .bytes
+            .batch_bytes
             .saturating_sub(u32::try_from(unsent.bytes).unwrap_or(u32::MAX));
-        let outgoing = sites.collect_outgoing(&self.party, bytes).await?;
+        let outgoing = sites.collect_outgoing(&self.linked_site, bytes).await?;
         let (tickets, changes): (Vec<_>, Vec<_>) = outgoing.changes.into_iter().unzip();
 
         let is_oversized = changes
@@ -290,7 +292,7 @@ impl ExchangeLoop {
             receipts: self.receipts.clone(),
             changes,
             events: std::mem::take(&mut unsent.events),
-            wanted: if is_last { 0 } else { self.bytes },
+            wanted: if is_last { 0 } else { self.batch_bytes },
         };
         let CloudResponse::Synced(mut response) =
             dialer.call(&SiteRequest::Sync(Box::new(batch))).await?
@@ -305,7 +307,7 @@ impl ExchangeLoop {
         let sent = count_settled(response.verdicts.iter().copied());
         store
             .record_receipts(
-                &self.party,
+                &self.linked_site,
                 tickets.into_iter().zip(response.verdicts).collect(),
             )
             .await?;
@@ -314,8 +316,11 @@ impl ExchangeLoop {
         let has_unsettled =
             sent < offered || received < self.receipts.len() || !response.has_events;
         Ok(RoundOutcome {
-            has_carried: offered + self.receipts.len() > 0,
-            has_moved: sent + received > 0 || events.is_some() || outgoing.has_reviewed || is_new,
+            has_changes: offered + self.receipts.len() > 0,
+            has_progressed: sent + received > 0
+                || events.is_some()
+                || outgoing.has_reviewed
+                || is_new,
             has_more: is_new
                 || has_unsettled
                 || has_more_events
@@ -336,7 +341,10 @@ impl ExchangeLoop {
         if let Some(lists) = self.sites.certificates.router.lists() {
             Box::pin(lists.renew_issuer()).await?;
         }
-        while !store.run_scan(&self.party, &Task::Fill(generation)).await? {
+        while !store
+            .run_scan(&self.linked_site, &Task::Fill(generation))
+            .await?
+        {
             sleep(POLL_INTERVAL).await;
         }
         self.change(|link| link.filled = generation).await
@@ -367,7 +375,7 @@ impl ExchangeLoop {
             .partition(|(_, change)| defers_deletions && is_deletion(change));
 
         let (tickets, changes): (Vec<_>, Vec<_>) = due.into_iter().unzip();
-        let verdicts = sites.apply_incoming(&self.party, changes).await;
+        let verdicts = sites.apply_incoming(&self.linked_site, changes).await;
         let received = count_settled(verdicts.iter().copied());
         self.receipts = tickets.into_iter().zip(verdicts).collect();
         self.receipts.extend(
@@ -394,8 +402,8 @@ impl ExchangeLoop {
         })
         .await?;
 
-        metrics::count_changes(&self.party.site, sent, received);
-        self.bytes = BATCH_BYTES.min(self.bytes + self.bytes / 4);
+        metrics::count_changes(&self.linked_site.site, sent, received);
+        self.batch_bytes = BATCH_BYTES.min(self.batch_bytes + self.batch_bytes / 4);
         if response.is_preparing && self.receipts.is_empty() {
             sleep(POLL_INTERVAL).await;
         }
@@ -410,7 +418,7 @@ impl ExchangeLoop {
         let (link, _) = self.link().await?;
         let cursors = sent_events.map_or(&link.events, |sent_events| &sent_events.cursors);
         let oldest = self.sites.oldest_event(cursors).await?;
-        Ok(oldest.is_some_and(|at| at <= self.began))
+        Ok(oldest.is_some_and(|at| at <= self.started_at))
     }
 
     /// Syncs the catalog from the cloud if either has changed. Returns the reason if a resource
@@ -420,14 +428,15 @@ impl ExchangeLoop {
             (cloud_edition, local_edition) == (edition, self.sites.edition())
                 && at.elapsed() < CATALOG_SYNC_INTERVAL
         };
-        if self.mirrored.is_some_and(is_fresh) {
+        if self.last_catalog_sync.is_some_and(is_fresh) {
             return Ok(None);
         }
 
         // The sync's own writes trigger one more pass, which catches concurrent changes.
         let local_edition = self.sites.edition();
-        let (cloud_edition, warning) = Box::pin(self.sites.mirror(dialer, &self.party)).await?;
-        self.mirrored = Some((cloud_edition, local_edition, Instant::now()));
+        let (cloud_edition, warning) =
+            Box::pin(self.sites.mirror(dialer, &self.linked_site)).await?;
+        self.last_catalog_sync = Some((cloud_edition, local_edition, Instant::now()));
         if let Some(message) = &warning {
             tracing::warn!("{message}");
         }
@@ -448,7 +457,7 @@ impl ExchangeLoop {
         metrics::count_exchange(failure.is_none());
         if failure.is_some() {
             self.failures = self.failures.saturating_add(1);
-            self.bytes = BATCH_BYTES_MIN.max(self.bytes / 2);
+            self.batch_bytes = BATCH_BYTES_MIN.max(self.batch_bytes / 2);
         } else {
             self.failures = 0;
         }
@@ -481,8 +490,8 @@ impl ExchangeLoop {
                 return;
             }
 
-            let may_have_results =
-                self.commands.max(self.jobs).are_open() && started_at.elapsed() >= self.follow_up;
+            let may_have_results = self.commands.max(self.jobs).are_open()
+                && started_at.elapsed() >= self.follow_up_delay;
             let is_live = link.pace.is_live && backoff.is_none();
             if is_live && (may_have_results || self.has_unsent_changes(&link).await == Ok(true)) {
                 return;
@@ -494,7 +503,7 @@ impl ExchangeLoop {
         let backlog = self
             .sites
             .site_store()?
-            .backlog(&self.party.site, 1)
+            .backlog(&self.linked_site.site, 1)
             .await?;
         Ok(backlog.count > 0 || self.sites.oldest_event(&link.events).await?.is_some())
     }
@@ -503,7 +512,8 @@ impl ExchangeLoop {
     async fn wait_for_cloud_changes(&self, dialer: Option<&Dialer>) {
         let is_live =
             self.failures == 0 && self.link().await.is_ok_and(|(link, _)| link.pace.is_live);
-        if let (Some(dialer), Some((edition, ..)), true) = (dialer, self.mirrored, is_live) {
+        if let (Some(dialer), Some((edition, ..)), true) = (dialer, self.last_catalog_sync, is_live)
+        {
             // Delay the long poll. A busy site would cancel it immediately and need a new TLS
             // handshake for each exchange.
             sleep(POLL_INTERVAL * 2).await;

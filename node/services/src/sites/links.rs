@@ -64,13 +64,13 @@ impl SiteService {
 
     /// Checks that this cluster can take the role `end`. It cannot be both cloud and site, or two
     /// different sites.
-    async fn check_can_link(&self, site: &str, side: SyncSide) -> Result<(), LinkError> {
+    async fn check_can_link(&self, site: &str, sync_side: SyncSide) -> Result<(), LinkError> {
         for (other, link) in self.site_store()?.links(None).await?.0 {
-            if link.side() == SyncSide::Site && (side == SyncSide::Cloud || other != site) {
+            if link.side() == SyncSide::Site && (sync_side == SyncSide::Cloud || other != site) {
                 return conflict(format!(
                     "this cluster is the site `{other}` of a cloud: `umbel ctl site-link delete {other}` ends that"
                 ));
-            } else if link.side() != side {
+            } else if link.side() != sync_side {
                 return conflict(format!(
                     "this cluster is the cloud of the site `{other}`, and cannot be a site itself"
                 ));
@@ -112,7 +112,7 @@ impl SiteService {
     ) -> Result<(Secret, Timestamp), LinkError> {
         let name = site_name(site)?;
         let urls = token::validate_urls(&request.urls)?;
-        let ca = self.pinned_ca()?.filter(|_| request.pins);
+        let ca = self.pinned_ca()?.filter(|_| request.pins_ca);
         self.check_can_link(site, SyncSide::Cloud).await?;
 
         let change = Change {
@@ -120,7 +120,7 @@ impl SiteService {
             name,
             verb: Verb::Create("{}".to_owned()),
             conditions: Conditions::default(),
-            by: request.by,
+            by: request.author,
         };
         match self.certificates.catalog.change(change).await {
             Ok(_) | Err(CatalogError::Rejected(ChangeError::Exists(..))) => {},

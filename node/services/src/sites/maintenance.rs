@@ -33,9 +33,9 @@ impl SiteService {
 
         let maintenance = LinkMaintenance {
             sites: self,
-            exchanges: None,
-            measured: BTreeSet::new(),
-            wrong_clocks: BTreeSet::new(),
+            exchange_task: None,
+            measured_sites: BTreeSet::new(),
+            skewed_sites: BTreeSet::new(),
             measure_at: Instant::now(),
         };
         let task = tasks::Task::new("site_maintenance").every(POLL_INTERVAL);
@@ -122,11 +122,11 @@ fn log_reachability(site: &str, is_silent: bool) {
 struct LinkMaintenance {
     sites: Arc<SiteService>,
     /// The cloud and the exchange task, if this cluster is a site.
-    exchanges: Option<(CloudEndpoint, AbortOnDropHandle<()>)>,
+    exchange_task: Option<(CloudEndpoint, AbortOnDropHandle<()>)>,
     /// The sites whose gauges are not 0.
-    measured: BTreeSet<String>,
+    measured_sites: BTreeSet<String>,
     /// The sites whose clock skew has been logged.
-    wrong_clocks: BTreeSet<String>,
+    skewed_sites: BTreeSet<String>,
     measure_at: Instant,
 }
 
@@ -161,12 +161,12 @@ impl LinkMaintenance {
     }
 
     fn check_clocks(&mut self, links: &BTreeMap<String, Link>) {
-        let logged_sites = std::mem::take(&mut self.wrong_clocks);
+        let logged_sites = std::mem::take(&mut self.skewed_sites);
         for (site, link) in links {
             if link.clock_offset_ms.unsigned_abs() <= Link::CLOCK_OFFSET_MS_MAX {
                 continue;
             }
-            self.wrong_clocks.insert(site.clone());
+            self.skewed_sites.insert(site.clone());
             if !logged_sites.contains(site) {
                 tracing::warn!(
                     site,
@@ -182,8 +182,9 @@ impl LinkMaintenance {
             Role::Site(cloud) if link.is_joined() => Some((site, cloud)),
             Role::Site(_) | Role::Cloud { .. } => None,
         });
-        if cloud_link.map(|(_, cloud)| cloud) != self.exchanges.as_ref().map(|(cloud, _)| cloud) {
-            self.exchanges = cloud_link.map(|(site, cloud)| {
+        if cloud_link.map(|(_, cloud)| cloud) != self.exchange_task.as_ref().map(|(cloud, _)| cloud)
+        {
+            self.exchange_task = cloud_link.map(|(site, cloud)| {
                 let sites = Arc::clone(&self.sites);
                 let site = site.clone();
                 let endpoint = cloud.clone();
@@ -197,7 +198,7 @@ impl LinkMaintenance {
     async fn update_metrics(&mut self, links: &BTreeMap<String, Link>) -> Result<(), LinkError> {
         let now = self.sites.now();
         for removed_site in self
-            .measured
+            .measured_sites
             .extract_if(.., |site| !links.contains_key(site))
         {
             metrics::update_gauges(&removed_site, None, Backlog::default(), now);
@@ -209,7 +210,7 @@ impl LinkMaintenance {
         self.measure_at = Instant::now() + METRICS_INTERVAL;
         for status in self.sites.with_backlogs(links.clone(), COUNTED_MAX).await? {
             metrics::update_gauges(&status.site, Some(&status.link), status.backlog, now);
-            self.measured.insert(status.site);
+            self.measured_sites.insert(status.site);
         }
         Ok(())
     }

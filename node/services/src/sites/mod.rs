@@ -66,11 +66,11 @@ pub struct SiteService {
     /// The certificate service, which also provides the router, the catalog and the clock.
     certificates: CertificateService,
     signers: Arc<Signers>,
-    shards: u16,
+    shard_count: u16,
     /// Path of the API's TLS certificate, if any.
     api_certificate: Option<PathBuf>,
     download_origin: Option<String>,
-    waiting: Semaphore,
+    long_polls: Semaphore,
     /// The bound address of the HTTPS API, if any.
     api_address: OnceLock<SocketAddr>,
 }
@@ -90,10 +90,10 @@ impl SiteService {
         Arc::new(Self {
             certificates: certificates.clone(),
             signers: Arc::clone(signers),
-            shards: shard_count,
+            shard_count,
             api_certificate: settings.api_certificate,
             download_origin: settings.download_origin,
-            waiting: Semaphore::new(LONG_POLLS_MAX),
+            long_polls: Semaphore::new(LONG_POLLS_MAX),
             api_address: OnceLock::new(),
         })
     }

@@ -54,9 +54,9 @@ pub struct SiteTokenRequest {
     /// Lifetime of the token.
     pub ttl: Duration,
     /// Pins the CA that signed the API's certificate.
-    pub pins: bool,
+    pub pins_ca: bool,
     /// Name of the caller.
-    pub by: String,
+    pub author: String,
 }
 
 /// A link and its local backlog.

@@ -137,12 +137,12 @@ impl SiteService {
         let mut resources = self.resources();
         resources.retain(|(_, name), (kind, resource)| {
             Name::parse(name)
-                .is_ok_and(|name| mirror::applies_to_site(site, (*kind, &name), resource))
+                .is_ok_and(|name| mirror::applies_to_site(site, *kind, &name, resource))
         });
 
         let file_cas = self
             .certificates
-            .authorities
+            .ca_file
             .as_deref()
             .and_then(|file_cas| load_certificates(file_cas).ok());
         resources.extend(
@@ -153,7 +153,7 @@ impl SiteService {
         );
 
         for ca in self.signers.catalog_cas().iter() {
-            let spec = &ca.authority;
+            let spec = &ca.spec;
             let is_foreign = spec.only_site && spec.site.as_ref().map(Name::as_str) != Some(site);
             let is_trusted = !spec.signs_only
                 || file_cas

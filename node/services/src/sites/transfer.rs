@@ -291,7 +291,7 @@ impl SiteService {
         match (item, desired) {
             (SyncItem::Certificate(device, id), Some(desired)) => {
                 self.certificates
-                    .mirror_certificate(linked_site, (device, id), &desired)
+                    .mirror_certificate(linked_site, device, id, &desired)
                     .await?;
             },
             (SyncItem::Ban(device), Some(desired)) => {

@@ -40,7 +40,7 @@ impl SiteService {
     ) -> Result<Vec<Vec<Event>>, Refused> {
         let store = self.certificates.router.event_store()?;
         let mut requests = Vec::new();
-        for shard in 0..self.shards {
+        for shard in 0..self.shard_count {
             let after = cursors.get(usize::from(shard)).copied().unwrap_or_default();
             requests.push(Box::pin(store.changes(ShardId(shard), after, limit)));
         }
@@ -63,7 +63,7 @@ impl SiteService {
             cursors: cursors.to_vec(),
             ..UnsentEvents::default()
         };
-        unsent.cursors.resize(usize::from(self.shards), 0);
+        unsent.cursors.resize(usize::from(self.shard_count), 0);
 
         let by_shard = self.events_after(cursors, EVENTS_PER_SHARD).await?;
         for (events, cursor) in by_shard.into_iter().zip(&mut unsent.cursors) {

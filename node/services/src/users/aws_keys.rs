@@ -86,7 +86,7 @@ impl UserService {
     ) -> Result<(Principal, Secret), AuthenticationError> {
         let snapshot = self.directory.snapshot();
         let name = Name::parse(token).ok();
-        let cached_token = name.as_ref().and_then(|name| snapshot.passes.get(name));
+        let cached_token = name.as_ref().and_then(|name| snapshot.tokens.get(name));
         let (Some(name), Some(cached_token)) = (name, cached_token) else {
             return Err(unauthenticated("there is no token of this name"));
         };

@@ -86,7 +86,7 @@ impl FirstUser {
         while !users.has_users() {
             if credentials.is_none() {
                 let password = new_password();
-                let hash = users.checks.hashes().hash(password.clone().into()).await;
+                let hash = users.passwords.hashes().hash(password.clone().into()).await;
                 credentials = hash.ok().map(|hash| (password, hash));
             }
             let Some((password, hash)) = &credentials else {
@@ -182,8 +182,8 @@ impl UserService {
         let spec = format!(r#"{{"user":"{ADMIN}","aws":true}}"#);
         let change = local_change(Kind::Token, AWS_TOKEN, Verb::Create(spec));
         let prepared = prepare_change(
-            &self.checks,
-            self.records.as_ref(),
+            &self.passwords,
+            self.catalog.as_ref(),
             self.clock.wall(),
             change,
         )
@@ -200,7 +200,7 @@ impl UserService {
     /// Returns `true` if `hash` is the first user's password hash.
     fn is_admin_hash(&self, hash: &str) -> bool {
         let mut is_admin = false;
-        self.records.read(&mut |catalog| {
+        self.catalog.read(&mut |catalog| {
             let mut users = catalog.list(Kind::User, None);
             is_admin =
                 users.any(|(_, user)| User::from_resource(user).password.as_deref() == Some(hash));

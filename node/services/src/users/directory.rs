@@ -43,11 +43,11 @@ fn parse_hex_digest(text: &str) -> Option<Digest> {
 
 #[derive(Clone, Debug)]
 pub(super) struct CachedUser {
-    pub(super) rights: Arc<Permissions>,
+    pub(super) permissions: Arc<Permissions>,
     /// Password hash. `None` if the user cannot log in with a password.
-    pub(super) password: Option<Arc<str>>,
+    pub(super) password_hash: Option<Arc<str>>,
     /// Set if the user logs in through an identity provider.
-    pub(super) is_signed_on: bool,
+    pub(super) uses_sso: bool,
 }
 
 /// An API token of an enabled user.
@@ -55,7 +55,7 @@ pub(super) struct CachedUser {
 pub(super) struct CachedToken {
     pub(super) principal: Principal,
     pub(super) expires_at: Option<Timestamp>,
-    pub(super) used: LastUse,
+    pub(super) last_use: LastUse,
     /// Encrypted key for signing AWS requests.
     pub(super) signing_key: Option<Box<str>>,
 }
@@ -81,7 +81,7 @@ pub(super) struct CachedSession {
     pub(super) principal: Principal,
     pub(super) session: Session,
     /// Creation time of the current secret.
-    pub(super) since: Timestamp,
+    pub(super) secret_created_at: Timestamp,
     pub(super) revision: u64,
 }
 
@@ -103,17 +103,17 @@ pub(super) struct DirectorySnapshot {
     source: Catalog,
     /// Roles, and the groups that they may reference.
     roles: Catalog,
-    pub(super) people: SharedMap<Name, CachedUser>,
-    pub(super) passes: SharedMap<Name, Arc<CachedToken>>,
-    pub(super) visits: SharedMap<Name, Arc<CachedSession>>,
-    proofs: SharedMap<Digest, CachedCredential>,
+    pub(super) users: SharedMap<Name, CachedUser>,
+    pub(super) tokens: SharedMap<Name, Arc<CachedToken>>,
+    pub(super) sessions: SharedMap<Name, Arc<CachedSession>>,
+    credentials: SharedMap<Digest, CachedCredential>,
     /// Maps an OIDC issuer and subject to the user name and the disabled flag.
     pub(super) identities: SharedMap<(String, String), (Name, bool)>,
 }
 
 impl DirectorySnapshot {
     pub(super) fn find_by_secret(&self, secret: &str) -> Option<&CachedCredential> {
-        self.proofs.get(&hash_secret(secret))
+        self.credentials.get(&hash_secret(secret))
     }
 }
 
@@ -181,7 +181,7 @@ impl DirectorySnapshot {
             next.add_user(&name, user, &mut permissions_by_roles);
         }
         for (token, name) in current(Kind::Token, tokens) {
-            let last_use = self.passes.get(&name).map(|cached| cached.used.clone());
+            let last_use = self.tokens.get(&name).map(|cached| cached.last_use.clone());
             next.add_token(
                 &name,
                 token,
@@ -230,7 +230,7 @@ impl DirectorySnapshot {
     ) {
         let mut secrets = Vec::new();
         for name in users {
-            self.people.set(name, None);
+            self.users.set(name, None);
             if let Some(identity) = previous
                 .get(Kind::User, name)
                 .and_then(|user| User::from_resource(user).identity)
@@ -244,7 +244,7 @@ impl DirectorySnapshot {
         }
 
         for name in tokens {
-            self.passes.set(name, None);
+            self.tokens.set(name, None);
             secrets.extend(
                 previous
                     .get(Kind::Token, name)
@@ -254,7 +254,7 @@ impl DirectorySnapshot {
 
         for cached in sessions
             .iter()
-            .filter_map(|name| self.visits.set(name, None))
+            .filter_map(|name| self.sessions.set(name, None))
         {
             secrets.extend(
                 [&cached.session.previous, &cached.session.secret]
@@ -265,7 +265,7 @@ impl DirectorySnapshot {
         }
 
         for hash in secrets.iter().filter_map(|secret| parse_hex_digest(secret)) {
-            self.proofs.set(&hash, None);
+            self.credentials.set(&hash, None);
         }
     }
 
@@ -281,27 +281,27 @@ impl DirectorySnapshot {
             .entry(user.roles)
             .or_insert_with_key(|roles| Arc::new(Permissions::from_roles(&self.roles, roles)));
         let cached = CachedUser {
-            rights: Arc::clone(permissions),
-            password: user.password.map(Arc::from),
-            is_signed_on: user.identity.is_some(),
+            permissions: Arc::clone(permissions),
+            password_hash: user.password.map(Arc::from),
+            uses_sso: user.identity.is_some(),
         };
 
         if let Some(identity) = user.identity {
             self.identities
                 .set(&identity, Some((name.clone(), user.is_disabled)));
         }
-        self.people.set(name, (!user.is_disabled).then_some(cached));
+        self.users.set(name, (!user.is_disabled).then_some(cached));
     }
 
     fn add_token(&mut self, name: &Name, resource: &Resource, roles: &Catalog, last_use: LastUse) {
         let Some(token) = Token::from_resource(resource) else {
             return;
         };
-        let Some(owner) = self.people.get(&token.user) else {
+        let Some(owner) = self.users.get(&token.user) else {
             return;
         };
 
-        let mut permissions = Arc::clone(&owner.rights);
+        let mut permissions = Arc::clone(&owner.permissions);
         if !token.roles.is_empty() {
             let scope = Permissions::from_roles(roles, &token.roles);
             permissions = Arc::new(permissions.as_ref().clone().intersection(scope));
@@ -318,13 +318,13 @@ impl DirectorySnapshot {
 
         let principal = Principal {
             name: Arc::from(format!("token:{name}")),
-            by: AuthMethod::Token(name.clone()),
-            rights: permissions,
+            auth_method: AuthMethod::Token(name.clone()),
+            permissions,
         };
         let cached = Arc::new(CachedToken {
             principal,
             expires_at: token.expires_at,
-            used: last_use,
+            last_use,
             signing_key: token
                 .signing_key
                 .filter(|_| token.is_for_aws)
@@ -332,17 +332,17 @@ impl DirectorySnapshot {
         });
 
         if let Some(hash) = token.secret.as_deref().and_then(parse_hex_digest) {
-            self.proofs
+            self.credentials
                 .set(&hash, Some(CachedCredential::Token(Arc::clone(&cached))));
         }
-        self.passes.set(name, Some(cached));
+        self.tokens.set(name, Some(cached));
     }
 
     fn add_session(&mut self, name: &Name, resource: &Resource) {
         let Some(session) = Session::from_resource(resource) else {
             return;
         };
-        let Some(user) = self.people.get(&session.user) else {
+        let Some(user) = self.users.get(&session.user) else {
             return;
         };
 
@@ -352,18 +352,18 @@ impl DirectorySnapshot {
         let cached = Arc::new(CachedSession {
             principal: Principal {
                 name: Arc::from(session.user.as_str()),
-                by: AuthMethod::Session(name.clone()),
-                rights: Arc::clone(&user.rights),
+                auth_method: AuthMethod::Session(name.clone()),
+                permissions: Arc::clone(&user.permissions),
             },
             session,
-            since: resource.changed_at,
+            secret_created_at: resource.changed_at,
             revision: resource.revision,
         });
 
         for (hash, is_old) in secrets {
             if let Some(hash) = hash {
                 let cached = Arc::clone(&cached);
-                self.proofs.set(
+                self.credentials.set(
                     &hash,
                     Some(CachedCredential::Session {
                         visit: cached,
@@ -372,13 +372,13 @@ impl DirectorySnapshot {
                 );
             }
         }
-        self.visits.set(name, Some(cached));
+        self.sessions.set(name, Some(cached));
     }
 }
 
 /// Holds the current cache snapshot.
 pub(super) struct Directory {
-    known: RwLock<Arc<DirectorySnapshot>>,
+    snapshot: RwLock<Arc<DirectorySnapshot>>,
     /// The catalog revision that the cache reflects.
     revision: watch::Sender<u64>,
     /// Incremented whenever permissions may have changed.
@@ -388,7 +388,7 @@ pub(super) struct Directory {
 impl Default for Directory {
     fn default() -> Self {
         Self {
-            known: RwLock::default(),
+            snapshot: RwLock::default(),
             revision: watch::Sender::new(0),
             changes: watch::Sender::new(0),
         }
@@ -397,7 +397,7 @@ impl Default for Directory {
 
 impl Directory {
     pub(super) fn snapshot(&self) -> Arc<DirectorySnapshot> {
-        Arc::clone(&self.known.read())
+        Arc::clone(&self.snapshot.read())
     }
 
     pub(super) fn changes(&self) -> watch::Receiver<u64> {
@@ -414,7 +414,7 @@ impl Directory {
         let mut snapshot = Catalog::default();
         read(&mut |catalog| snapshot = catalog.clone());
         if let Some(updated) = self.snapshot().updated(&snapshot) {
-            *self.known.write() = Arc::new(updated);
+            *self.snapshot.write() = Arc::new(updated);
             self.changes.send_modify(|changes| *changes += 1);
         }
         self.revision.send_replace(revision);

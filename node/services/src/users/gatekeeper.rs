@@ -33,7 +33,7 @@ pub struct Callback {
     pub origin: String,
     pub address: IpAddr,
     /// The user agent.
-    pub agent: Option<String>,
+    pub user_agent: Option<String>,
 }
 
 /// Verifies credentials and manages login sessions.
@@ -132,9 +132,9 @@ pub struct Session {
     /// The CSRF token that change requests must include.
     pub csrf: Arc<str>,
     /// Expiry time.
-    pub ends_at: Timestamp,
+    pub expires_at: Timestamp,
     /// Set if the secret is due for rotation.
-    pub is_due: bool,
+    pub needs_rotation: bool,
 }
 
 /// A session with its secret, which is revealed only once.
@@ -152,7 +152,7 @@ pub struct Login {
     pub password: Secret,
     pub address: IpAddr,
     /// The user agent.
-    pub agent: Option<String>,
+    pub user_agent: Option<String>,
 }
 
 /// A request to log in with a link.
@@ -161,7 +161,7 @@ pub struct LinkLogin {
     pub code: Secret,
     pub address: IpAddr,
     /// The user agent.
-    pub agent: Option<String>,
+    pub user_agent: Option<String>,
 }
 
 /// A request to change the caller's password.
@@ -170,9 +170,9 @@ pub struct PasswordChange {
     /// The caller, who must have a login session.
     pub principal: Principal,
     /// The current password.
-    pub present: Secret,
+    pub current_password: Secret,
     /// The new password.
-    pub next: Secret,
+    pub new_password: Secret,
     /// The client address, for throttling wrong passwords.
     pub address: IpAddr,
 }
@@ -186,9 +186,9 @@ pub struct SessionView {
     /// The client address at login.
     pub address: Option<IpAddr>,
     /// The user agent at login.
-    pub agent: Option<String>,
-    pub made_at: Timestamp,
-    pub ends_at: Timestamp,
+    pub user_agent: Option<String>,
+    pub created_at: Timestamp,
+    pub expires_at: Timestamp,
 }
 
 /// An authentication failure.
@@ -254,7 +254,7 @@ mod tests {
             name: "anna".to_owned(),
             password: Secret::new("correct horse"),
             address: Ipv4Addr::LOCALHOST.into(),
-            agent: None,
+            user_agent: None,
         };
         let shown = format!("{login:?}");
         assert!(

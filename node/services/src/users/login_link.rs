@@ -81,11 +81,11 @@ impl UserService {
 
         // Check before consuming the link: a new cluster may not have its first user yet.
         if let Some((user, _)) = verify(&self.key, code) {
-            let latest = self.records.catch_up().await?;
+            let latest = self.catalog.catch_up().await?;
             self.directory.wait_for_revision(latest).await;
             let snapshot = self.directory.snapshot();
-            let cached_user = snapshot.people.get(&user);
-            if cached_user.is_none_or(|cached_user| cached_user.password.is_none()) {
+            let cached_user = snapshot.users.get(&user);
+            if cached_user.is_none_or(|cached_user| cached_user.password_hash.is_none()) {
                 return Err(unauthenticated("the user of this link cannot log in"));
             }
         }
@@ -94,7 +94,7 @@ impl UserService {
         self.open_session(
             user.map_err(unauthenticated)?,
             login.address,
-            login.agent.as_deref(),
+            login.user_agent.as_deref(),
         )
         .await
     }

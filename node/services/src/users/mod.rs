@@ -83,13 +83,13 @@ pub trait CatalogAccess: Send + Sync + 'static {
 
 /// Authenticates users, login sessions and API tokens.
 pub struct UserService {
-    records: Arc<dyn CatalogAccess>,
-    checks: Arc<PasswordChecker>,
+    catalog: Arc<dyn CatalogAccess>,
+    passwords: Arc<PasswordChecker>,
     clock: Arc<dyn Clock>,
     directory: Arc<Directory>,
     local: Principal,
     /// Principal of the local admin token.
-    owner: Principal,
+    local_admin: Principal,
     key: Digest,
     key_file: PathBuf,
     used_links: UsedLinks,
@@ -110,9 +110,9 @@ impl UserService {
     ) -> Self {
         let (key, key_file) = create_local_admin_token(&settings.data_dir);
         let catalog_access = Arc::clone(&catalog.store) as Arc<dyn CatalogAccess>;
-        let passwords = Arc::clone(&catalog.checks);
+        let passwords = Arc::clone(&catalog.password_checker);
         let clock = Arc::clone(&catalog.clock);
-        Self::start(catalog_access, passwords, clock, (&key, key_file))
+        Self::start(catalog_access, passwords, clock, &key, key_file)
             .with_vault(Arc::clone(&catalog.store) as Arc<dyn Vault>)
             .with_freshness(freshness)
             .with_provider(settings.oidc.clone().map(Oidc::new))
@@ -124,7 +124,8 @@ impl UserService {
         catalog: Arc<dyn CatalogAccess>,
         passwords: Arc<PasswordChecker>,
         clock: Arc<dyn Clock>,
-        (key, key_file): (&str, PathBuf),
+        key: &str,
+        key_file: PathBuf,
     ) -> Self {
         let directory = Arc::new(Directory::default());
         let mut revision_watch = catalog.watch();
@@ -151,16 +152,16 @@ impl UserService {
 
         let local_principal = |permissions| Principal {
             name: Arc::from(LOCAL_PRINCIPAL),
-            by: AuthMethod::Local,
-            rights: Arc::new(permissions),
+            auth_method: AuthMethod::Local,
+            permissions: Arc::new(permissions),
         };
         Self {
-            records: catalog,
-            checks: passwords,
+            catalog,
+            passwords,
             clock,
             directory,
             local: local_principal(Permissions::local_anonymous()),
-            owner: local_principal(Permissions::all()),
+            local_admin: local_principal(Permissions::all()),
             key: hash_secret(key),
             key_file,
             used_links: UsedLinks::default(),
@@ -174,7 +175,7 @@ impl UserService {
     /// Returns `true` if any user exists. A new cluster has none.
     pub(crate) fn has_users(&self) -> bool {
         let mut has_users = false;
-        self.records.read(&mut |catalog| {
+        self.catalog.read(&mut |catalog| {
             has_users = catalog.list(Kind::User, None).next().is_some();
         });
         has_users
@@ -195,7 +196,7 @@ impl UserService {
 
     /// Commits a change and waits until the local cache reflects it.
     async fn change(&self, change: Change) -> Result<Outcome, Refused> {
-        let outcome = self.records.change(change).await?;
+        let outcome = self.catalog.change(change).await?;
         self.directory.wait_for_revision(outcome.revision()).await;
         Ok(outcome)
     }

@@ -34,16 +34,16 @@ impl From<Busy> for PasswordError {
 #[derive(Debug)]
 pub struct PasswordChecker {
     hashes: HashPool,
-    delays: Mutex<LoginThrottle>,
-    started: Instant,
+    throttle: Mutex<LoginThrottle>,
+    started_at: Instant,
 }
 
 impl Default for PasswordChecker {
     fn default() -> Self {
         Self {
             hashes: HashPool::new(),
-            delays: Mutex::default(),
-            started: Instant::now(),
+            throttle: Mutex::default(),
+            started_at: Instant::now(),
         }
     }
 }
@@ -65,11 +65,11 @@ impl PasswordChecker {
             .hashes
             .verify(hash, password, || self.check_throttle(&login_key));
         if is_correct.await? {
-            self.delays.lock().record_success(&login_key);
+            self.throttle.lock().record_success(&login_key);
             return Ok(());
         }
 
-        let delay = self.delays.lock().record_failure(login_key, self.now());
+        let delay = self.throttle.lock().record_failure(login_key, self.now());
         tokio::time::sleep(delay).await;
         Err(PasswordError::Wrong)
     }
@@ -79,11 +79,11 @@ impl PasswordChecker {
     }
 
     fn now(&self) -> Tick {
-        Tick::from_millis(0) + self.started.elapsed()
+        Tick::from_millis(0) + self.started_at.elapsed()
     }
 
     fn check_throttle(&self, login_key: &LoginKey) -> Result<(), PasswordError> {
-        let remaining = self.delays.lock().remaining_delay(login_key, self.now());
+        let remaining = self.throttle.lock().remaining_delay(login_key, self.now());
         if remaining.is_zero() {
             return Ok(());
         }
@@ -112,7 +112,7 @@ mod tests {
         let (held, refused) = tokio::join!(check(b"wrong", guesser), async {
             let key = LoginKey::new("app", guesser);
             while checks
-                .delays
+                .throttle
                 .lock()
                 .remaining_delay(&key, checks.now())
                 .is_zero()

@@ -19,18 +19,18 @@ pub struct Busy;
 /// Computes all password hashes of a node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct HashPool {
-    turns: CongestionWindow,
-    waiting: Arc<Semaphore>,
+    window: CongestionWindow,
+    queue_slots: Arc<Semaphore>,
 }
 
 impl HashPool {
     pub(crate) fn new() -> Self {
         Self {
-            turns: CongestionWindow::new(WindowLimits::fixed(
+            window: CongestionWindow::new(WindowLimits::fixed(
                 HASH_CONCURRENCY,
                 QueueOrder::AdaptiveLifo,
             )),
-            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
+            queue_slots: Arc::new(Semaphore::new(WAITING_MAX)),
         }
     }
 
@@ -64,9 +64,9 @@ impl HashPool {
         precondition: impl FnOnce() -> Result<(), E>,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, E> {
-        let queue_slot = Arc::clone(&self.waiting).try_acquire_owned();
+        let queue_slot = Arc::clone(&self.queue_slots).try_acquire_owned();
         let queue_slot = queue_slot.map_err(|_full| Busy)?;
-        let permit = self.turns.acquire(QUEUE_TIMEOUT).await.ok_or(Busy)?;
+        let permit = self.window.acquire(QUEUE_TIMEOUT).await.ok_or(Busy)?;
         precondition()?;
 
         // Hold the permits until the work finishes, even if the caller cancels.

@@ -31,7 +31,7 @@ pub async fn prepare_change(
         &mut change.verb
         && let Ok(mut fields) = members(spec)
     {
-        check_credentials((kind, &name), &fields, now).map_err(Refused::Rejected)?;
+        check_credentials(kind, &name, &fields, now).map_err(Refused::Rejected)?;
         match kind {
             Kind::User => hash_password(passwords, catalog, &name, &mut fields).await?,
             Kind::Token => secret = generate_token_secret(catalog, &name, &mut fields),

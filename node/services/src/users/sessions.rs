@@ -54,7 +54,7 @@ impl Gatekeeper for UserService {
     fn token(&self, secret: &str) -> Result<Principal, AuthenticationError> {
         match secret::parse_purpose(secret) {
             Some(Purpose::Machine) if hash_secret(secret) == self.key => {
-                return Ok(self.owner.clone());
+                return Ok(self.local_admin.clone());
             },
             Some(Purpose::Machine) => {
                 let reason = "this key belongs to another node, or to an earlier start of this one";
@@ -87,26 +87,28 @@ impl Gatekeeper for UserService {
         else {
             return Err(unauthenticated("the session has ended: log in again"));
         };
-        let age = self.clock.wall().since(cached.since);
+        let age = self.clock.wall().since(cached.secret_created_at);
         if *is_old && age > ROTATION_GRACE_PERIOD {
             return Err(unauthenticated("the session's secret has changed"));
         }
-        self.check_expiry(&cached.principal, Some(cached.session.ends_at))?;
+        self.check_expiry(&cached.principal, Some(cached.session.expires_at))?;
         Ok(to_session(cached, !is_old && age > ROTATE_AFTER))
     }
 
     fn revalidate(&self, principal: &Principal) -> Result<Principal, AuthenticationError> {
         let snapshot = self.directory.snapshot();
-        match &principal.by {
+        match &principal.auth_method {
             AuthMethod::Local | AuthMethod::Certificate(_) | AuthMethod::Anonymous => {
                 Ok(principal.clone())
             },
-            AuthMethod::Token(name) => match snapshot.passes.get(name) {
+            AuthMethod::Token(name) => match snapshot.tokens.get(name) {
                 Some(token) => self.use_token(token),
                 None => Err(unauthenticated("the token was revoked")),
             },
-            AuthMethod::Session(name) => match snapshot.visits.get(name) {
-                Some(cached) => self.check_expiry(&cached.principal, Some(cached.session.ends_at)),
+            AuthMethod::Session(name) => match snapshot.sessions.get(name) {
+                Some(cached) => {
+                    self.check_expiry(&cached.principal, Some(cached.session.expires_at))
+                },
                 None => Err(unauthenticated("the session has ended: log in again")),
             },
         }
@@ -118,7 +120,7 @@ impl Gatekeeper for UserService {
 
     fn catch_up(&self) -> BoxFuture<'_, Result<(), AuthenticationError>> {
         Box::pin(async move {
-            let latest = self.records.catch_up().await?;
+            let latest = self.catalog.catch_up().await?;
             self.directory.wait_for_revision(latest).await;
             Ok(())
         })
@@ -138,21 +140,21 @@ impl Gatekeeper for UserService {
             // The user may be new. Storing the session needs a quorum anyway.
             self.catch_up().await?;
             let user = Name::parse(&login.name).ok();
-            let user = user.filter(|user| self.directory.snapshot().people.get(user).is_some());
+            let user = user.filter(|user| self.directory.snapshot().users.get(user).is_some());
             let password_hash = user.as_ref().and_then(|user| self.password_of(user));
             self.check_password(&login.name, login.password, login.address)
                 .await?;
 
             let user = user.ok_or_else(|| unauthenticated("the name or the password is wrong"))?;
             let new_session =
-                self.open_session(user.clone(), login.address, login.agent.as_deref());
+                self.open_session(user.clone(), login.address, login.user_agent.as_deref());
             let new_session = new_session.await?;
 
             // A password change ends all sessions, but misses one that is created concurrently with
             // the old password.
             self.catch_up().await?;
             if self.password_of(&user) != password_hash {
-                if let AuthMethod::Session(id) = &new_session.session.principal.by {
+                if let AuthMethod::Session(id) = &new_session.session.principal.auth_method {
                     self.end_session(id).await?;
                 }
                 return Err(unauthenticated("the password was changed meanwhile"));
@@ -200,7 +202,7 @@ impl Gatekeeper for UserService {
             else {
                 return Err(unauthenticated("the session's secret has changed"));
             };
-            let AuthMethod::Session(name) = &cached.principal.by else {
+            let AuthMethod::Session(name) = &cached.principal.auth_method else {
                 return Err(unauthenticated("there is no such session"));
             };
 
@@ -213,18 +215,18 @@ impl Gatekeeper for UserService {
     fn sessions(&self, user: Option<&str>) -> Vec<SessionView> {
         let snapshot = self.directory.snapshot();
         let now = self.clock.wall();
-        let sessions = snapshot.visits.iter().filter(|(_, cached)| {
+        let sessions = snapshot.sessions.iter().filter(|(_, cached)| {
             user.is_none_or(|user| cached.session.user.as_str() == user)
-                && now < cached.session.ends_at
+                && now < cached.session.expires_at
         });
         sessions
             .map(|(id, cached)| SessionView {
                 id: id.clone(),
                 user: cached.session.user.clone(),
                 address: cached.session.address,
-                agent: cached.session.agent.clone(),
-                made_at: cached.session.made_at,
-                ends_at: cached.session.ends_at,
+                user_agent: cached.session.agent.clone(),
+                created_at: cached.session.created_at,
+                expires_at: cached.session.expires_at,
             })
             .collect()
     }
@@ -246,19 +248,19 @@ impl Gatekeeper for UserService {
     ) -> BoxFuture<'_, Result<(), AuthenticationError>> {
         Box::pin(async move {
             let snapshot = self.directory.snapshot();
-            let AuthMethod::Session(id) = &request.principal.by else {
+            let AuthMethod::Session(id) = &request.principal.auth_method else {
                 return Err(unauthenticated(
                     "only a logged-in user can change their own password",
                 ));
             };
-            let cached = snapshot.visits.get(id);
+            let cached = snapshot.sessions.get(id);
             let cached =
                 cached.ok_or_else(|| unauthenticated("the session has ended: log in again"))?;
             let user = &cached.session.user;
 
-            self.check_password(user.as_str(), request.present, request.address)
+            self.check_password(user.as_str(), request.current_password, request.address)
                 .await?;
-            let new_password = request.next.reveal();
+            let new_password = request.new_password.reveal();
             password::check(user.as_str(), new_password).map_err(|error| {
                 AuthenticationError::Invalid(InvalidField {
                     pointer: "/next".to_owned(),
@@ -267,7 +269,7 @@ impl Gatekeeper for UserService {
             })?;
 
             let hash = self
-                .checks
+                .passwords
                 .hashes()
                 .hash(new_password.as_bytes().to_vec())
                 .await;
@@ -289,7 +291,7 @@ impl UserService {
     /// Checks expiry and records the use of a token by a request or an open stream.
     fn use_token(&self, token: &CachedToken) -> Result<Principal, AuthenticationError> {
         let principal = self.check_expiry(&token.principal, token.expires_at)?;
-        token.used.record(self.clock.wall());
+        token.last_use.record(self.clock.wall());
         Ok(principal)
     }
 
@@ -310,7 +312,7 @@ impl UserService {
 
     fn password_of(&self, user: &Name) -> Option<Arc<str>> {
         let snapshot = self.directory.snapshot();
-        snapshot.people.get(user)?.password.clone()
+        snapshot.users.get(user)?.password_hash.clone()
     }
 
     async fn check_password(
@@ -321,11 +323,11 @@ impl UserService {
     ) -> Result<(), AuthenticationError> {
         let snapshot = self.directory.snapshot();
         let cached_user = Name::parse(user).ok();
-        let cached_user = cached_user.and_then(|user| snapshot.people.get(&user));
-        let hash = cached_user.and_then(|cached_user| cached_user.password.as_deref());
+        let cached_user = cached_user.and_then(|user| snapshot.users.get(&user));
+        let hash = cached_user.and_then(|cached_user| cached_user.password_hash.as_deref());
 
         let password = password.reveal().as_bytes().to_vec();
-        let result = self.checks.check(user, hash, password, address).await;
+        let result = self.passwords.check(user, hash, password, address).await;
         result.map_err(|error| match error {
             PasswordError::Wrong => unauthenticated("the name or the password is wrong"),
             PasswordError::Busy => AuthenticationError::Throttled(BUSY_RETRY_AFTER),
@@ -352,8 +354,8 @@ impl UserService {
             csrf: random_alphanumeric(ID_CHARACTERS),
             address: Some(address.to_canonical()),
             agent: Some(user_agent).filter(|user_agent| !user_agent.trim().is_empty()),
-            made_at: now,
-            ends_at: now,
+            created_at: now,
+            expires_at: now,
         };
         let name = Name::parse(&random_alphanumeric(ID_CHARACTERS));
         let name = name.map_err(|error| Refused::Internal(error.to_string()))?;
@@ -373,14 +375,14 @@ impl UserService {
         session.previous = session.secret.replace(hex::encode(hash_secret(&secret)));
 
         let snapshot = self.directory.snapshot();
-        let cached_user = snapshot.people.get(&session.user);
-        let uses_sso = cached_user.is_some_and(|cached_user| cached_user.is_signed_on);
+        let cached_user = snapshot.users.get(&session.user);
+        let uses_sso = cached_user.is_some_and(|cached_user| cached_user.uses_sso);
         let lifetime = if uses_sso {
             SSO_SESSION_LIFETIME_MAX
         } else {
             SESSION_LIFETIME_MAX
         };
-        session.ends_at = (now + SESSION_IDLE_TIMEOUT).min(session.made_at + lifetime);
+        session.expires_at = (now + SESSION_IDLE_TIMEOUT).min(session.created_at + lifetime);
 
         let user = session.user.clone();
         let verb = match revision {
@@ -392,19 +394,19 @@ impl UserService {
         let outcome: Outcome = self.change(change).await?;
 
         let snapshot = self.directory.snapshot();
-        let cached = snapshot.visits.get(&name).cloned();
+        let cached = snapshot.sessions.get(&name).cloned();
         // The local cache may lag. Do not make the login wait for it.
         let cached = cached.unwrap_or_else(|| {
-            let cached_user = snapshot.people.get(&user);
-            let permissions = cached_user.map(|cached_user| Arc::clone(&cached_user.rights));
+            let cached_user = snapshot.users.get(&user);
+            let permissions = cached_user.map(|cached_user| Arc::clone(&cached_user.permissions));
             Arc::new(CachedSession {
                 principal: Principal {
                     name: Arc::from(user.as_str()),
-                    by: AuthMethod::Session(name.clone()),
-                    rights: permissions.unwrap_or_default(),
+                    auth_method: AuthMethod::Session(name.clone()),
+                    permissions: permissions.unwrap_or_default(),
                 },
                 session,
-                since: now,
+                secret_created_at: now,
                 revision: outcome.revision(),
             })
         });
@@ -420,8 +422,8 @@ fn to_session(cached: &CachedSession, needs_rotation: bool) -> Session {
     Session {
         principal: cached.principal.clone(),
         csrf: Arc::from(cached.session.csrf.as_str()),
-        ends_at: cached.session.ends_at,
-        is_due: needs_rotation,
+        expires_at: cached.session.expires_at,
+        needs_rotation,
     }
 }
 

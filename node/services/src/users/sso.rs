@@ -31,7 +31,7 @@ impl UserService {
             .authenticate(&callback, self.clock.wall())
             .await?;
         let user = self.upsert_oidc_user(oidc_user).await?;
-        self.open_session(user, callback.address, callback.agent.as_deref())
+        self.open_session(user, callback.address, callback.user_agent.as_deref())
             .await
     }
 
@@ -39,7 +39,7 @@ impl UserService {
     async fn upsert_oidc_user(&self, mut user: OidcUser) -> Result<Name, AuthenticationError> {
         let exists = |role: &Name| {
             let mut exists = Permissions::built_in(role.as_str()).is_some();
-            self.records.read(&mut |catalog| {
+            self.catalog.read(&mut |catalog| {
                 exists |= catalog.get(Kind::Role, role).is_some();
             });
             exists

@@ -134,7 +134,8 @@ impl Fixture {
             Arc::clone(&shelf) as Arc<dyn CatalogAccess>,
             Arc::new(checks),
             Arc::clone(&clock) as Arc<dyn Clock>,
-            (&key, "key".into()),
+            &key,
+            "key".into(),
         )
         .with_vault(Arc::clone(&shelf) as Arc<dyn Vault>);
         Self {
@@ -165,7 +166,7 @@ impl Fixture {
         };
         let now = self.clock.wall();
         let mut prepared =
-            prepare_change(&self.people.checks, self.shelf.as_ref(), now, change).await?;
+            prepare_change(&self.people.passwords, self.shelf.as_ref(), now, change).await?;
         if kind == Kind::Token {
             prepared = with_signing_key(self.shelf.as_ref(), prepared).await?;
         }
@@ -178,7 +179,7 @@ impl Fixture {
             name: user.to_owned(),
             password: Secret::new(password),
             address: LOOPBACK,
-            agent: Some("a browser\n".to_owned()),
+            user_agent: Some("a browser\n".to_owned()),
         };
         self.people.login(login).await
     }
@@ -206,20 +207,23 @@ async fn session_authenticates_until_it_expires() {
     let secret = made.secret.reveal();
     let session = house.people.session(secret).unwrap();
     assert_eq!(session.principal.name.as_ref(), "anna");
-    assert_eq!((&session.csrf, session.is_due), (&made.session.csrf, false));
+    assert_eq!(
+        (&session.csrf, session.needs_rotation),
+        (&made.session.csrf, false)
+    );
     assert!(
         house.people.token(secret).is_err(),
         "a session secret is not a token"
     );
     let listed = house.people.sessions(Some("anna"));
-    assert_eq!(listed[0].agent.as_deref(), Some("a browser"));
+    assert_eq!(listed[0].user_agent.as_deref(), Some("a browser"));
     // After rotation, the old secret stays valid for requests in flight.
     house.advance(Duration::from_hours(2));
-    assert!(house.people.session(secret).unwrap().is_due);
+    assert!(house.people.session(secret).unwrap().needs_rotation);
     let rotated = house.people.rotate(secret).await.unwrap();
     assert_eq!(rotated.session.csrf, session.csrf);
     assert!(house.people.rotate(secret).await.is_err(), "only once");
-    assert!(!house.people.session(secret).unwrap().is_due);
+    assert!(!house.people.session(secret).unwrap().needs_rotation);
     house.advance(Duration::from_mins(1));
     assert!(house.people.session(secret).is_err());
     assert!(house.people.session(rotated.secret.reveal()).is_ok());
@@ -264,7 +268,7 @@ async fn session_ends_on_user_removal_password_change_and_logout() {
     }
 
     let session = fixture.log_in("anna", PASSWORD).await.unwrap();
-    let AuthMethod::Session(id) = &session.session.principal.by else {
+    let AuthMethod::Session(id) = &session.session.principal.auth_method else {
         panic!("{session:?}");
     };
     assert_eq!(fixture.people.end_session(id).await, Ok(true));
@@ -283,8 +287,8 @@ async fn password_change_keeps_only_the_current_session() {
     let change = async |present: &str, next: &str| {
         let change = PasswordChange {
             principal: this.session.principal.clone(),
-            present: Secret::new(present),
-            next: Secret::new(next),
+            current_password: Secret::new(present),
+            new_password: Secret::new(next),
             address: LOOPBACK,
         };
         house.people.change_password(change).await
@@ -319,7 +323,7 @@ async fn token_has_intersected_permissions_and_expires() {
     assert_eq!(again, None, "once");
     let token = house.people.token(secret.reveal()).unwrap();
     assert_eq!(token.name.as_ref(), "token:deploy");
-    let may = |verb| token.rights.scope(Area::Devices, verb) != AccessScope::Nothing;
+    let may = |verb| token.permissions.scope(Area::Devices, verb) != AccessScope::Nothing;
     assert_eq!((may(May::Read), may(May::Write)), (true, false));
     let mistyped = secret.reveal().replace("pat_", "pat_x");
     assert!(house.people.token(&mistyped).is_err());
@@ -414,7 +418,7 @@ async fn token_uses_are_batched_and_recorded_hourly() {
 async fn local_admin_token_has_more_permissions_than_local_callers() {
     let house = Fixture::new();
     let may = |principal: &Principal, kind| {
-        principal.rights.scope(Area::Catalog(kind), May::Write) == AccessScope::Everything
+        principal.permissions.scope(Area::Catalog(kind), May::Write) == AccessScope::Everything
     };
     let owner = house.people.token(&house.key).unwrap();
     let local = house.people.local();
@@ -501,7 +505,7 @@ async fn first_user_is_created_once_with_a_private_password_file() {
     let mode = std::fs::metadata(&file).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     let session = house.log_in("admin", password.trim()).await.unwrap();
-    let rights = session.session.principal.rights;
+    let rights = session.session.principal.permissions;
     assert_eq!(rights, Arc::new(Permissions::all()));
     std::fs::remove_file(&file).unwrap();
     first().create_if_missing(people()).await;

@@ -39,8 +39,8 @@ pub(super) async fn record_due_uses(
     let snapshot = directory.snapshot();
     let mut latest_use = since;
     let mut due: Vec<(Name, Timestamp)> = Vec::new();
-    for (token, cached) in snapshot.passes.iter() {
-        let Some(used_at) = cached.used.last().filter(|used_at| *used_at >= since) else {
+    for (token, cached) in snapshot.tokens.iter() {
+        let Some(used_at) = cached.last_use.last().filter(|used_at| *used_at >= since) else {
             continue;
         };
         latest_use = latest_use.max(used_at);

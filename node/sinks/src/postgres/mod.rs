@@ -43,13 +43,13 @@ pub(crate) struct Database {
     queue: Arc<Queue>,
     client: Client,
     /// The task that drives the connection.
-    socket: AbortOnDropHandle<()>,
+    connection_task: AbortOnDropHandle<()>,
     tables: Tables,
     /// Set if Umbel manages the table's partitions.
     partitions: Option<Partitions>,
     devices: NameTable,
     metrics: NameTable,
-    upkeep_at: Instant,
+    maintain_at: Instant,
 }
 
 /// Opens a connection within the timeout. It ends when the handle is dropped.
@@ -81,11 +81,11 @@ impl Database {
             target,
             queue,
             client,
-            socket: connection_task,
+            connection_task,
             partitions: None,
             devices: NameTable::new("devices"),
             metrics: NameTable::new("metrics"),
-            upkeep_at: Instant::now(),
+            maintain_at: Instant::now(),
         };
 
         let result = timeout(BATCH_TIMEOUT, Box::pin(database.prepare())).await;
@@ -121,7 +121,7 @@ impl Database {
     /// Creates tomorrow's partition and applies the retention. A long query can block both, and
     /// must not delay inserts, so a failure is only reported and retried in an hour.
     async fn maintain(&mut self) {
-        self.upkeep_at = Instant::now() + MAINTENANCE_INTERVAL;
+        self.maintain_at = Instant::now() + MAINTENANCE_INTERVAL;
         let now = self.queue.host.now();
         let retention = self.target.retention;
         let maintenance = timeout(BATCH_TIMEOUT, async {
@@ -224,7 +224,7 @@ impl Connection for Database {
         items: &'a mut [InFlightRecord],
     ) -> BoxFuture<'a, Result<(), SendError>> {
         Box::pin(async move {
-            if Instant::now() >= self.upkeep_at {
+            if Instant::now() >= self.maintain_at {
                 Box::pin(self.maintain()).await;
             }
             Ok(self.send_all(items).await?)
@@ -233,7 +233,7 @@ impl Connection for Database {
 
     /// Resolves when maintenance is due, so that an idle sink runs it on reconnect.
     fn idle(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(async { drop(timeout_at(self.upkeep_at, &mut self.socket).await) })
+        Box::pin(async { drop(timeout_at(self.maintain_at, &mut self.connection_task).await) })
     }
 }
 

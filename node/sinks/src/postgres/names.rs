@@ -7,19 +7,19 @@ use tokio_postgres::{Client, Error, types::Type};
 /// One of these tables, as far as the current batch needs it. IDs are not cached, because users truncate these tables.
 pub(super) struct NameTable {
     table: &'static str,
-    known: HashMap<Box<str>, i32>,
+    ids: HashMap<Box<str>, i32>,
 }
 
 impl NameTable {
     pub(super) fn new(table: &'static str) -> Self {
         Self {
             table,
-            known: HashMap::new(),
+            ids: HashMap::new(),
         }
     }
 
     pub(super) fn get(&self, name: &str) -> Option<i32> {
-        self.known.get(name).copied()
+        self.ids.get(name).copied()
     }
 
     /// Loads the IDs of these names, and inserts the missing names.
@@ -29,10 +29,10 @@ impl NameTable {
         schema: &str,
         mut names: BTreeSet<&str>,
     ) -> Result<(), Error> {
-        self.known.clear();
+        self.ids.clear();
         let table = format!("{schema}.{}", self.table);
         self.select(client, &table, &names).await?;
-        names.retain(|name| !self.known.contains_key(*name));
+        names.retain(|name| !self.ids.contains_key(*name));
         if names.is_empty() {
             return Ok(());
         }
@@ -60,7 +60,7 @@ impl NameTable {
             .query_typed(&select, &[(&names, Type::TEXT_ARRAY)])
             .await?
         {
-            self.known
+            self.ids
                 .insert(row.try_get::<_, &str>(0)?.into(), row.try_get(1)?);
         }
         Ok(())

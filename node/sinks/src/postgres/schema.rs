@@ -104,7 +104,7 @@ impl Tables {
             .get(version..)
             .filter(|missing| !missing.is_empty())
         {
-            let migration = self.apply_migrations(client, (version, missing), storage);
+            let migration = self.apply_migrations(client, version, missing, storage);
             migration.await.map_err(to_message)?;
         }
         client.batch_execute("COMMIT").await.map_err(to_message)?;
@@ -149,7 +149,8 @@ impl Tables {
     async fn apply_migrations(
         &self,
         client: &Client,
-        (version, migrations): (usize, &[&str]),
+        version: usize,
+        migrations: &[&str],
         storage: Storage,
     ) -> Result<(), Error> {
         let schema = &self.schema;

@@ -56,7 +56,7 @@ struct Checkpoint {
 pub(super) struct DeferredSpools {
     dir: PathBuf,
     /// By the checksum of the destination. Destinations that collide share a spool.
-    all: BTreeMap<u32, Deferred>,
+    spools: BTreeMap<u32, Deferred>,
     opened: u64,
 }
 
@@ -64,7 +64,7 @@ impl DeferredSpools {
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         let mut spools = Self {
             dir: dir.to_owned(),
-            all: BTreeMap::new(),
+            spools: BTreeMap::new(),
             opened: 0,
         };
         for entry in fs::read_dir(dir)? {
@@ -91,20 +91,20 @@ impl DeferredSpools {
             origin: 0,
             checkpoint: None,
         };
-        self.all.insert(key, deferred);
+        self.spools.insert(key, deferred);
         Ok(())
     }
 
     pub(super) fn ids(&self) -> BTreeSet<SpoolId> {
-        self.all.values().map(|deferred| deferred.id).collect()
+        self.spools.values().map(|deferred| deferred.id).collect()
     }
 
     pub(super) fn spools(&mut self) -> impl Iterator<Item = &mut Spool> {
-        self.all.values_mut().map(|deferred| &mut deferred.spool)
+        self.spools.values_mut().map(|deferred| &mut deferred.spool)
     }
 
     fn bytes(&self) -> u64 {
-        self.all
+        self.spools
             .values()
             .map(|deferred| deferred.spool.waiting().1)
             .sum()
@@ -146,9 +146,9 @@ impl Spools {
     pub(super) fn get(&mut self, id: SpoolId) -> Option<&mut Spool> {
         match id {
             SpoolId::Waiting => Some(&mut self.waiting),
-            SpoolId::Dead => Some(&mut self.dead),
+            SpoolId::Dead => Some(&mut self.dead_letters),
             SpoolId::Deferred(_) => {
-                let mut all = self.deferred.all.values_mut();
+                let mut all = self.deferred.spools.values_mut();
                 all.find(|deferred| deferred.id == id)
                     .map(|deferred| &mut deferred.spool)
             },
@@ -206,12 +206,12 @@ impl Queue {
             let may_grow = room == DiskHeadroom::Plenty
                 || room == DiskHeadroom::Tight && total_bytes < segment_bytes(limits.bytes_max);
             let may_add =
-                mode == Defer::All && may_grow && deferred.all.len() < usize::from(SPOOLS_MAX);
-            if may_add && !deferred.all.contains_key(&key) {
+                mode == Defer::All && may_grow && deferred.spools.len() < usize::from(SPOOLS_MAX);
+            if may_add && !deferred.spools.contains_key(&key) {
                 deferred.add(key)?;
             }
 
-            let Some(own) = deferred.all.get_mut(&key) else {
+            let Some(own) = deferred.spools.get_mut(&key) else {
                 return Ok(None);
             };
             if !may_grow {
@@ -235,13 +235,13 @@ impl Queue {
         self.with_spools(move |_, spools, _| {
             let deferred = &mut spools.deferred;
             let found = deferred
-                .all
+                .spools
                 .iter()
                 .find(|(_, own)| own.id == id && own.spool.waiting().0 == 0);
             let Some((&key, _)) = found else {
                 return Ok(());
             };
-            deferred.all.remove(&key);
+            deferred.spools.remove(&key);
             fs::remove_dir_all(deferred.path(key))
         })
         .await
@@ -252,7 +252,7 @@ impl Queue {
         let (mut count, bytes) = spools.waiting.waiting();
         let first = spools.waiting.first();
         let mut numbers = first..first + count;
-        for deferred in spools.deferred.all.values_mut() {
+        for deferred in spools.deferred.spools.values_mut() {
             let delivered = deferred.spool.first();
             if let Some(reached) = deferred.checkpoint.take_if(|next| next.first <= delivered) {
                 deferred.origin = reached.origin;
@@ -266,7 +266,7 @@ impl Queue {
 
         *self.spooled.lock() = numbers;
         let total = (count, bytes + spools.deferred.bytes());
-        self.stats.spooled(total, spools.dead.waiting().0);
+        self.stats.spooled(total, spools.dead_letters.waiting().0);
         let ids = spools.deferred.ids();
         if *self.deferred_ids.borrow() != ids {
             self.deferred_ids.send_replace(ids);

@@ -85,7 +85,7 @@ impl Queue {
                 u64::MAX
             };
             let spool = if are_dead_letters {
-                &mut spools.dead
+                &mut spools.dead_letters
             } else {
                 &mut spools.waiting
             };

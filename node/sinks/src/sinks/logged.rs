@@ -23,7 +23,7 @@ impl Sinks {
         if !self.has_topics.load(Ordering::Acquire) {
             return Vec::new();
         }
-        let sinks = self.all.read();
+        let sinks = self.running.read();
         let matching = sinks
             .iter()
             .filter(|(_, running)| running.sink.accepts_topic(topic));
@@ -53,7 +53,7 @@ impl Sinks {
         for (id, message) in messages {
             // The topics may have changed since the commit.
             let is_selected = self
-                .all
+                .running
                 .read()
                 .get(sink)
                 .is_some_and(|running| running.sink.accepts_topic(&message.topic));

@@ -70,7 +70,7 @@ pub(super) fn open_head(dir: &Path, first: u64) -> io::Result<Head> {
     let mut records = 0;
     while let Some((_, next)) = frame::take(rest) {
         rest = next;
-        records = records + 1;
+        records += 1;
     }
     let bytes = HEADER_BYTES + (frames.len() - rest.len()) as u64;
 

@@ -39,8 +39,8 @@ pub(crate) fn split(frames: &[u8], bytes_max: usize) -> (&[u8], u64, &[u8]) {
         if count > 0 && end + next > bytes_max {
             break;
         }
-        end = end + next;
-        count = count + 1;
+        end += next;
+        count += 1;
     }
     let split = frames.split_at_checked(end).filter(|_| count > 0);
     let (first, rest) = split.unwrap_or((frames, &[]));

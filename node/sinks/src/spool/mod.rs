@@ -64,7 +64,7 @@ pub struct SpoolBatch {
 /// Records that were lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Losses {
-    pub(crate) for_room: u64,
+    pub(crate) overflowed: u64,
     pub(crate) unwritten: u64,
     pub damaged: u64,
 }
@@ -78,11 +78,11 @@ pub struct Spool {
     file: Arc<File>,
     /// Total size of all segments.
     bytes: u64,
-    held: Option<u64>,
+    frozen_bytes: Option<u64>,
     /// The number of the next record.
     next: u64,
     cursor: Position,
-    saved: Cursor,
+    cursor_file: Cursor,
     unsynced: Vec<Arc<File>>,
     losses: Losses,
 }
@@ -111,8 +111,8 @@ impl Spool {
             },
             file: Arc::new(head.file),
             next: first + head.records,
-            saved: cursor_file,
-            held: None,
+            cursor_file,
+            frozen_bytes: None,
             unsynced: Vec::new(),
             losses: Losses {
                 damaged: u64::from(head.was_torn),
@@ -131,8 +131,8 @@ impl Spool {
                 end
             })?;
         }
-        spool.saved.save(spool.cursor)?;
-        spool.saved.sync()?;
+        spool.cursor_file.save(spool.cursor)?;
+        spool.cursor_file.sync()?;
         Ok(spool)
     }
 
@@ -142,7 +142,7 @@ impl Spool {
         frame::put(&mut framed, |out| out.extend_from_slice(record));
 
         let next_before = self.next;
-        self.write(&framed, 1, (limit, OverflowPolicy::DropNewest))?;
+        self.write(&framed, 1, limit, OverflowPolicy::DropNewest)?;
         self.take_sync()()?;
         Ok(self.next > next_before)
     }
@@ -159,7 +159,7 @@ impl Spool {
             let (chunk, count, rest) = frame::split(frames, WRITE_BYTES);
             frames = rest;
             if outcome.is_ok() {
-                outcome = self.write(chunk, count, (limit, when_full));
+                outcome = self.write(chunk, count, limit, when_full);
             }
             if outcome.is_err() {
                 self.losses.unwritten += count;
@@ -182,12 +182,12 @@ impl Spool {
         while !frames.is_empty() {
             let (chunk, count, rest) = frame::split(frames, WRITE_BYTES);
             let next_before = self.next;
-            if let Err(error) = self.write(chunk, count, (limit, policy)) {
+            if let Err(error) = self.write(chunk, count, limit, policy) {
                 self.losses.unwritten += count_all(frames);
                 return Err(error);
             }
             if self.next == next_before && when_full.is_none() {
-                self.losses.for_room += count_all(rest);
+                self.losses.overflowed += count_all(rest);
                 break;
             }
             *frames = rest;
@@ -199,21 +199,22 @@ impl Spool {
     pub(crate) fn uncount_rejected(&mut self, records: u64) {
         let unwritten = records.min(self.losses.unwritten);
         self.losses.unwritten -= unwritten;
-        self.losses.for_room = self.losses.for_room.saturating_sub(records - unwritten);
+        self.losses.overflowed = self.losses.overflowed.saturating_sub(records - unwritten);
     }
 
     fn write(
         &mut self,
         frames: &[u8],
         count: u64,
-        (limit, when_full): (u64, OverflowPolicy),
+        limit: u64,
+        when_full: OverflowPolicy,
     ) -> io::Result<()> {
         let length = frames.len() as u64;
         // Reserve space for the header of one more segment.
         let needed = length + HEADER_BYTES;
         let fits = needed + HEADER_BYTES <= limit && self.shrink(limit - needed, when_full)?;
         if !fits {
-            self.losses.for_room += count;
+            self.losses.overflowed += count;
             return Ok(());
         }
 
@@ -257,7 +258,7 @@ impl Spool {
     pub(crate) fn drop_oldest_segment(&mut self) -> io::Result<()> {
         let waiting = self.end_of(0) - self.cursor.number;
         self.delete_front()?;
-        self.losses.for_room += waiting;
+        self.losses.overflowed += waiting;
         Ok(())
     }
 
@@ -340,7 +341,7 @@ impl Spool {
         if end.number > self.cursor.number {
             self.cursor = end;
         }
-        self.saved.save(self.cursor)
+        self.cursor_file.save(self.cursor)
     }
 
     /// Discards all records.
@@ -366,13 +367,16 @@ impl Spool {
     /// Freezes the size limit at the spool's size on the first call. Later calls lower it to at
     /// most the current size plus `slack`.
     pub(crate) fn freeze_size(&mut self, slack: u64) -> u64 {
-        let frozen_bytes = self.held.unwrap_or(self.bytes).min(self.bytes + slack);
-        *self.held.insert(frozen_bytes)
+        let frozen_bytes = self
+            .frozen_bytes
+            .unwrap_or(self.bytes)
+            .min(self.bytes + slack);
+        *self.frozen_bytes.insert(frozen_bytes)
     }
 
     /// Clears the limit that [`Self::freeze_size`] set.
     pub(crate) const fn unfreeze_size(&mut self) {
-        self.held = None;
+        self.frozen_bytes = None;
     }
 
     /// Returns and resets the loss counters.

@@ -68,7 +68,7 @@ fn the_file_format_is_stable() {
 fn a_full_spool_loses_the_oldest_or_the_newest_and_counts_them() {
     for when_full in [OverflowPolicy::DropOldest, OverflowPolicy::DropNewest] {
         let (_dir, mut spool) = filled(1000, when_full);
-        let (lost, kept) = (spool.take_losses().for_room, drain(&mut spool));
+        let (lost, kept) = (spool.take_losses().overflowed, drain(&mut spool));
         assert!(kept.len() > 150, "{}", kept.len());
         let expected = match when_full {
             OverflowPolicy::DropOldest => lost..1000,
@@ -187,7 +187,7 @@ proptest! {
             }
             let losses = spool.take_losses();
             prop_assert_eq!((losses.damaged, losses.unwritten), (0, 0));
-            lost += losses.for_room;
+            lost += losses.overflowed;
             let on_disk: u64 = segments(&dir).iter().map(|one| one.bytes).sum();
             prop_assert!(on_disk <= LIMIT && on_disk == spool.bytes);
         }

@@ -15,7 +15,7 @@ const DAY_MILLIS: u64 = 86_400_000;
 /// The sensors of one device.
 pub(in crate::dev) struct Sensors {
     profile: Profile,
-    began: Instant,
+    started_at: Instant,
     /// Time between reports.
     pub(in crate::dev) interval: Duration,
 }
@@ -24,7 +24,7 @@ impl Sensors {
     pub(super) fn new(profile: Profile, interval: Duration) -> Self {
         Self {
             profile,
-            began: Instant::now(),
+            started_at: Instant::now(),
             interval,
         }
     }
@@ -35,7 +35,7 @@ impl Sensors {
     }
 
     fn phase(&self) -> f64 {
-        TAU * self.began.elapsed().div_duration_f64(PERIOD)
+        TAU * self.started_at.elapsed().div_duration_f64(PERIOD)
     }
 
     /// Returns the topics and payloads to publish now. A device reports its firmware on connect,

@@ -275,7 +275,7 @@ fn admission_follows_the_free_space_and_votes_still_get_through() {
     let probe: crate::space::Probe = Arc::new(move || Ok(probed.load(Ordering::SeqCst)));
     let options = LogOptions {
         probe: Some(probe),
-        probe_every: Duration::ZERO,
+        probe_interval: Duration::ZERO,
         reserve_bytes: 500,
         ..options(home.path())
     };

@@ -108,7 +108,7 @@ async fn publish_series(clients: &Clients) -> Option<()> {
         let peers = connection.gateway.node.get()?.member.nodes.peers();
         if peers
             .iter()
-            .any(|peer| peer.reach != Reachability::Connected)
+            .any(|peer| peer.reachability != Reachability::Connected)
         {
             fast_until = number + 5;
         }

@@ -185,7 +185,7 @@ async fn record_missing_links<T>(
             .flat_map(|node| node.member.nodes.peers());
         missing.extend(
             peers
-                .filter(|peer| peer.reach != Reachability::Connected)
+                .filter(|peer| peer.reachability != Reachability::Connected)
                 .map(|peer| peer.node.0),
         );
         if let Some(result) = result {

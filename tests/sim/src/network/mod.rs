@@ -103,7 +103,7 @@ impl Network {
             link.failing_for += step;
             if link.connection.is_some() {
                 link.was_reset = same_process.is_none() && can_receive;
-                if link.was_reset || link.failing_for > Timing::default().silence {
+                if link.was_reset || link.failing_for > Timing::default().silence_timeout {
                     link.disconnect();
                 } else if is_open {
                     link.failing_for = Duration::ZERO;
@@ -138,7 +138,7 @@ impl Network {
             let peers = links.map(|(&(_, node), link)| Peer {
                 node,
                 boot: link.boot,
-                reach: link.reach(),
+                reachability: link.reach(),
             });
             let peers: Vec<_> = peers.collect();
             if *endpoint.peers.borrow() != peers {

@@ -347,7 +347,7 @@ impl TestCluster {
             ..hello
         };
         let opened = site.router.connect(&client(id), hello).await?;
-        opened.pulse.touch(self.clock.tick());
+        opened.activity.touch(self.clock.tick());
         let mut open = site.open.lock();
         let known = open.entry(client(id)).or_insert(opened.epoch);
         *known = (*known).max(opened.epoch);
@@ -424,7 +424,7 @@ impl TestCluster {
         let sites = self.sites.lock().clone();
         sites.values().any(|site| {
             let shards = &site.router.local().shards;
-            shards.iter().any(|shard| shard.rolls.is_any_open())
+            shards.iter().any(|shard| shard.sweeps.is_any_open())
         })
     }
 
@@ -435,7 +435,7 @@ impl TestCluster {
             let sites = self.sites.lock().clone();
             sites.values().all(|site| {
                 let shards = &site.router.local().shards;
-                shards.iter().all(|shard| shard.served.last() >= Some(now))
+                shards.iter().all(|shard| shard.uptime.last() >= Some(now))
             })
         })
         .await;
@@ -462,7 +462,7 @@ fn peer(node: NodeId, boot: u64, reach: Reachability) -> Peer {
     Peer {
         node,
         boot: Some(Boot(boot)),
-        reach,
+        reachability: reach,
     }
 }
 

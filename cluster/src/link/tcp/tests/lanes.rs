@@ -45,7 +45,7 @@ async fn f22_device_traffic_uses_the_work_runtime_and_raft_traffic_does_not() {
         .build()
         .unwrap();
     let mut settings = config(&ca, B, Boot(1));
-    settings.work = Some(work_runtime.handle().clone());
+    settings.work_runtime = Some(work_runtime.handle().clone());
     let b = TcpTransport::start(settings).await.unwrap();
 
     let a = start(&ca, A, Boot(1)).await;

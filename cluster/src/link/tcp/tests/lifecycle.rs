@@ -18,7 +18,7 @@ async fn a_refused_port_after_a_reset_is_gone_long_before_silence_would_be() {
     let authority = TestCa::new();
     let mut patient = config(&authority, A, Boot(1));
     patient.timing = Timing {
-        silence: Duration::from_mins(1),
+        silence_timeout: Duration::from_mins(1),
         gone_after: Duration::from_hours(1),
         gone_after_refused: Duration::from_millis(200),
     };
@@ -42,8 +42,8 @@ async fn shutdown_closes_the_link_immediately_and_leaves_no_task() {
     wait_for_reach(&*b, A, Reachability::Connected).await;
     b.shutdown().await;
     assert_eq!(b.shared.phase.receiver_count(), 0, "every task has ended");
-    wait_for_peer(&*a, B, |peer| peer.reach != Reachability::Connected).await;
-    assert!(a.shared.served.lock().is_empty() || a.shared.phase.receiver_count() > 0);
+    wait_for_peer(&*a, B, |peer| peer.reachability != Reachability::Connected).await;
+    assert!(a.shared.inbound.lock().is_empty() || a.shared.phase.receiver_count() > 0);
 }
 
 #[tokio::test]
@@ -55,7 +55,7 @@ async fn a_removed_node_is_disconnected_and_banned() {
     wait_for_reach(&*b, A, Reachability::Connected).await;
 
     a.ban(B);
-    wait_for_peer(&*b, A, |peer| peer.reach != Reachability::Connected).await;
+    wait_for_peer(&*b, A, |peer| peer.reachability != Reachability::Connected).await;
     let mut refused = Box::pin(async {
         while a.refusals(crate::link::metrics::RejectReason::Removed) == 0 {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -132,7 +132,7 @@ async fn links_follow_the_address_book() {
 async fn a_restart_is_detected_from_the_inbound_hello() {
     let authority = TestCa::new();
     let mut deaf = config(&authority, A, Boot(1));
-    deaf.timing.silence = Duration::from_hours(1);
+    deaf.timing.silence_timeout = Duration::from_hours(1);
     let a = TcpTransport::start(deaf).await.unwrap();
     let b = start(&authority, B, Boot(1)).await;
     introduce(&a, &b);
@@ -142,7 +142,7 @@ async fn a_restart_is_detected_from_the_inbound_hello() {
     set_peer_addresses(&second, &[(A, a.local_addr())]);
     set_peer_addresses(&a, &[(B, second.local_addr())]);
     let seen = wait_for_peer(&*a, B, |peer| {
-        peer.boot == Some(Boot(2)) && peer.reach == Reachability::Connected
+        peer.boot == Some(Boot(2)) && peer.reachability == Reachability::Connected
     });
     seen.await;
     crash(&b).await;
@@ -257,10 +257,10 @@ async fn a_request_enables_fast_failure_detection_for_its_peer() {
     let (mut world, a, _b) = pair::<OverTcp>(Limits::default(), &Recorder::new(true)).await;
     a.set_fast_failure_detection(false);
     // Earlier traffic counts until the next keepalive check.
-    tokio::time::sleep(world.timing.silence).await;
+    tokio::time::sleep(world.timing.silence_timeout).await;
     world.cut(A, B);
-    tokio::time::sleep(world.timing.silence * 3).await;
-    let is_up = |peer: &Peer| peer.reach == Reachability::Connected;
+    tokio::time::sleep(world.timing.silence_timeout * 3).await;
+    let is_up = |peer: &Peer| peer.reachability == Reachability::Connected;
     assert!(
         a.peers().borrow().iter().any(is_up),
         "an unused peer is pinged slowly"
@@ -274,10 +274,10 @@ async fn a_request_enables_fast_failure_detection_for_its_peer() {
 async fn enabling_fast_failure_detection_finds_a_silent_peer() {
     let (mut world, a, _b) = pair::<OverTcp>(Limits::default(), &Recorder::new(true)).await;
     a.set_fast_failure_detection(false);
-    tokio::time::sleep(world.timing.silence).await;
+    tokio::time::sleep(world.timing.silence_timeout).await;
     world.cut(A, B);
     a.set_fast_failure_detection(true);
-    wait_for_peer(&*a, B, |peer| peer.reach != Reachability::Connected).await;
+    wait_for_peer(&*a, B, |peer| peer.reachability != Reachability::Connected).await;
 }
 
 #[tokio::test]
@@ -287,8 +287,8 @@ async fn an_overloaded_node_extends_the_silence_timeout() {
         a.local_health().stalled(crate::clock::BootInstant::now());
     }
     world.cut(A, B);
-    tokio::time::sleep(world.timing.silence * 2).await;
-    let is_up = |peer: &Peer| peer.reach == Reachability::Connected;
+    tokio::time::sleep(world.timing.silence_timeout * 2).await;
+    let is_up = |peer: &Peer| peer.reachability == Reachability::Connected;
     assert!(a.peers().borrow().iter().any(is_up));
     wait_for_peer(&*a, B, |peer| !is_up(peer)).await;
 }
@@ -313,7 +313,7 @@ async fn a_stalled_client_runtime_does_not_look_like_a_broken_link() {
         .build()
         .unwrap();
     let mut overloaded = config(&authority, A, Boot(1));
-    overloaded.work = Some(stalled.handle().clone());
+    overloaded.work_runtime = Some(stalled.handle().clone());
     let a = TcpTransport::start(overloaded).await.unwrap();
     let b = start(&authority, B, Boot(1)).await;
     set_peer_addresses(&a, &[(B, b.local_addr())]);

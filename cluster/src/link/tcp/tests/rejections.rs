@@ -83,7 +83,7 @@ async fn t33_a_node_that_answers_at_the_address_of_another_is_refused() {
     let c = start(&authority, C, Boot(1)).await;
     set_peer_addresses(&a, &[(B, c.local_addr())]);
     wait_for_rejection(&a, RejectReason::Identity).await;
-    assert_ne!(a.peers().borrow()[0].reach, Reachability::Connected);
+    assert_ne!(a.peers().borrow()[0].reachability, Reachability::Connected);
 }
 
 #[tokio::test]
@@ -193,7 +193,10 @@ async fn a_foreign_ca_is_rejected_by_both_sides() {
     wait_for_rejection(&a, RejectReason::Tls).await;
     wait_for_rejection(&b, RejectReason::Tls).await;
     for node in [&a, &b] {
-        assert_ne!(node.peers().borrow()[0].reach, Reachability::Connected);
+        assert_ne!(
+            node.peers().borrow()[0].reachability,
+            Reachability::Connected
+        );
     }
 }
 
@@ -301,7 +304,7 @@ async fn malformed_connections_are_dropped_and_counted() {
         );
     }
     wait_for_rejection(&a, RejectReason::Rubbish).await;
-    assert_eq!(a.peers().borrow()[0].reach, Reachability::Connected);
+    assert_eq!(a.peers().borrow()[0].reachability, Reachability::Connected);
 }
 
 #[tokio::test]
@@ -329,7 +332,7 @@ async fn a_malformed_frame_closes_only_its_connection() {
 async fn a_silent_client_times_out_without_blocking_peers() {
     let authority = TestCa::new();
     let mut brisk = config(&authority, A, Boot(1));
-    brisk.handshake = Duration::from_millis(500);
+    brisk.handshake_timeout = Duration::from_millis(500);
     let a = TcpTransport::start(brisk).await.unwrap();
     let silent = TcpStream::connect(a.local_addr()).await.unwrap();
     let b = start(&authority, B, Boot(1)).await;
@@ -365,7 +368,7 @@ async fn a_new_connection_replaces_the_old_one() {
             .await
             .unwrap(),
     );
-    assert_eq!(a.shared.served.lock().len(), 1);
+    assert_eq!(a.shared.inbound.lock().len(), 1);
 }
 
 #[tokio::test]
@@ -407,7 +410,7 @@ async fn the_identity_that_founds_a_cluster_opens_the_link() {
     let identity = crate::meta::ClusterIdentity::init(folder.path(), A, 64, now).unwrap();
     let key = identity.key.expose().to_vec();
     let credentials = Credentials {
-        ca: vec![identity.authority.into()],
+        ca: vec![identity.ca_certificate.into()],
         chain: vec![identity.certificate.into()],
         key: rustls::pki_types::PrivatePkcs8KeyDer::from(key).into(),
     };
@@ -456,5 +459,5 @@ async fn an_outdated_release_is_rejected_with_a_reason() {
         }
     };
     timeout(TEST_TIMEOUT, refused).await.unwrap();
-    assert_ne!(a.peers().borrow()[0].reach, Reachability::Connected);
+    assert_ne!(a.peers().borrow()[0].reachability, Reachability::Connected);
 }

@@ -56,7 +56,7 @@ async fn a_stuck_disk_holds_a_few_appends_and_refuses_the_others_at_once() {
 async fn an_incomplete_transfer_causes_exactly_one_step_down() {
     let node = Node::new();
     let group = node.start().await;
-    let leader = group.server.borrow().vote.leader_id;
+    let leader = group.server_metrics.borrow().vote.leader_id;
     let now = BootInstant::now();
     let later = now.plus(group.config.election_min * 2);
     group.lease.relinquish(leader);
@@ -84,7 +84,7 @@ async fn an_incomplete_transfer_causes_exactly_one_step_down() {
         );
     }
     group.step_down().await;
-    let mut server = group.server.clone();
+    let mut server = group.server_metrics.clone();
     let ended = server.wait_for(|server| server.state != ServerState::Leader);
     drop(
         timeout(TEST_TIMEOUT, ended)
@@ -125,7 +125,7 @@ async fn a_sole_voter_on_probation_does_not_serve_after_an_in_flight_vote() {
     }
     node.log.release();
     doubt.await.expect("runs").expect("remembered");
-    let mut server = group.server.clone();
+    let mut server = group.server_metrics.clone();
     let elected = server.wait_for(|server| {
         server.state == ServerState::Leader
             && server.vote.committed

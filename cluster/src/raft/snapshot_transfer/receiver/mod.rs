@@ -64,7 +64,7 @@ impl Group {
         request: TransferRequest,
     ) -> Result<TransferResponse, String> {
         // Serialize requests, because two senders may have the same snapshot.
-        let _snapshot_guard = self.receiving.lock().await;
+        let _snapshot_guard = self.snapshot_lock.lock().await;
 
         let shard = self.machine.shard();
         match request {

@@ -139,7 +139,7 @@ pub(super) async fn diff(client: &Client, files: &Files) -> Result<CommandOutput
     let plan = Plan::build(client, files::read(&files.files)?).await?;
     let mut output = String::new();
     for step in &plan.steps {
-        if let Some(error) = &step.refused {
+        if let Some(error) = &step.error {
             let reason = if let ChangeError::Invalid(invalid) = error {
                 with_pointer(&invalid.detail, &invalid.pointer)
             } else {

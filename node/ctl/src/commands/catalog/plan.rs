@@ -33,7 +33,7 @@ pub(super) struct Step {
     /// Whether the document contains a secret. Only the server can determine whether it changed.
     pub(super) has_secret: bool,
     /// Validation error, if any.
-    pub(super) refused: Option<ChangeError>,
+    pub(super) error: Option<ChangeError>,
 }
 
 impl Step {
@@ -51,7 +51,7 @@ impl Step {
 
     /// Returns whether the spec is unchanged, apart from secrets.
     pub(super) fn is_unchanged(&self) -> bool {
-        self.refused.is_none() && self.before.as_ref() == Some(&self.after)
+        self.error.is_none() && self.before.as_ref() == Some(&self.after)
     }
 }
 
@@ -125,7 +125,7 @@ fn step(catalog: &mut Catalog, SourceDocument { document, file }: SourceDocument
 
     // `decide` rejects a spec that is not an object.
     let validation = members(&document.spec).map_or(Ok(()), |fields| {
-        umbel_pki::check_credentials((kind, &name), &fields, clock::now())
+        umbel_pki::check_credentials(kind, &name, &fields, clock::now())
     });
     let decision = validation.and_then(|()| decide(catalog, &change, 0, Timestamp::default()));
     let (after, error) = match decision {
@@ -145,7 +145,7 @@ fn step(catalog: &mut Catalog, SourceDocument { document, file }: SourceDocument
         revision,
         after,
         has_secret,
-        refused: error,
+        error,
     }
 }
 

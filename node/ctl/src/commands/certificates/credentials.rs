@@ -72,7 +72,7 @@ pub(crate) struct Request {
 }
 
 struct LocalCa {
-    authority: Box<CertificateAuthority>,
+    signer: Box<CertificateAuthority>,
     pem: String,
     directory: PathBuf,
 }
@@ -80,9 +80,7 @@ struct LocalCa {
 impl LocalCa {
     fn load(directory: &Path) -> Result<Self, CommandError> {
         Ok(Self {
-            authority: Box::new(
-                CertificateAuthority::load(directory).map_err(failed_at(directory))?,
-            ),
+            signer: Box::new(CertificateAuthority::load(directory).map_err(failed_at(directory))?),
             directory: directory.to_owned(),
             pem: text_file::read(directory.join(CERTIFICATE_FILE)).map_err(failed_at(directory))?,
         })
@@ -195,7 +193,7 @@ impl Request {
         let csr = SigningRequest::read(self.csr.as_bytes()).map_err(failed_at(&self.directory))?;
         let validity = self.validity.unwrap_or(LONG_VALIDITY);
         let signed = ca
-            .authority
+            .signer
             .signer()
             .sign_device(&self.device, &csr, validity, clock::now());
         let pem = signed.map_err(failed_at(&self.directory))?.pem;

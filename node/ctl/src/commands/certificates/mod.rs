@@ -215,7 +215,7 @@ pub(super) async fn run(
             } else {
                 change_status(client, selector.id.as_deref(), "revoke").await?
             };
-            Ok(revocation_output(&response, (until, block), style))
+            Ok(revocation_output(&response, until, block, style))
         },
         CertificateCommand::Deactivate { id } => {
             let response = change_status(client, Some(&id), "deactivate").await?;
@@ -430,7 +430,8 @@ fn revocation(until: Option<Timestamp>, block: bool) -> Value {
 
 fn revocation_output(
     response: &Value,
-    (until, block): (Option<Timestamp>, bool),
+    until: Option<Timestamp>,
+    block: bool,
     style: Style,
 ) -> CommandOutput {
     let mut output = status_change_output(response, style);

@@ -106,7 +106,7 @@ pub(super) async fn read_each<'a, I, T, F: Future<Output = Outcome<T>>>(
 
 /// AWS has a quota for each operation. Throttling doubles the interval between calls, and each success shortens it a little.
 struct Pace {
-    next: Instant,
+    next_call_at: Instant,
     interval: Duration,
     slowed_at: Instant,
 }
@@ -119,7 +119,7 @@ pub(super) struct Source {
     data_url: String,
     /// A call has failed since the last check.
     has_failed: Cell<bool>,
-    paces: Mutex<BTreeMap<&'static str, Pace>>,
+    rate_limits: Mutex<BTreeMap<&'static str, Pace>>,
 }
 
 impl Source {
@@ -163,7 +163,7 @@ impl Source {
             data_url: control_url.clone(),
             control_url,
             has_failed: Cell::new(false),
-            paces: Mutex::default(),
+            rate_limits: Mutex::default(),
         };
 
         if args.endpoint_url.is_none() {
@@ -334,8 +334,9 @@ impl Source {
         loop {
             let planned_at = Instant::now();
             let send_at = self.pace(operation, |rate_limit| {
-                rate_limit.next = Instant::now().max(rate_limit.next + rate_limit.interval);
-                rate_limit.next
+                rate_limit.next_call_at =
+                    Instant::now().max(rate_limit.next_call_at + rate_limit.interval);
+                rate_limit.next_call_at
             });
             if send_at > Instant::now() {
                 sleep_until(send_at).await;
@@ -348,7 +349,7 @@ impl Source {
                         || reply.status == 404 && !arguments.is_empty() =>
                 {
                     self.pace(operation, |rate_limit| {
-                        rate_limit.interval = rate_limit.interval * 99 / 100
+                        rate_limit.interval = rate_limit.interval * 99 / 100;
                     });
                     return Ok(Some(reply).filter(|reply| reply.status == 200));
                 },
@@ -404,11 +405,16 @@ impl Source {
 
     fn pace<T>(&self, operation: Operation, update: impl FnOnce(&mut Pace) -> T) -> T {
         let now = Instant::now();
-        update(self.paces.lock().entry(operation.name).or_insert(Pace {
-            next: now,
-            interval: Duration::ZERO,
-            slowed_at: now,
-        }))
+        update(
+            self.rate_limits
+                .lock()
+                .entry(operation.name)
+                .or_insert(Pace {
+                    next_call_at: now,
+                    interval: Duration::ZERO,
+                    slowed_at: now,
+                }),
+        )
     }
 
     fn request(

@@ -54,7 +54,7 @@ async fn login(connection: &Connection, login: Login) -> Result<CommandOutput, C
     };
 
     let user_name = if let Some(token) = connection.token() {
-        target.proof = Credentials::Token(token.to_owned());
+        target.credentials = Credentials::Token(token.to_owned());
         context.token = Some(token.to_owned());
         let identity = Client::for_target(&target)?
             .get(&["api", "v1", "me"], &[])

@@ -106,7 +106,11 @@ pub(crate) async fn preview(
     Extension(principal): Extension<Principal>,
     JsonBody(request): JsonBody<AlertPreviewRequest>,
 ) -> Result<(Extension<audit::Change>, Json<AlertPreview>), Problem> {
-    if principal.rights.scope(Area::Alerts, access::Verb::Read) != AccessScope::Everything {
+    if principal
+        .permissions
+        .scope(Area::Alerts, access::Verb::Read)
+        != AccessScope::Everything
+    {
         let detail = "a preview covers the whole fleet: you need permission to read all alerts";
         return Err(Problem::new(ProblemKind::Forbidden).with_detail(detail));
     }

@@ -182,7 +182,7 @@ fn export(
         filter,
         before,
         is_at_end: false,
-        left: limit.unwrap_or(usize::MAX),
+        remaining: limit.unwrap_or(usize::MAX),
         missing: Vec::new(),
         _permit: context.stream_slot(principal)?,
     };
@@ -198,7 +198,7 @@ struct Export {
     /// Exclusive upper bound of the next page.
     before: Option<AuditId>,
     is_at_end: bool,
-    left: usize,
+    remaining: usize,
     missing: Vec<ShardId>,
     _permit: Permit,
 }
@@ -213,7 +213,7 @@ impl Export {
                 return Ok((!missing.is_empty()).then(|| (line(&last), export)));
             }
 
-            let limit = export.left.min(PAGE_MAX);
+            let limit = export.remaining.min(PAGE_MAX);
             let page = export
                 .services
                 .fleet
@@ -222,9 +222,9 @@ impl Export {
                 tracing::warn!(%error, "audit log export failed");
             })?;
 
-            export.left -= page.entries.len().min(export.left);
+            export.remaining -= page.entries.len().min(export.remaining);
             export.before = page.next;
-            export.is_at_end = page.next.is_none() || export.left == 0;
+            export.is_at_end = page.next.is_none() || export.remaining == 0;
             for shard in page.missing {
                 if !export.missing.contains(&shard) {
                     export.missing.push(shard);

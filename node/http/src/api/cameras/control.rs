@@ -98,7 +98,7 @@ pub(super) async fn set_mode(
     wait_past_last_report(&context, &id).await;
     let mode = Member::Text(mode.to_uppercase().into());
     let parameters = JsonObject::from_iter([("mode".into(), mode)]);
-    send_command(&context, (&principal, &scope), &id, "mode", &parameters).await
+    send_command(&context, &principal, &scope, &id, "mode", &parameters).await
 }
 
 /// Waits for the next second if the camera has just reported. Shadow timestamps are in seconds, and
@@ -134,7 +134,8 @@ pub(super) async fn reboot(
 ) -> Result<Response, Problem> {
     send_command(
         &context,
-        (&principal, &scope),
+        &principal,
+        &scope,
         &id,
         "reboot",
         &JsonObject::default(),
@@ -165,7 +166,7 @@ pub(super) async fn change_settings(
     body: Bytes,
 ) -> Result<Response, Problem> {
     let parameters = body::object(&headers, &body, body::JSON)?;
-    send_command(&context, (&principal, &scope), &id, "settings", &parameters).await
+    send_command(&context, &principal, &scope, &id, "settings", &parameters).await
 }
 
 /// Get the settings of a camera.
@@ -205,7 +206,8 @@ pub(super) async fn settings(
 
 async fn send_command(
     context: &Context,
-    (principal, scope): (&Principal, &Scope),
+    principal: &Principal,
+    scope: &Scope,
     id: &str,
     command: &str,
     parameters: &JsonObject,

@@ -158,7 +158,8 @@ async fn certificates(context: &Context, filter: Filter) -> Result<Vec<Dependent
 
 /// The response to a refused deletion. It names only the dependents of kinds that the caller may read completely.
 pub(super) fn conflict(
-    (kind, name): (Kind, &Name),
+    kind: Kind,
+    name: &Name,
     mut dependents: Vec<Dependent>,
     permissions: Option<&Permissions>,
 ) -> Problem {

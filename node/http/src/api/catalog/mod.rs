@@ -236,7 +236,7 @@ async fn get(
             |detail| Problem::new(Trouble::NotFound).with_detail(detail),
         )
     })?;
-    let stored = visible(&context, &scope, (kind, &name), stored).await?;
+    let stored = visible(&context, &scope, kind, &name, stored).await?;
     let stored = stored.ok_or_else(|| unknown(kind, &name))?;
 
     let revision = Some(stored.revision);
@@ -285,12 +285,8 @@ async fn put(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let request = change_context.into_request_with_body(
-        path,
-        &headers,
-        &body,
-        (body::JSON, Verb::Replace),
-    )?;
+    let request =
+        change_context.into_request_with_body(path, &headers, &body, body::JSON, Verb::Replace)?;
     request.execute(&context).await
 }
 
@@ -322,7 +318,8 @@ async fn patch(
         path,
         &headers,
         &body,
-        (body::MERGE_PATCH, Verb::Merge),
+        body::MERGE_PATCH,
+        Verb::Merge,
     )?;
     request.execute(&context).await
 }
@@ -377,7 +374,7 @@ async fn revisions(
 ) -> Result<Json<AnyRevisions>, Problem> {
     let current = read(&context, |catalog| catalog.get(kind, &name).cloned());
     let current = current.ok_or_else(|| unknown(kind, &name))?;
-    let current = visible(&context, &scope, (kind, &name), current).await?;
+    let current = visible(&context, &scope, kind, &name, current).await?;
     let current = current.ok_or_else(|| unknown(kind, &name))?;
 
     let older = context.services.catalog.older(kind, &name);
@@ -388,7 +385,7 @@ async fn revisions(
 
     let mut items = vec![AnyResource::new(kind, &name, &current)];
     for older in older.collect::<Vec<_>>() {
-        let older = visible(&context, &scope, (kind, &name), Arc::new(older)).await?;
+        let older = visible(&context, &scope, kind, &name, Arc::new(older)).await?;
         items.extend(older.map(|older| AnyResource::new(kind, &name, &older)));
     }
     Ok(Json(AnyRevisions { items }))
@@ -398,11 +395,12 @@ async fn revisions(
 async fn visible(
     context: &Context,
     scope: &Scope,
-    (kind, name): (Kind, &Name),
+    kind: Kind,
+    name: &Name,
     resource: Arc<Resource>,
 ) -> Result<Option<Arc<Resource>>, Problem> {
     let services = &context.services;
-    if !visibility::is_visible(services, scope, (kind, name), &resource).await? {
+    if !visibility::is_visible(services, scope, kind, name, &resource).await? {
         return Ok(None);
     }
     Ok(Some(

@@ -42,11 +42,11 @@ const LOCAL_PRINCIPAL: &str = "local";
 /// Extractor for the kind, caller and options of a change request.
 pub(super) struct ChangeContext {
     pub(super) kind: Kind,
-    by: String,
+    author: String,
     /// The caller's permissions. `None` if the request has no principal.
-    rights: Option<Arc<Permissions>>,
+    permissions: Option<Arc<Permissions>>,
     /// Set for a dry run.
-    is_trial: bool,
+    dry_run: bool,
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for ChangeContext {
@@ -55,16 +55,16 @@ impl<S: Send + Sync> FromRequestParts<S> for ChangeContext {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
         let kind = parts.extensions.get::<Kind>().copied();
         let author = parts.extensions.get::<Principal>();
-        let permissions = author.map(|principal| Arc::clone(&principal.rights));
+        let permissions = author.map(|principal| Arc::clone(&principal.permissions));
         let author = author
             .map_or(LOCAL_PRINCIPAL, |principal| &principal.name)
             .to_owned();
 
         Ok(Self {
             kind: kind.ok_or_else(|| Problem::new(Trouble::Internal))?,
-            by: author,
-            rights: permissions,
-            is_trial: Parameters::from_request_parts(parts, state)
+            author,
+            permissions,
+            dry_run: Parameters::from_request_parts(parts, state)
                 .await?
                 .parse::<super::DryRunParams>()?
                 .dry_run,
@@ -86,10 +86,10 @@ impl ChangeContext {
                 name,
                 verb,
                 conditions,
-                by: self.by,
+                by: self.author,
             },
-            rights: self.rights,
-            is_trial: self.is_trial,
+            permissions: self.permissions,
+            dry_run: self.dry_run,
         }
     }
 
@@ -101,9 +101,9 @@ impl ChangeContext {
         conditions: Conditions,
     ) -> Result<Response, Problem> {
         let kind = self.kind;
-        let permissions = self.rights.clone();
+        let permissions = self.permissions.clone();
         let conflict =
-            |dependents| dependents::conflict((kind, &name), dependents, permissions.as_deref());
+            |dependents| dependents::conflict(kind, &name, dependents, permissions.as_deref());
         let in_shards = dependents::in_shards(context, kind, &name).await?;
         if !in_shards.is_empty() {
             let resources = dependents::in_catalog(context, kind, &name);
@@ -130,10 +130,11 @@ impl ChangeContext {
         conditions: Conditions,
     ) -> Result<Response, Problem> {
         let services = &context.services;
-        let holder = if self.is_trial {
+        let holder = if self.dry_run {
             policies::find_holder(services, &policy).await?
         } else {
-            let result = policies::delete(services, &policy, conditions.clone(), &self.by).await;
+            let result =
+                policies::delete(services, &policy, conditions.clone(), &self.author).await;
             result.map_err(|error| {
                 if let Refused::List(error) = error {
                     return problem(error, &conditions);
@@ -148,7 +149,7 @@ impl ChangeContext {
             );
             return Err(Problem::new(Trouble::Conflict).with_detail(detail));
         }
-        if self.is_trial {
+        if self.dry_run {
             let request = self.into_request(policy, Verb::Delete, conditions);
             return request.execute(context).await;
         }
@@ -161,7 +162,8 @@ impl ChangeContext {
         PathParams(ResourcePath { name }): PathParams<ResourcePath>,
         headers: &HeaderMap,
         body: &[u8],
-        (accepted, verb): (&[&str], fn(String) -> Verb),
+        accepted: &[&str],
+        verb: fn(String) -> Verb,
     ) -> Result<ChangeRequest, Problem> {
         let definition = Definition::read(headers, body, accepted, self.kind, Some(&name))?;
         Ok(self.into_request(name, verb(definition.spec), conditions(headers)?))
@@ -171,18 +173,18 @@ impl ChangeContext {
 /// A catalog change that awaits authorization and execution.
 pub(super) struct ChangeRequest {
     change: Change,
-    rights: Option<Arc<Permissions>>,
-    is_trial: bool,
+    permissions: Option<Arc<Permissions>>,
+    dry_run: bool,
 }
 
 impl ChangeRequest {
     pub(super) async fn execute(self, context: &Context) -> Result<Response, Problem> {
         let catalog = &context.services.catalog;
-        if let Some(permissions) = &self.rights {
+        if let Some(permissions) = &self.permissions {
             Grantor::new(&context.services, permissions).check(Grant::Change(&self.change))?;
         }
         let scope = self
-            .rights
+            .permissions
             .as_ref()
             .map_or(AccessScope::Everything, |permissions| {
                 permissions.scope(Area::Alerts, access::Verb::Read)
@@ -195,7 +197,7 @@ impl ChangeRequest {
         let prepared = prepared.map_err(|error| problem(error, &conditions))?;
         let PreparedChange { change, secret } = prepared;
 
-        if self.is_trial {
+        if self.dry_run {
             let validation = Box::pin(check_group_change(&context.services, &change)).await;
             validation.map_err(|error| problem(error, &conditions))?;
             let preview = evaluate_dry_run(context, &scope, &change).await;

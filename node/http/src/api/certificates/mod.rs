@@ -212,7 +212,7 @@ pub(super) async fn register(
     let certificates = &context.services.certificates;
     let mut parsed = certificates.read(&requested.pem)?;
     parsed.origin = requested.origin.unwrap_or_else(|| "api".to_owned());
-    let grantor = Grantor::new(&context.services, &caller.rights);
+    let grantor = Grantor::new(&context.services, &caller.permissions);
     if parsed.is_trusted_without_ca() {
         grantor.check_registration_without_ca()?;
         parsed.device = None;

@@ -60,7 +60,7 @@ pub(crate) async fn attach(
     PathParams(AttachmentPath { id, policy }): PathParams<AttachmentPath>,
 ) -> Result<Response, Problem> {
     let certificate = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
-    Grantor::new(&context.services, &caller.rights).check_attachment(&certificate, &policy)?;
+    Grantor::new(&context.services, &caller.permissions).check_attachment(&certificate, &policy)?;
     let update = policies::attach(&context.services, certificate.id, &policy, &caller.name);
     Ok(policy_change_response(update.await?))
 }
@@ -92,14 +92,14 @@ pub(crate) async fn put_inline(
     let certificate = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
 
     if caller
-        .rights
+        .permissions
         .scope(Area::Catalog(Kind::Policy), Verb::Write)
         != AccessScope::Everything
     {
         let detail = "an inline policy needs the permission to write policies";
         return Err(Problem::new(problem::Kind::Forbidden).with_detail(detail));
     }
-    Grantor::new(services, &caller.rights).check_inline_attachment(
+    Grantor::new(services, &caller.permissions).check_inline_attachment(
         &certificate,
         &policy,
         &document,
@@ -132,7 +132,7 @@ pub(crate) async fn detach(
     PathParams(AttachmentPath { id, policy }): PathParams<AttachmentPath>,
 ) -> Result<Response, Problem> {
     let certificate = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
-    Grantor::new(&context.services, &caller.rights).check_detachment(&certificate, &policy)?;
+    Grantor::new(&context.services, &caller.permissions).check_detachment(&certificate, &policy)?;
     let update = if policies::may_restore_default(&context.services, &certificate, &policy) {
         policies::detach(&context.services, certificate.id, &policy).await
     } else {

@@ -61,7 +61,7 @@ pub(super) async fn export(tables: Tables, parameters: Parameters) -> Result<Res
     let mut export = Export {
         tables,
         is_csv: csv_table.is_some(),
-        left: csv_table.map_or_else(
+        remaining: csv_table.map_or_else(
             || Table::ALL.into_iter().rev().collect(),
             |table| vec![table],
         ),
@@ -71,7 +71,7 @@ pub(super) async fn export(tables: Tables, parameters: Parameters) -> Result<Res
     // Read the first chunk while an error status can still be returned.
     let first = export.next_chunk().await?;
     let rest = stream::try_unfold(export, async |mut export| {
-        if export.left.is_empty() {
+        if export.remaining.is_empty() {
             return Ok(None);
         }
         let chunk = export.next_chunk().await.map_err(io::Error::other)?;
@@ -97,7 +97,7 @@ struct Export {
     tables: Tables,
     is_csv: bool,
     /// Remaining tables. The last is in progress.
-    left: Vec<Table>,
+    remaining: Vec<Table>,
     scan: Option<GroupScan>,
     /// Set once the current table has produced a row.
     has_rows: bool,
@@ -108,13 +108,13 @@ impl Export {
     async fn next_chunk(&mut self) -> Result<Bytes, Refused> {
         let mut out = String::new();
         while let Some(table) = self
-            .left
+            .remaining
             .last()
             .copied()
             .filter(|_| out.len() < CHUNK_BYTES)
         {
             let Some(scan) = &mut self.scan else {
-                let opening = if self.left.len() == Table::ALL.len() {
+                let opening = if self.remaining.len() == Table::ALL.len() {
                     '{'
                 } else {
                     ','
@@ -132,9 +132,9 @@ impl Export {
 
             let Some(group) = scan.advance().await? else {
                 self.scan = None;
-                self.left.pop();
+                self.remaining.pop();
                 if !self.is_csv {
-                    out += if self.left.is_empty() {
+                    out += if self.remaining.is_empty() {
                         "\n]\n}\n"
                     } else {
                         "\n]"

@@ -178,8 +178,8 @@ fn read(files: &[(String, Bytes)]) -> Result<Import, Problem> {
             .iter()
             .map(|(name, bytes)| (name.as_str(), bytes.as_ref())),
     );
-    if !import.faults.is_empty() {
-        return Err(invalid(&import.faults));
+    if !import.errors.is_empty() {
+        return Err(invalid(&import.errors));
     }
     if import.len() > Import::ROWS_MAX {
         return Err(too_large());

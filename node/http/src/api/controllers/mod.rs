@@ -67,7 +67,8 @@ impl FromRequestParts<Context> for Tables {
         }
 
         let auth = parts.extensions.get::<AuthContext>();
-        let write_scope = auth.map(|auth| auth.principal.rights.scope(Area::Devices, Verb::Write));
+        let write_scope =
+            auth.map(|auth| auth.principal.permissions.scope(Area::Devices, Verb::Write));
         Ok(Self {
             store: store(context)?,
             may_change: write_scope == Some(AccessScope::Everything),

@@ -117,7 +117,7 @@ pub(super) async fn list(
                 .rows(table)
                 .map(|row| MetadataRow(tables.redact(row).to_json_object())),
         );
-        scanned = scanned + 1;
+        scanned += 1;
         last = Some(group.id);
     }
 
@@ -179,8 +179,8 @@ pub(super) async fn put(
     let row = import
         .row(table, id)
         .cloned()
-        .filter(|_| import.faults.is_empty());
-    let row = row.ok_or_else(|| invalid(&import.faults))?;
+        .filter(|_| import.errors.is_empty());
+    let row = row.ok_or_else(|| invalid(&import.errors))?;
 
     let before = stored(&tables, table, id).await?;
     let plan = Box::pin(tables.store.import(import, false)).await?;

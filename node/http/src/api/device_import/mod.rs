@@ -179,7 +179,7 @@ async fn certificates(
         .certificates(&import_id, position(&parameters)?)
         .await?;
     let issued = page.items.len();
-    retain_permitted(&context.services, &principal.rights, &mut page.items).await?;
+    retain_permitted(&context.services, &principal.permissions, &mut page.items).await?;
 
     let next = page.next.map(|next| next.to_string());
     Ok(

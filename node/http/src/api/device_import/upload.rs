@@ -108,8 +108,8 @@ impl Upload {
         let (parts, stream) = request.into_parts();
         body::check_type(&parts.headers, &CONTENT_TYPES)?;
         let (bytes, budget) = context
-            .large
-            .read_bytes(principal, (&parts.headers, stream), FILE_BYTES_MAX)
+            .body_budget
+            .read_bytes(principal, &parts.headers, stream, FILE_BYTES_MAX)
             .await?;
         Ok(Self { bytes, budget })
     }
@@ -150,7 +150,7 @@ pub(super) async fn preview(
     let file = upload.decode().await?;
 
     let expected =
-        device_import::preview(&context.services, principal.rights, file, options).await?;
+        device_import::preview(&context.services, principal.permissions, file, options).await?;
     Ok((Extension(Change::Nothing), Json(expected)).into_response())
 }
 
@@ -196,7 +196,7 @@ pub(super) async fn start(
     let store = ImportStore::new(&context.services, &principal.name);
     let caller = Caller {
         credential,
-        rights: principal.rights,
+        permissions: principal.permissions,
         audit,
         stop: context.stop,
         _slot: slot,
@@ -221,7 +221,7 @@ pub(super) async fn start(
 struct Caller {
     /// `None` for a local caller, whose `rights` cannot change.
     credential: Option<Credential>,
-    rights: Arc<Permissions>,
+    permissions: Arc<Permissions>,
     audit: DeviceAudit,
     stop: watch::Receiver<bool>,
     _slot: OwnedSemaphorePermit,
@@ -235,12 +235,12 @@ impl ImportCaller for Caller {
             }
             self.audit.check_quota()?;
             let Some(credential) = &self.credential else {
-                return Ok(Arc::clone(&self.rights));
+                return Ok(Arc::clone(&self.permissions));
             };
 
             let forbidden = |detail: String| ServiceError::new(Kind::Forbidden).with_detail(detail);
             let rights = match Box::pin(credential.check()).await {
-                Ok(principal) => principal.rights,
+                Ok(principal) => principal.permissions,
                 Err(AuthenticationError::Catalog(_)) => return Err(Refused::Unavailable.into()),
                 Err(error) => {
                     return Err(forbidden(format!(

@@ -101,7 +101,7 @@ pub(crate) async fn send(
         ip: origin.map_or_else(String::new, |Extension(ClientAddress(ip))| {
             ip.to_canonical().to_string()
         }),
-        speaker: match (device_caller, &auth.principal.by) {
+        speaker: match (device_caller, &auth.principal.auth_method) {
             (Some(_), _) => HeartbeatSender::Itself,
             // As with MQTT, a local caller may claim to be any device.
             (None, AuthMethod::Local) => HeartbeatSender::Claim,

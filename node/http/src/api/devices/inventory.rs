@@ -36,7 +36,7 @@ impl From<&Attributes> for Inventory {
                         .insert(name.to_owned(), values.join(", ")),
                 ),
                 ("network", name) => {
-                    drop(inventory.network.insert(name.to_owned(), values.join(", ")))
+                    drop(inventory.network.insert(name.to_owned(), values.join(", ")));
                 },
                 _ => {},
             }

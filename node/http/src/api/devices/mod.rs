@@ -183,7 +183,7 @@ pub(super) async fn put(
         let current = context.services.devices.get(&id).await?;
         conditions.check(current.as_ref().map(|device| device.record.revision))?;
         let next = Attributes::default().patched(&body::bytes(&registration));
-        authorize(&context, &caller, (&id, current.as_ref()), next.ok()).await?;
+        authorize(&context, &caller, &id, current.as_ref(), next.ok()).await?;
         let after = body::to_fields(&registration);
         let before = current
             .as_ref()
@@ -260,12 +260,12 @@ pub(super) async fn patch(
     for _ in 0..ATTEMPTS {
         let (mut revision, before) = check_preconditions(&context, &id, &conditions).await?;
         validate_patch(&context.services, &before, &patch)?;
-        if !caller.rights.manages_all_devices()
+        if !caller.permissions.manages_all_devices()
             && let Some(device) = context.services.devices.get(&id).await?
         {
             let record = &device.record;
             let next = record.attributes.patched(&body);
-            authorize(&context, &caller, (&id, Some(&device)), next.ok()).await?;
+            authorize(&context, &caller, &id, Some(&device), next.ok()).await?;
             // Write only the revision that was authorized.
             revision = revision.or(Some(record.revision));
         }
@@ -323,7 +323,7 @@ pub(super) async fn delete(
     let with_shadows = query.shadows;
     let with_retained = query.retained;
 
-    let grantor = Grantor::new(&context.services, &caller.rights);
+    let grantor = Grantor::new(&context.services, &caller.permissions);
     if with_shadows
         && !grantor
             .has_permission(&id, Area::Shadows, Verb::Delete)
@@ -416,11 +416,12 @@ async fn delete_leftovers(
 async fn authorize(
     context: &Context,
     caller: &Principal,
-    (id, current): (&DeviceId, Option<&DeviceView>),
+    id: &DeviceId,
+    current: Option<&DeviceView>,
     next: Option<Attributes>,
 ) -> Result<(), Problem> {
     let Some(next) = next else { return Ok(()) };
-    let grantor = Grantor::new(&context.services, &caller.rights);
+    let grantor = Grantor::new(&context.services, &caller.permissions);
     Ok(grantor.check_record(id, current, &next).await?)
 }
 

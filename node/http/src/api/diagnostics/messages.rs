@@ -244,8 +244,8 @@ pub(super) async fn watch(
     let throttled = ThrottledWatch {
         watch,
         services: Arc::clone(&context.services),
-        second_ends: Instant::now() + SECOND,
-        seen: 0,
+        window_end: Instant::now() + SECOND,
+        message_count: 0,
     };
     let guards = (permit, names::GaugeGuard::new(names::STREAMS, "api"));
     let frames = stream::unfold((throttled, guards), |(mut throttled, guards)| async move {
@@ -267,7 +267,10 @@ pub(super) async fn watch(
 
 /// Resolves when the caller loses the permission, or the device leaves the caller's scope.
 async fn wait_until_unauthorized(context: Context, mut principal: Principal, filter: String) {
-    if matches!(principal.by, AuthMethod::Local | AuthMethod::Anonymous) {
+    if matches!(
+        principal.auth_method,
+        AuthMethod::Local | AuthMethod::Anonymous
+    ) {
         return std::future::pending().await;
     }
 
@@ -287,17 +290,18 @@ async fn wait_until_unauthorized(context: Context, mut principal: Principal, fil
 struct ThrottledWatch {
     watch: Watch,
     services: Arc<Services>,
-    second_ends: Instant,
+    window_end: Instant,
     /// Messages in this second.
-    seen: u32,
+    message_count: u32,
 }
 
 impl ThrottledWatch {
     async fn next(&mut self) -> Option<sse::Event> {
         loop {
-            if Instant::now() >= self.second_ends {
-                self.second_ends = Instant::now() + SECOND;
-                let skipped = std::mem::take(&mut self.seen).saturating_sub(PER_SECOND_MAX);
+            if Instant::now() >= self.window_end {
+                self.window_end = Instant::now() + SECOND;
+                let skipped =
+                    std::mem::take(&mut self.message_count).saturating_sub(PER_SECOND_MAX);
                 if skipped > 0 {
                     return Some(
                         sse::Event::default()
@@ -309,13 +313,13 @@ impl ThrottledWatch {
 
             // Yield to the scheduler, because a busy topic is always ready.
             tokio::task::consume_budget().await;
-            let Ok(message) = timeout_at(self.second_ends, self.watch.next()).await else {
+            let Ok(message) = timeout_at(self.window_end, self.watch.next()).await else {
                 continue;
             };
             let message = message?;
 
-            self.seen = self.seen.saturating_add(1);
-            if self.seen <= PER_SECOND_MAX && !holds_credentials(&message.topic) {
+            self.message_count = self.message_count.saturating_add(1);
+            if self.message_count <= PER_SECOND_MAX && !holds_credentials(&message.topic) {
                 let data = MqttMessage::new(
                     message.topic,
                     self.services.clock.wall().into(),

@@ -102,7 +102,7 @@ async fn slow_consumers(
         .diagnose(DiagnosticsRequest::Backlogs)
         .await?;
     let mut consumers = Vec::new();
-    for (node, response) in diagnosis.answers {
+    for (node, response) in diagnosis.responses {
         if let DiagnosticsResponse::Backlogs(backlogs) = response {
             consumers.extend(backlogs.into_iter().map(|backlog| SlowConsumer {
                 client: backlog.client.to_string(),

@@ -155,7 +155,7 @@ pub(super) async fn start(
         .diagnose(DiagnosticsRequest::StartTrace(client.clone(), settings))
         .await?;
     if diagnosis
-        .answers
+        .responses
         .values()
         .any(|response| *response == DiagnosticsResponse::Full)
     {
@@ -208,14 +208,14 @@ pub(super) async fn read(
         }
         let lacks_trace = |response: &DiagnosticsResponse| part(response, settings).is_none();
         // Start the trace on nodes that have started or joined since.
-        if now < settings.until && diagnosis.answers.values().any(lacks_trace) {
+        if now < settings.until && diagnosis.responses.values().any(lacks_trace) {
             let restart = context
                 .services
                 .clients
                 .diagnose(DiagnosticsRequest::StartTrace(client, settings))
                 .await?;
             let not_tracing = restart
-                .answers
+                .responses
                 .iter()
                 .filter(|(_, response)| lacks_trace(response));
             diagnosis.missing.extend(not_tracing.map(|(node, _)| *node));
@@ -267,7 +267,7 @@ async fn may_see_payloads(
 /// Returns the most recent trace. It counts as stopped if any node has stopped it.
 fn latest(diagnosis: &Diagnosis) -> Option<TraceSettings> {
     let all_settings = diagnosis
-        .answers
+        .responses
         .values()
         .filter_map(|response| match response {
             DiagnosticsResponse::Trace(trace) => trace.as_ref().map(|trace| trace.recording),
@@ -292,7 +292,7 @@ impl Trace {
         let mut items = Vec::new();
         let mut overwritten = 0;
 
-        for (node, response) in &diagnosis.answers {
+        for (node, response) in &diagnosis.responses {
             let Some(part) = settings.and_then(|settings| part(response, settings)) else {
                 continue;
             };

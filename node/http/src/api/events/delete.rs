@@ -72,7 +72,8 @@ async fn delete(
     context: &Context,
     filter: Filter,
     is_dry_run: bool,
-    (enrollments, enrollment_scope): (u64, AccessScope),
+    enrollments: u64,
+    enrollment_scope: AccessScope,
 ) -> Result<Response, Problem> {
     let events = events(context)?;
     let deleted = events.store.delete(filter.clone(), is_dry_run).await?;
@@ -129,7 +130,7 @@ pub(super) async fn event(
         id: Some(event),
         ..Filter::default()
     };
-    delete(&context, filter, false, (0, AccessScope::Nothing)).await
+    delete(&context, filter, false, 0, AccessScope::Nothing).await
 }
 
 fn person_filter(person: PersonId, scope: &Scope) -> Filter {
@@ -164,7 +165,8 @@ pub(super) async fn events_of_person(
         &context,
         person_filter(person, &scope),
         parameters.parse::<DryRunParams>()?.dry_run,
-        (0, AccessScope::Nothing),
+        0,
+        AccessScope::Nothing,
     )
     .await
 }
@@ -211,7 +213,8 @@ pub(super) async fn person(
         &context,
         person_filter(person, &scope),
         is_dry_run,
-        (enrolled_lists.len() as u64, enrollment_scope),
+        enrolled_lists.len() as u64,
+        enrollment_scope,
     )
     .await
 }

@@ -46,12 +46,13 @@ pub(crate) async fn respond(
             .map_err(Problem::from)
             .boxed()
     };
-    respond_with((attachment.size, &attachment.content_type), request, read).await
+    respond_with(attachment.size, &attachment.content_type, request, read).await
 }
 
 /// Responds with a file, or with its requested range.
 pub(crate) async fn respond_with(
-    (size, declared_type): (u64, &str),
+    size: u64,
+    declared_type: &str,
     request: &HeaderMap,
     read: impl FnOnce(Range<u64>) -> stream::BoxStream<'static, Result<bytes::Bytes, Problem>>,
 ) -> Result<Response, Problem> {

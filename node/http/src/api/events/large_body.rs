@@ -50,7 +50,7 @@ impl Budget {
     pub(crate) fn new(limits: &Limits) -> Self {
         let shares = Shares::new(Quota::UploadBuffer, limits.quotas.upload_buffer)
             .trusting(&limits.trusted_callers, HELD_BYTES_MAX);
-        let pool = Pool::new(shares, (HELD_BYTES_MAX, 0), "too many uploads at once");
+        let pool = Pool::new(shares, HELD_BYTES_MAX, 0, "too many uploads at once");
         Self(Arc::new(pool))
     }
 
@@ -58,10 +58,11 @@ impl Budget {
     pub(crate) async fn read(
         &self,
         principal: &Principal,
-        (headers, body): (&HeaderMap, Body),
+        headers: &HeaderMap,
+        body: Body,
         max: usize,
     ) -> Result<(Value, Vec<Permit>), Problem> {
-        let (buffer, permits) = self.read_bytes(principal, (headers, body), max).await?;
+        let (buffer, permits) = self.read_bytes(principal, headers, body, max).await?;
         let value = spawn_blocking(move || parse(&buffer)).await;
         Ok((
             value.map_err(|_stopped| Problem::new(Kind::Stopping))??,
@@ -73,7 +74,8 @@ impl Budget {
     pub(crate) async fn read_bytes(
         &self,
         principal: &Principal,
-        (headers, body): (&HeaderMap, Body),
+        headers: &HeaderMap,
+        body: Body,
         max: usize,
     ) -> Result<(Vec<u8>, Vec<Permit>), Problem> {
         check_length(headers, max as u64)?;

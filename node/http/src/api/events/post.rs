@@ -162,8 +162,8 @@ pub(super) async fn post(
     // `ingest` checks this too, but only after the body was parsed.
     context.event_rate.check(id.as_str())?;
     let read_body = context
-        .large
-        .read(&principal, (&headers, body), BATCH_BYTES_MAX);
+        .body_budget
+        .read(&principal, &headers, body, BATCH_BYTES_MAX);
     let (value, _permits) = read_body.await?;
 
     if !value.is_object() {

@@ -44,7 +44,7 @@ pub(super) fn routes() -> Vec<Route> {
 /// A caller that acts for a device, by certificate or by permission.
 struct DeviceCaller<'a> {
     principal: &'a Principal,
-    own: Option<&'a DeviceId>,
+    own_device: Option<&'a DeviceId>,
     scope: Scope,
     header: Option<&'a str>,
 }
@@ -63,7 +63,7 @@ impl<'a> DeviceCaller<'a> {
 
         Ok(Self {
             principal: &auth.principal,
-            own: own_device,
+            own_device,
             scope: Scope(scope),
             header: header.map_err(|_error| Problem::header("X-Device-ID"))?,
         })
@@ -76,7 +76,12 @@ impl<'a> DeviceCaller<'a> {
         context: &Context,
         id_in_body: Option<&str>,
     ) -> Result<(DeviceId, DeviceView), Problem> {
-        let mut names = [self.own.map(DeviceId::as_str), self.header, id_in_body].into_iter();
+        let mut names = [
+            self.own_device.map(DeviceId::as_str),
+            self.header,
+            id_in_body,
+        ]
+        .into_iter();
         let missing = "the header `X-Device-ID` is required";
         let missing = || Problem::invalid("header:X-Device-ID", "required", missing);
         let name = names.find_map(|name| name).ok_or_else(missing)?;

@@ -127,7 +127,7 @@ pub(super) async fn batch(
     body: Body,
 ) -> Result<Response, Problem> {
     let caller = DeviceCaller::new(&auth, Area::Events, &headers)?;
-    ingest_messages(&context, &caller, (&headers, body), false).await
+    ingest_messages(&context, &caller, &headers, body, false).await
 }
 
 /// Upload a picture or a clip for a face-recognition event.
@@ -163,7 +163,7 @@ pub(super) async fn media(
         Some(("image", _)) => ("image", IMAGE_BYTES_MAX),
         Some(("video", _)) => ("video", VIDEO_BYTES_MAX),
         Some(("application", "json")) => {
-            return ingest_messages(&context, &caller, (&headers, body), true).await;
+            return ingest_messages(&context, &caller, &headers, body, true).await;
         },
         _ => {
             let detail = "the Content-Type must be image/jpeg, video/mp4 or application/json";
@@ -200,7 +200,8 @@ pub(super) async fn media(
 async fn ingest_messages(
     context: &Context,
     caller: &DeviceCaller<'_>,
-    (headers, body): (&HeaderMap, Body),
+    headers: &HeaderMap,
+    body: Body,
     is_media: bool,
 ) -> Result<Response, Problem> {
     let bytes_max = if is_media {
@@ -209,8 +210,8 @@ async fn ingest_messages(
         BATCH_BYTES_MAX
     };
     let read_body = context
-        .large
-        .read(caller.principal, (headers, body), bytes_max);
+        .body_budget
+        .read(caller.principal, headers, body, bytes_max);
     let (body, _permits) = read_body.await?;
     let (id, device) = caller.device(context, wire::sender(&body)).await?;
 

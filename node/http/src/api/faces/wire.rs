@@ -122,10 +122,11 @@ impl Reader<'_> {
             metadata_confidence.and_then(|value| ingest::confidence(value).ok()?);
         let confidence = event.take(&["confidence"]).unwrap_or_default();
 
-        let image = event.file(&["image"], ("image", "image/jpeg"), IMAGE_BYTES_MAX);
+        let image = event.file(&["image"], "image", "image/jpeg", IMAGE_BYTES_MAX);
         let clip = event.file(
             &["video_clip", "video"],
-            ("video", "video/mp4"),
+            "video",
+            "video/mp4",
             VIDEO_BYTES_MAX,
         );
         if self.is_media && !matches!(image, Ok(Some(_))) && !matches!(clip, Ok(Some(_))) {
@@ -274,7 +275,8 @@ impl EventFields {
     fn file(
         &mut self,
         fields: &[&str],
-        (name, content_type): (&str, &str),
+        name: &str,
+        content_type: &str,
         bytes_max: usize,
     ) -> Result<Option<InlineAttachment>, String> {
         let field = fields.first().unwrap_or(&name);

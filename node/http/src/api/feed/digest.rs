@@ -93,9 +93,9 @@ pub(crate) async fn stream(
         followed: client.map(|client| (client, context.services.feed.events(None))),
         context,
         reader,
-        catalog: 0,
+        catalog_revision: 0,
         states: None,
-        _held: (permit, names::GaugeGuard::new(names::STREAMS, "api")),
+        _guards: (permit, names::GaugeGuard::new(names::STREAMS, "api")),
     };
     // The first poll sets the baseline and is not a change.
     let mut first = watcher.poll_changes().await;
@@ -118,9 +118,9 @@ struct Watcher {
     context: Context,
     reader: StreamPrincipal,
     followed: Option<(String, EventStream)>,
-    catalog: u64,
+    catalog_revision: u64,
     states: Option<Arc<ClusterTally>>,
-    _held: (Permit, names::GaugeGuard),
+    _guards: (Permit, names::GaugeGuard),
 }
 
 impl Watcher {
@@ -139,7 +139,7 @@ impl Watcher {
     async fn poll_changes(&mut self) -> Digest {
         let mut changed = BTreeSet::new();
         let revision = self.context.services.catalog.revision();
-        if std::mem::replace(&mut self.catalog, revision) != revision {
+        if std::mem::replace(&mut self.catalog_revision, revision) != revision {
             changed.insert("catalog");
         }
 

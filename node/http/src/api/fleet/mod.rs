@@ -54,7 +54,7 @@ const CLASSES: [Class; 5] = [
 /// Counts that all viewers share.
 #[derive(Default)]
 pub(super) struct Summaries {
-    whole: Cache<Arc<FleetSummary>>,
+    summary: Cache<Arc<FleetSummary>>,
     states: Cache<Arc<ClusterTally>>,
 }
 
@@ -89,7 +89,7 @@ impl Summaries {
 )]
 pub(super) async fn get(State(context): State<Context>, scope: Scope) -> Result<Response, Problem> {
     let count = summary(&context.services, &scope);
-    let summary = context.summaries.whole.get(&scope, count).await?;
+    let summary = context.summaries.summary.get(&scope, count).await?;
     Ok(Json(summary.as_ref()).into_response())
 }
 

@@ -107,14 +107,14 @@ pub(super) async fn status(
 pub(in crate::api) fn authorize(auth: &AuthContext) -> Result<(), Problem> {
     let forbidden = |detail: &str| Err(Problem::new(Kind::Forbidden).with_detail(detail));
     // Unlike an erasure, a deletion is open to other machines on a listener without TLS.
-    if auth.is_far {
+    if auth.is_remote {
         return forbidden(
             "this listener has no TLS: to erase history from another machine, use HTTPS",
         );
     }
 
     for area in [Area::Devices, Area::Shadows] {
-        if auth.principal.rights.scope(area, Verb::Delete) != AccessScope::Everything {
+        if auth.principal.permissions.scope(area, Verb::Delete) != AccessScope::Everything {
             return forbidden(
                 "erasing history needs permission to delete all devices and all shadows, because it includes earlier devices with this ID",
             );

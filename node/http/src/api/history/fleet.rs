@@ -40,7 +40,7 @@ pub(super) struct TargetPager {
     source: Option<Source>,
     unregistered: VecDeque<DeviceId>,
     /// The selected IDs that count toward the limit of a chart. The shards bound the others.
-    pub(super) counted: u64,
+    pub(super) count: u64,
 }
 
 /// The origin of the unregistered IDs.
@@ -57,7 +57,7 @@ impl TargetPager {
             registered: VecDeque::new(),
             source: can_match.then_some(Source::LatestValues),
             unregistered: VecDeque::new(),
-            counted: 0,
+            count: 0,
         }
     }
 
@@ -100,7 +100,7 @@ impl TargetPager {
             } else if let Some(target) = self.registered.pop_front() {
                 self.unregistered
                     .pop_front_if(|id| id.as_str() == target.device);
-                self.counted += 1;
+                self.count += 1;
                 page.push(target);
             } else {
                 break;
@@ -134,7 +134,7 @@ impl TargetPager {
                     && let Some(id) = scan.stored.next(services, gaps).await?
                 {
                     if is_selected(query, &id) && !scan.is_registered(services, scope, &id).await? {
-                        self.counted += 1;
+                        self.count += 1;
                         self.unregistered.push_back(id);
                     }
                 }

@@ -118,7 +118,8 @@ pub(super) async fn daily(
     add_runs(
         &mut reader,
         &mut result,
-        (std::slice::from_ref(&subject.target), &[]),
+        std::slice::from_ref(&subject.target),
+        &[],
         &runs,
     )
     .await?;

@@ -74,7 +74,7 @@ pub(super) async fn of_device(
     let mut result = QueryResult::default();
     let range = if let Some(step) = step {
         let (range, runs) = input::split_into_steps(&parameters, range, step)?;
-        add_runs(&mut reader, &mut result, (&devices, &metrics), &runs).await?;
+        add_runs(&mut reader, &mut result, &devices, &metrics, &runs).await?;
         range
     } else {
         let query = Query::Samples {
@@ -141,9 +141,9 @@ pub(super) async fn of_fleet(
     let mut count = 0;
     while let Some(devices) = pager.next(services, &scope, &mut reader.gaps).await? {
         count += devices.len();
-        check_count(pager.counted)?;
+        check_count(pager.count)?;
         let metrics = [metric.clone()];
-        add_runs(&mut reader, &mut result, (&devices, &metrics), &runs).await?;
+        add_runs(&mut reader, &mut result, &devices, &metrics, &runs).await?;
     }
 
     let series = Series {
@@ -257,7 +257,8 @@ async fn metrics(
 pub(super) async fn add_runs(
     reader: &mut HistoryReader<'_>,
     result: &mut QueryResult,
-    (devices, metrics): (&[Target], &[String]),
+    devices: &[Target],
+    metrics: &[String],
     runs: &[Run],
 ) -> Result<(), Problem> {
     for (range, step) in runs {

@@ -32,7 +32,7 @@ struct Kinds {
 #[derive(Clone, Copy)]
 struct TimelineCursor {
     times: (Timestamp, Timestamp),
-    shown: u16,
+    skip: u16,
 }
 
 impl TimelineCursor {
@@ -41,7 +41,7 @@ impl TimelineCursor {
         let position = input::position(position)?;
         Some(Self {
             times: (position.at, position.received),
-            shown: skip.parse().ok()?,
+            skip: skip.parse().ok()?,
         })
     }
 
@@ -49,10 +49,10 @@ impl TimelineCursor {
     fn encode_after(entries: &[Entry]) -> Option<String> {
         let times = |entry: &Entry| (entry.at.millis(), entry.received.millis());
         let (at, received) = times(entries.last()?);
-        let ties = entries
+        let same_time = entries
             .iter()
             .filter(|entry| times(entry) == (at, received));
-        Some(format!("{at}-{received}/{}", ties.count()))
+        Some(format!("{at}-{received}/{}", same_time.count()))
     }
 }
 
@@ -88,7 +88,7 @@ pub(super) async fn list(
 
     let kinds = kinds(&parameters)?;
     let cursor = parameters.after(TimelineCursor::parse)?;
-    let skip = cursor.map_or(0, |cursor| usize::from(cursor.shown));
+    let skip = cursor.map_or(0, |cursor| usize::from(cursor.skip));
 
     let mut reader = HistoryReader::new(services);
     let mut limit = parameters.limit()?;

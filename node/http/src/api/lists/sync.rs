@@ -147,7 +147,7 @@ pub(super) async fn sync(
         list,
         source,
         ids: diff.additions.into_iter(),
-        is_begun: false,
+        needs_comma: false,
     };
     let first = [
         envelope.strip_suffix(END).unwrap_or_default(),
@@ -218,7 +218,7 @@ struct Additions {
     list: ListId,
     source: Source,
     ids: std::vec::IntoIter<String>,
-    is_begun: bool,
+    needs_comma: bool,
 }
 
 impl Additions {
@@ -231,7 +231,7 @@ impl Additions {
                 continue;
             }
             entry.display_name = entry.display_name.filter(|_| self.source.dev_mode);
-            if std::mem::replace(&mut self.is_begun, true) {
+            if std::mem::replace(&mut self.needs_comma, true) {
                 chunk.push(b',');
             }
             chunk.extend_from_slice(&body::bytes(&entry));

@@ -37,11 +37,11 @@ pub(crate) struct EnrolmentContext {
     /// The requested device, once the request is parsed.
     pub(super) device: Option<DeviceId>,
     /// The device whose certificate the client presented.
-    own: Option<DeviceId>,
+    own_device: Option<DeviceId>,
     chain: Vec<CertificateDer<'static>>,
     address: String,
     /// Rate limit key for rejections.
-    account: Option<String>,
+    rate_limit_key: Option<String>,
 }
 
 impl FromRequestParts<Context> for EnrolmentContext {
@@ -57,14 +57,14 @@ impl FromRequestParts<Context> for EnrolmentContext {
             context: context.clone(),
             principal: auth.principal.clone(),
             device: None,
-            own: auth.device().cloned(),
+            own_device: auth.device().cloned(),
             chain: peer
                 .map(|peer| peer.certificates.to_vec())
                 .unwrap_or_default(),
             address: client_address
                 .map(|ClientAddress(ip)| address_key(*ip))
                 .unwrap_or_default(),
-            account: None,
+            rate_limit_key: None,
         })
     }
 }
@@ -73,12 +73,12 @@ impl EnrolmentContext {
     /// Authenticates the caller. `scope` is the device scope of its token or session.
     pub(super) fn authenticate(&mut self, scope: &Scope) -> Result<EnrolmentCredential, Problem> {
         let leaf = self.chain.first().cloned();
-        if let Some(device) = self.own.clone() {
+        if let Some(device) = self.own_device.clone() {
             return Ok(EnrolmentCredential::Renewal(device, leaf));
         }
         if !scope.is_empty() {
             return Ok(EnrolmentCredential::User(Arc::clone(
-                &self.principal.rights,
+                &self.principal.permissions,
             )));
         }
 
@@ -87,7 +87,7 @@ impl EnrolmentContext {
             .as_ref()
             .and_then(|leaf| CertificateIdentity::from_certificate(leaf).ok())
         else {
-            if let umbel_services::access::AuthMethod::Token(name) = &self.principal.by {
+            if let umbel_services::access::AuthMethod::Token(name) = &self.principal.auth_method {
                 return Err(problem(
                     Kind::Forbidden,
                     format!("token:{name} has no permission to write devices"),
@@ -101,7 +101,7 @@ impl EnrolmentContext {
         let rate_limit_key = format!("{} {}", identity.certificate_id, self.address);
         if let Some(wait) = self
             .context
-            .refusals
+            .rejection_limiter
             .retry_after(&rate_limit_key, Instant::now())
         {
             let reason = format!(
@@ -110,7 +110,7 @@ impl EnrolmentContext {
             );
             return Err(problem(Kind::TooManyRequests, reason).retry_after(wait));
         }
-        self.account = Some(rate_limit_key);
+        self.rate_limit_key = Some(rate_limit_key);
 
         let verification = self
             .context
@@ -124,11 +124,14 @@ impl EnrolmentContext {
     /// Builds the response and attaches the data for the audit log.
     pub(super) fn finish(self, outcome: Result<Response, Problem>) -> Response {
         let mut response = outcome.into_response();
-        if let Some(rate_limit_key) = self.account.filter(|_| response.status().is_client_error()) {
+        if let Some(rate_limit_key) = self
+            .rate_limit_key
+            .filter(|_| response.status().is_client_error())
+        {
             // The limit applies to the next request.
             let _remaining = self
                 .context
-                .refusals
+                .rejection_limiter
                 .try_acquire(&rate_limit_key, Instant::now());
         }
         response.extensions_mut().insert(self.principal);

@@ -137,7 +137,7 @@ pub(crate) async fn attempt(
 
     let issuer = &context.services.issuer;
     // The route checks only the permission on templates.
-    let scope = Scope(auth.principal.rights.scope(Area::Devices, Verb::Read));
+    let scope = Scope(auth.principal.permissions.scope(Area::Devices, Verb::Read));
     let chain = attempt
         .certificate
         .as_deref()
@@ -273,7 +273,7 @@ async fn preview_device(
             let error = EnrolmentError::from(cause);
             (
                 None,
-                Some(ProvisioningRejection::new(error.code(), error.why)),
+                Some(ProvisioningRejection::new(error.code(), error.reason)),
             )
         },
     };

@@ -84,8 +84,11 @@ async fn try_sign(
     }
     // Accept only tokens. A browser sends a session cookie automatically, even for another site's
     // page.
-    let scope = if matches!(enrolment.principal.by, AuthMethod::Token(_)) {
-        enrolment.principal.rights.scope(Area::Devices, Verb::Write)
+    let scope = if matches!(enrolment.principal.auth_method, AuthMethod::Token(_)) {
+        enrolment
+            .principal
+            .permissions
+            .scope(Area::Devices, Verb::Write)
     } else {
         AccessScope::Nothing
     };
@@ -105,13 +108,13 @@ async fn try_sign(
     // A bootstrap client requests an ID other than its own, and may select only a device CA.
     let request = EnrolmentRequest {
         device,
-        paper: CertificateSource::New {
+        source: CertificateSource::New {
             request: csr,
             authority: ca,
             validity: None,
         },
-        said: EnrollmentAttributes::default(),
-        door: "est",
+        attributes: EnrollmentAttributes::default(),
+        method: "est",
     };
     let enrolled = enrol(&enrolment.context.services, &credential, request).await?;
 
@@ -173,5 +176,5 @@ pub(crate) async fn render_plain_error(mut response: Response) -> Response {
         let challenge = HeaderValue::from_static(r#"Basic realm="est""#);
         head.headers.insert(header::WWW_AUTHENTICATE, challenge);
     }
-    (head, format!("{}\n", EnrolmentError::from(problem).why)).into_response()
+    (head, format!("{}\n", EnrolmentError::from(problem).reason)).into_response()
 }

@@ -81,7 +81,8 @@ struct MqttEndpoint {
 
 impl MqttEndpoint {
     fn new(
-        (host, port): (&str, u16),
+        host: &str,
+        port: u16,
         chain: &[CertificateDer<'_>],
         cas: &[CertificateDer<'_>],
     ) -> Option<Self> {
@@ -153,33 +154,33 @@ pub(crate) async fn issue(
     let cas = issuer.authorities();
     let request = EnrolmentRequest {
         device: id,
-        paper: CertificateSource::New {
+        source: CertificateSource::New {
             request: signing_request,
             authority: None,
             validity,
         },
-        said: EnrollmentAttributes::default(),
-        door: EnrolmentMethod::Register.as_str(),
+        attributes: EnrollmentAttributes::default(),
+        method: EnrolmentMethod::Register.as_str(),
     };
-    let credential = EnrolmentCredential::User(principal.rights);
+    let credential = EnrolmentCredential::User(principal.permissions);
     let certificate = enrol(&context.services, &credential, request)
         .await?
         .certificate;
 
-    let endpoint = |port| MqttEndpoint::new((host(&uri, &headers), port), &chain, &cas);
-    let issued = IssuedCertificate {
+    let endpoint = |port| MqttEndpoint::new(host(&uri, &headers), port, &chain, &cas);
+    let response = IssuedCertificate {
         id: certificate_id(&certificate.der).to_string(),
         certificate: certificate.pem,
         private_key,
         ca: cas.iter().map(pem).collect(),
-        expires_at: certificate.ends_at.into(),
+        expires_at: certificate.expires_at.into(),
         mqtt: issuer.mqtt_port().and_then(endpoint),
         api_port: issuer.api_port(),
     };
     Ok((
         StatusCode::CREATED,
         [(header::CACHE_CONTROL, "no-store")],
-        Json(issued),
+        Json(response),
     )
         .into_response())
 }

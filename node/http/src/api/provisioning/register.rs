@@ -172,13 +172,13 @@ async fn provision(
     };
     let request = EnrolmentRequest {
         device: device.clone(),
-        paper: CertificateSource::New {
+        source: CertificateSource::New {
             request: signing_request,
             authority: None,
             validity: validity("query:valid_for", query.valid_for.as_deref())?,
         },
-        said: requested_attributes(&registration)?,
-        door: "register",
+        attributes: requested_attributes(&registration)?,
+        method: "register",
     };
     let Enrolled {
         certificate,
@@ -203,7 +203,7 @@ async fn provision(
         certificate: DeviceCertificateBundle {
             device_cert: BASE64.encode(&certificate.pem),
             ca_chain: BASE64.encode(ca_chain),
-            expires_at: certificate.ends_at.into(),
+            expires_at: certificate.expires_at.into(),
         },
         config: RawValue::from_string(body::text(config))
             .unwrap_or_else(|_never| RawValue::NULL.to_owned()),

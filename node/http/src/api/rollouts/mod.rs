@@ -249,7 +249,7 @@ fn find(context: &Context, name: &Name) -> Result<Rollout, Problem> {
 async fn find_visible(context: &Context, scope: &Scope, name: &Name) -> Result<Rollout, Problem> {
     let stored = read(context, |catalog| catalog.get(Kind::Rollout, name).cloned());
     if let Some(stored) = stored
-        && !is_visible(&context.services, scope, (Kind::Rollout, name), &stored).await?
+        && !is_visible(&context.services, scope, Kind::Rollout, name, &stored).await?
     {
         return Err(Problem::not_found("rollout", name.as_str()));
     }
@@ -257,7 +257,9 @@ async fn find_visible(context: &Context, scope: &Scope, name: &Name) -> Result<R
 }
 
 fn readable_devices(principal: &Principal) -> AccessScope {
-    principal.rights.scope(Area::Devices, access::Verb::Read)
+    principal
+        .permissions
+        .scope(Area::Devices, access::Verb::Read)
 }
 
 /// Counts a rollout's current target devices, without those of the wrong type. Returns `None` while a shard owner is unavailable.

@@ -50,7 +50,7 @@ pub(super) async fn add_status(
     }
 
     let Gathered {
-        found: mut statuses,
+        merged: mut statuses,
         missing,
     } = context.services.sinks.statuses().await;
     let catalog = read(context, Catalog::clone);
@@ -193,7 +193,8 @@ async fn list(
     PathParams(ResourcePath { name }): PathParams<ResourcePath>,
     parameters: Parameters,
 ) -> Result<Json<DeadLetters>, Problem> {
-    let can_read_all = |area| principal.rights.scope(area, Verb::Read) == AccessScope::Everything;
+    let can_read_all =
+        |area| principal.permissions.scope(area, Verb::Read) == AccessScope::Everything;
     if ![Area::Devices, Area::Shadows, Area::Clients]
         .into_iter()
         .all(can_read_all)
@@ -207,14 +208,14 @@ async fn list(
     let mut letters = sinks(&context, &name)?.dead_letters(name, limit).await;
     if !can_read_all(Area::Events) {
         // Any record can hold a device event, and a server's error can quote the record.
-        for letter in &mut letters.found {
+        for letter in &mut letters.merged {
             letter.payload.clear();
             HIDDEN_REASON.clone_into(&mut letter.reason);
         }
     }
 
     Ok(Json(DeadLetters {
-        items: letters.found.into_iter().map(Into::into).collect(),
+        items: letters.merged.into_iter().map(Into::into).collect(),
         missing_nodes: letters.missing.iter().map(|node| node.0).collect(),
     }))
 }
@@ -270,7 +271,7 @@ fn sinks<'a>(context: &'a Context, name: &Name) -> Result<&'a SinkService, Probl
 
 fn counted(total: &Gathered<u64>) -> Json<DeadLetterCount> {
     Json(DeadLetterCount {
-        count: total.found,
+        count: total.merged,
         missing_nodes: total.missing.iter().map(|node| node.0).collect(),
     })
 }

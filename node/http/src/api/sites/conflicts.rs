@@ -171,7 +171,7 @@ pub(super) async fn list(
         .await?;
     let is_visible = |conflict: &Conflict| {
         principal
-            .rights
+            .permissions
             .scope(area(&conflict.item), Verb::Read)
             .covers_site(Verb::Write, &name)
     };

@@ -353,8 +353,8 @@ pub(super) async fn invite(
             request.ttl_seconds.unwrap_or(TTL_DEFAULT),
             TTL_MAX,
         )?,
-        pins: !request.system_roots,
-        by: principal.name.to_string(),
+        pins_ca: !request.system_roots,
+        author: principal.name.to_string(),
     };
 
     let (token, expires_at) = site_links(&context)?.invite(&name, invite).await?;

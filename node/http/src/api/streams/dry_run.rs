@@ -213,7 +213,7 @@ pub(crate) async fn decode_frame(
     stream: &Stream,
     message: &Message,
 ) -> Result<Result<Decoded, String>, Problem> {
-    Scope(principal.rights.scope(Area::Devices, Verb::Read))
+    Scope(principal.permissions.scope(Area::Devices, Verb::Read))
         .require_unrestricted("the controller tables")?;
     let Some(topic) = SensorTopic::parse(&message.topic) else {
         let example = "tele/f2-02005e1000a1/sensor-mode/J1/sensor-1";

@@ -116,7 +116,7 @@ pub(super) async fn list(
         .read(umbel_core::catalog::Catalog::streams);
     let can_read_messages = [Area::Devices, Area::Shadows, Area::Clients, Area::Events]
         .into_iter()
-        .all(|area| auth.principal.rights.scope(area, Verb::Read) == AccessScope::Everything);
+        .all(|area| auth.principal.permissions.scope(area, Verb::Read) == AccessScope::Everything);
 
     let items = streams.into_iter().map(|stream| {
         let status = statuses.streams.remove(&*stream.name).unwrap_or_default();

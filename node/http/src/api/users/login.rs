@@ -84,7 +84,7 @@ pub(crate) async fn login(
         name: name.clone(),
         password: Secret::new(password),
         address,
-        agent: user_agent(&headers),
+        user_agent: user_agent(&headers),
     };
 
     let new_session = match context.gatekeeper.login(login).await {
@@ -157,7 +157,7 @@ pub(crate) async fn logout(
     State(context): State<Context>,
     Extension(auth): Extension<AuthContext>,
 ) -> Result<(StatusCode, [(HeaderName, HeaderValue); 1]), Problem> {
-    if let AuthMethod::Session(id) = &auth.principal.by {
+    if let AuthMethod::Session(id) = &auth.principal.auth_method {
         context.gatekeeper.end_session(id).await?;
     }
     let cookie = [(header::SET_COOKIE, Cookie::clear())];
@@ -178,8 +178,8 @@ pub(crate) async fn me(
     State(context): State<Context>,
     Extension(auth): Extension<AuthContext>,
 ) -> Json<Me> {
-    let mut me = Me::new(&auth.principal, auth.csrf.as_deref(), auth.ends_at);
-    if auth.principal.by == AuthMethod::Local {
+    let mut me = Me::new(&auth.principal, auth.csrf.as_deref(), auth.expires_at);
+    if auth.principal.auth_method == AuthMethod::Local {
         let file = context.gatekeeper.key_file();
         me.key_file = file.and_then(|file| Some(file.to_str()?.to_owned()));
     }
@@ -210,15 +210,15 @@ pub(crate) async fn change_password(
         present: current,
         next,
     } = body::parse_body(&headers, &body)?;
-    if !matches!(auth.principal.by, AuthMethod::Session(_)) {
+    if !matches!(auth.principal.auth_method, AuthMethod::Session(_)) {
         let detail = "only a user who logged in with a password can change it here; otherwise see `umbel user`";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
 
     let change = PasswordChange {
         principal: auth.principal,
-        present: Secret::new(current),
-        next: Secret::new(next),
+        current_password: Secret::new(current),
+        new_password: Secret::new(next),
         address,
     };
     context.gatekeeper.change_password(change).await?;

@@ -78,7 +78,7 @@ pub(crate) async fn login(
     let login = LinkLogin {
         code: Secret::new(code),
         address,
-        agent: user_agent(&headers),
+        user_agent: user_agent(&headers),
     };
     let new_session = context.gatekeeper.login_by_link(login).await?;
     Ok(session_response(

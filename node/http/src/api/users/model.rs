@@ -73,11 +73,11 @@ impl Me {
     ) -> Self {
         Self {
             name: principal.name.as_ref().to_owned(),
-            by: AuthenticationMethod::from(&principal.by),
+            by: AuthenticationMethod::from(&principal.auth_method),
             csrf: csrf.map(str::to_owned),
             ends_at: expires_at.map(Moment),
             key_file: None,
-            rights: rights(&principal.rights),
+            rights: rights(&principal.permissions),
         }
     }
 
@@ -85,7 +85,7 @@ impl Me {
         Self::new(
             &session.principal,
             Some(&session.csrf),
-            Some(session.ends_at),
+            Some(session.expires_at),
         )
     }
 }
@@ -130,9 +130,9 @@ impl LoginSession {
             id: session.id.as_str().to_owned(),
             user: session.user.as_str().to_owned(),
             address: session.address.map(|address| address.to_string()),
-            agent: session.agent.clone(),
-            made_at: session.made_at.into(),
-            ends_at: session.ends_at.into(),
+            agent: session.user_agent.clone(),
+            made_at: session.created_at.into(),
+            ends_at: session.expires_at.into(),
             is_this: is_current,
         }
     }

@@ -157,7 +157,7 @@ async fn complete_login(
         secret: cookie.secret,
         origin,
         address,
-        agent: user_agent(headers),
+        user_agent: user_agent(headers),
     };
 
     match context.gatekeeper.callback(callback).await {

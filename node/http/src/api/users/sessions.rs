@@ -154,13 +154,13 @@ pub(crate) async fn end_any(
 }
 
 fn to_login_session(session: &SessionView, principal: &Principal) -> LoginSession {
-    let is_current = principal.by == AuthMethod::Session(session.id.clone());
+    let is_current = principal.auth_method == AuthMethod::Session(session.id.clone());
     LoginSession::new(session, is_current)
 }
 
 /// Returns the caller's sessions, if the caller authenticated with a session.
 fn own_sessions(context: &Context, principal: &Principal) -> Vec<SessionView> {
-    match principal.by {
+    match principal.auth_method {
         AuthMethod::Session(_) => context.gatekeeper.sessions(Some(&principal.name)),
         AuthMethod::Token(_)
         | AuthMethod::Certificate(_)

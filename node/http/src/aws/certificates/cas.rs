@@ -57,14 +57,14 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
 struct CatalogCa {
     name: Name,
     resource: Arc<Resource>,
-    authority: CaSpec,
+    spec: CaSpec,
     certificate: CertificateDer<'static>,
     id: CertificateId,
 }
 
 impl CatalogCa {
     const fn status(&self) -> &'static str {
-        if self.authority.first_connect.is_inactive {
+        if self.spec.first_connect.is_inactive {
             "INACTIVE"
         } else {
             "ACTIVE"
@@ -141,23 +141,23 @@ async fn describe(
     let spec: Value = serde_json::from_str(&ca.resource.spec).unwrap_or_default();
     let is_sni_only = spec.get("sni_only") == Some(&Value::Bool(true));
 
-    let first_connect = &ca.authority.first_connect;
-    let (name, body) = match &first_connect.recipe {
+    let first_connect = &ca.spec.first_connect;
+    let (name, body) = match &first_connect.template {
         Some(JitTemplate::Named(name)) => (Some(name.as_str()), None),
         Some(JitTemplate::Document(body)) => (None, Some(body)),
         None => (None, None),
     };
     let role = spec.get("role_arn");
-    let registration = (first_connect.recipe.is_some() || role.is_some())
+    let registration = (first_connect.template.is_some() || role.is_some())
         .then(|| json!({ "templateName": name, "templateBody": body, "roleArn": role }));
 
     let validity = ValidityPeriod::from_certificate(&ca.certificate).ok();
     let validity = validity
         .map(|period| json!({ "notBefore": period.not_before, "notAfter": period.not_after }));
     let details = json!({
-        "certificatePem": ca.authority.certificate,
+        "certificatePem": ca.spec.certificate,
         // A CA that accepts unknown certificates also registers them.
-        "autoRegistrationStatus": if first_connect.newcomers == UnregisteredPolicy::Refuse { "DISABLE" } else { "ENABLE" },
+        "autoRegistrationStatus": if first_connect.unregistered == UnregisteredPolicy::Refuse { "DISABLE" } else { "ENABLE" },
         "lastModifiedDate": ca.resource.changed_at.seconds(),
         "customerVersion": ca.resource.revision,
         "certificateMode": if is_sni_only { "SNI_ONLY" } else { "DEFAULT" },
@@ -182,7 +182,7 @@ async fn list(
 
     let mut all = all(&call);
     all.retain(|ca| {
-        let template = &ca.authority.first_connect.recipe;
+        let template = &ca.spec.first_connect.template;
         let template_name = match template {
             Some(JitTemplate::Named(name)) => Some(name.as_str()),
             Some(JitTemplate::Document(_)) | None => None,
@@ -275,7 +275,7 @@ async fn delete(
     ensure_registration_required(&ca)?;
 
     let state_error = |message: &str| Err(AwsError::new(Exception::CertificateState, message));
-    if !ca.authority.first_connect.is_inactive {
+    if !ca.spec.first_connect.is_inactive {
         return state_error("The CA certificate is active: make it INACTIVE before you delete it");
     }
     if has_active(&call, ca.id).await? {
@@ -317,7 +317,7 @@ async fn has_active(call: &Call, issuer: CertificateId) -> Result<bool, AwsError
 
 /// Rejects a CA whose devices need no registration, because the AWS settings would lock them out.
 fn ensure_registration_required(ca: &CatalogCa) -> Result<(), AwsError> {
-    if ca.authority.first_connect.requires_registration() {
+    if ca.spec.first_connect.requires_registration() {
         return Ok(());
     }
     let name = &ca.name;
@@ -352,7 +352,7 @@ fn all(call: &Call) -> Vec<CatalogCa> {
             id: certificate_id(&certificate),
             name,
             resource,
-            authority: spec,
+            spec,
             certificate,
         })
     };

@@ -118,7 +118,7 @@ async fn make(
         Status::Inactive
     };
     let issuer = &call.services.issuer;
-    let is_fleet_wide = call.principal.rights.manages_all_devices();
+    let is_fleet_wide = call.principal.permissions.manages_all_devices();
     let csr = csr.map(|csr| csr.with_trusted_subject(is_fleet_wide));
     let client_ids = call.services.certificates.aws_client_ids(is_fleet_wide);
     let response = issuer

@@ -69,14 +69,14 @@ async fn create(call: Call, Segment(text): Segment, body: Bytes) -> Result<Respo
 /// `GetPolicy`.
 async fn get(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
     let (revision, versions) = find_policy(&call, &name(&text)?)?;
-    let default_version = versions.all.get(&versions.default);
+    let default_version = versions.by_number.get(&versions.default);
     Ok(json_response(json!({
         "policyName": text,
         "policyArn": call.arn("policy", &text),
         "policyDocument": default_version.map(document),
         "defaultVersionId": versions.default.to_string(),
         "creationDate": versions.created_at.seconds(),
-        "lastModifiedDate": default_version.map(|default_version| default_version.made_at.seconds()),
+        "lastModifiedDate": default_version.map(|default_version| default_version.created_at.seconds()),
         "generationId": revision.to_string(),
     })))
 }
@@ -92,7 +92,7 @@ async fn delete(call: Call, Segment(text): Segment) -> Result<Response, AwsError
     let name = name(&text)?;
     let (_, versions) = find_policy(&call, &name)?;
     let conflict = |reason: String| AwsError::new(Exception::DeleteConflict, reason);
-    if versions.all.len() > 1 {
+    if versions.by_number.len() > 1 {
         let reason = "Cannot delete the policy because it has one or more policy versions attached to it: delete those that are not the default first";
         return Err(conflict(reason.to_owned()));
     }

@@ -87,7 +87,7 @@ async fn create(
     let (_, versions) = find_policy(&call, &name)?;
     let fields = members(&document).unwrap_or_default();
     // Of several identical versions, the highest number is the new one.
-    let mut newest_first = versions.all.iter().rev();
+    let mut newest_first = versions.by_number.iter().rev();
     let new_version = newest_first.find(|(_, version)| version.document == fields);
     Ok(json_response(json!({
         "policyArn": call.arn("policy", &text),
@@ -103,7 +103,7 @@ async fn get(
     PolicyVersionPath(name, number): PolicyVersionPath,
 ) -> Result<Response, AwsError> {
     let (revision, versions) = find_policy(&call, &name)?;
-    let version = versions.all.get(&number);
+    let version = versions.by_number.get(&number);
     let version = version.ok_or_else(|| unknown(&name, number))?;
     Ok(json_response(json!({
         "policyArn": call.arn("policy", name.as_str()),
@@ -111,8 +111,8 @@ async fn get(
         "policyDocument": document(version),
         "policyVersionId": number.to_string(),
         "isDefaultVersion": number == versions.default,
-        "creationDate": version.made_at.seconds(),
-        "lastModifiedDate": version.made_at.seconds(),
+        "creationDate": version.created_at.seconds(),
+        "lastModifiedDate": version.created_at.seconds(),
         "generationId": revision.to_string(),
     })))
 }
@@ -120,11 +120,11 @@ async fn get(
 /// `ListPolicyVersions`, the latest first.
 async fn list(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
     let (_, versions) = find_policy(&call, &name(&text)?)?;
-    let summaries = versions.all.iter().rev().map(|(number, version)| {
+    let summaries = versions.by_number.iter().rev().map(|(number, version)| {
         json!({
             "versionId": number.to_string(),
             "isDefaultVersion": *number == versions.default,
-            "createDate": version.made_at.seconds(),
+            "createDate": version.created_at.seconds(),
         })
     });
     let summaries: Vec<_> = summaries.collect();

@@ -51,6 +51,6 @@ async fn create(
         "certificateId": claim.id.to_string(),
         "certificatePem": claim.pem,
         "keyPair": { "PublicKey": claim.keys.public, "PrivateKey": claim.keys.private },
-        "expiration": claim.ends_at.seconds(),
+        "expiration": claim.expires_at.seconds(),
     })))
 }

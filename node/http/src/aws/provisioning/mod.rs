@@ -261,7 +261,7 @@ fn template_summary(call: &Call, name: &Name, resource: &Resource) -> Result<Val
     let created_at = versions
         .all()
         .iter()
-        .filter_map(|version| version.made_at)
+        .filter_map(|version| version.created_at)
         .min();
     Ok(json!({
         "templateArn": TEMPLATES.arn(call, name),

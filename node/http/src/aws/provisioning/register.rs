@@ -74,7 +74,7 @@ async fn register(call: Call, body: Bytes) -> Result<Response, AwsError> {
     if let Some(group) = groups.find(|group| GROUPS.require(&call, group).is_err()) {
         return Err(failed(format!("The thing group {group} does not exist")));
     }
-    let permissions = &call.principal.rights;
+    let permissions = &call.principal.permissions;
     let attributes = provisioning::EnrollmentAttributes::from(thing);
 
     // All checks come before the first write, so that a refused request leaves nothing behind.
@@ -108,7 +108,7 @@ async fn register(call: Call, body: Bytes) -> Result<Response, AwsError> {
         certificate,
         status,
         policies,
-        is_its_own: is_attached,
+        is_already_assigned: is_attached,
     };
 
     let result = assign(
@@ -273,7 +273,7 @@ async fn certificate(call: &Call, origin: Origin) -> Result<(Certificate, bool),
         Origin::Recorded(certificate) => Ok((certificate, false)),
         Origin::Request(csr) => {
             let issuer = &call.services.issuer;
-            let csr = csr.with_trusted_subject(call.principal.rights.manages_all_devices());
+            let csr = csr.with_trusted_subject(call.principal.permissions.manages_all_devices());
             let client_ids = call.services.certificates.aws_client_ids(false);
             let issuance = issuer.make(
                 Some(csr),
@@ -329,7 +329,7 @@ fn failed(message: impl Into<String>) -> AwsError {
 
 fn map_registration_error(error: ServiceError) -> AwsError {
     if matches!(error.kind, problem::Kind::Conflict) {
-        failed(EnrolmentError::from(error).why)
+        failed(EnrolmentError::from(error).reason)
     } else {
         error.into()
     }

@@ -156,7 +156,7 @@ fn version_summary(
 ) -> Value {
     json!({
         "versionId": version.number,
-        "creationDate": version.made_at.unwrap_or(resource.changed_at).seconds(),
+        "creationDate": version.created_at.unwrap_or(resource.changed_at).seconds(),
         "isDefaultVersion": version.number == versions.default_number(),
     })
 }

@@ -112,7 +112,7 @@ async fn start(call: &Call, request: StartCommandExecutionRequest) -> Result<Res
     let (device, delivery) = target(call, Verb::Write, request.target_arn.as_deref()).await?;
     let (name, resource) = COMMANDS.require(
         call,
-        &name_of(COMMANDS.word, None, request.command_arn.as_deref())?,
+        &name_of(COMMANDS.arn_type, None, request.command_arn.as_deref())?,
     )?;
     if read(call, |catalog| catalog.is_deprecated(&name)) {
         return Err(AwsError::invalid(format!("Command {name} is deprecated.")));
@@ -254,7 +254,7 @@ async fn list(
         Status::aws_command_status,
     )?;
     if let Some(arn) = &request.command_arn {
-        listing.command = Some(parse_name(&name_of(COMMANDS.word, None, Some(arn))?)?);
+        listing.command = Some(parse_name(&name_of(COMMANDS.arn_type, None, Some(arn))?)?);
     }
 
     let started = request.started_time_filter.predicate()?;

@@ -135,7 +135,7 @@ impl Template {
         }
         Filler {
             values,
-            room: Command::BYTES_MAX,
+            remaining_bytes: Command::BYTES_MAX,
         }
         .fill(&mut document)?;
         Ok(Some(document))
@@ -145,7 +145,7 @@ impl Template {
 struct Filler {
     values: BTreeMap<String, Value>,
     /// Remaining bytes for substitutions. A template may repeat a long value many times.
-    room: usize,
+    remaining_bytes: usize,
 }
 
 impl Filler {
@@ -170,8 +170,8 @@ impl Filler {
             let replacement = value
                 .as_str()
                 .map_or_else(|| value.to_string(), str::to_owned);
-            self.room = self
-                .room
+            self.remaining_bytes = self
+                .remaining_bytes
                 .checked_sub(replacement.len())
                 .ok_or("the payload would be too long")?;
             if text.len() == OPENING.len() + name.len() + 1 {

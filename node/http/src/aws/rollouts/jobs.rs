@@ -123,7 +123,7 @@ impl Targets {
         }
 
         for arn in arns {
-            if let Ok(group) = name_of(GROUPS.word, None, Some(arn)) {
+            if let Ok(group) = name_of(GROUPS.arn_type, None, Some(arn)) {
                 self.groups.insert(GROUPS.require(call, &group)?.0);
             } else if let Ok(thing) = name_of("thing", None, Some(arn)) {
                 authorize_thing(call, Write, &input::thing(&thing)?).await?;
@@ -156,7 +156,7 @@ impl Targets {
 
 pub(super) struct Job {
     pub(super) rollout: Rollout,
-    said: Value,
+    spec: Value,
     changed_at: Timestamp,
 }
 
@@ -166,7 +166,7 @@ impl Job {
         rollout.definition.action.document()?;
         Some(Self {
             rollout,
-            said: value(resource),
+            spec: value(resource),
             changed_at: resource.changed_at,
         })
     }
@@ -181,7 +181,7 @@ impl Job {
         let services = &call.services;
         let scope = call.authorize(Read, Area::Catalog(JOBS.kind))?;
         let (name, resource) = JOBS.require(call, id)?;
-        if !visibility::is_visible(services, &scope, (JOBS.kind, &name), &resource).await? {
+        if !visibility::is_visible(services, &scope, JOBS.kind, &name, &resource).await? {
             return Err(JOBS.unknown(id));
         }
 
@@ -195,7 +195,7 @@ impl Job {
     }
 
     fn text(&self, pointer: &str) -> Option<&str> {
-        self.said.pointer(pointer)?.as_str()
+        self.spec.pointer(pointer)?.as_str()
     }
 
     const fn status(&self) -> &'static str {
@@ -216,7 +216,7 @@ impl Job {
     }
 
     fn targets(&self) -> Targets {
-        let names = |pointer| BTreeSet::deserialize(self.said.pointer(pointer)?).ok();
+        let names = |pointer| BTreeSet::deserialize(self.spec.pointer(pointer)?).ok();
         let things = self.rollout.definition.targets.devices.iter();
         Targets {
             things: things.map(ToString::to_string).collect(),
@@ -326,7 +326,7 @@ async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError
         "reasonCode": cause.map(|cause| &cause.code),
         "comment": cause.map(|cause| &cause.reason),
         "jobProcessDetails": progress.first().map(|all| all.observed.counts.job_process_details()),
-        "schedulingConfig": job.said.get("schedule").map(|_| Scheduling::from_rollout(&definition.schedule)),
+        "schedulingConfig": job.spec.get("schedule").map(|_| Scheduling::from_rollout(&definition.schedule)),
     });
     let description = merge_objects(
         merge_objects(job.summary(&call), details),

@@ -83,14 +83,14 @@ impl TagTarget {
         }
         let mut stored_types = [POLICIES, TEMPLATES, RULES, AUTHORITIES].into_iter();
         if let Some(resource_type) =
-            stored_types.find(|resource_type| resource_type.word == arn_type)
+            stored_types.find(|resource_type| resource_type.arn_type == arn_type)
         {
             return Ok(Self::Stored(resource_type, name.to_owned()));
         }
 
         let resource_type = [GROUPS, TYPES, JOBS, COMMANDS]
             .into_iter()
-            .find(|resource_type| resource_type.word == arn_type);
+            .find(|resource_type| resource_type.arn_type == arn_type);
         let resource_type = resource_type.ok_or_else(|| {
             AwsError::invalid(format!("{arn}: this type of resource has no tags"))
         })?;
@@ -191,7 +191,7 @@ async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> 
         TagTarget::InSpec(resource_type, name) => {
             let scope = call.authorize(Verb::Read, Area::Catalog(resource_type.kind))?;
             let (id, resource) = resource_type.require(&call, &name)?;
-            if !is_visible(&call.services, &scope, (resource_type.kind, &id), &resource).await? {
+            if !is_visible(&call.services, &scope, resource_type.kind, &id, &resource).await? {
                 return Err(resource_type.unknown(&name));
             }
 

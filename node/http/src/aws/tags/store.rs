@@ -17,7 +17,7 @@ const ATTEMPTS: usize = 3;
 type Tags = Map<String, Value>;
 
 fn key(resource_type: AwsResourceType, name: &Name) -> String {
-    format!("aws-tags/{}/{name}", resource_type.word)
+    format!("aws-tags/{}/{name}", resource_type.arn_type)
 }
 
 fn parsed(stored: Option<&str>) -> Tags {

@@ -65,8 +65,8 @@ impl MockAuthenticator {
         let secret = format!("umbel_pat_{about}");
         let principal = Principal {
             name: format!("token:{about}").into(),
-            by: AuthMethod::Token(name(about)),
-            rights: Arc::new(rights),
+            auth_method: AuthMethod::Token(name(about)),
+            permissions: Arc::new(rights),
         };
         let mut tokens = self.tokens.lock().expect("no panic");
         tokens.insert(secret.clone(), principal);
@@ -85,12 +85,12 @@ impl MockAuthenticator {
         let session = Session {
             principal: Principal {
                 name: user.into(),
-                by: AuthMethod::Session(name(&format!("s{number}"))),
-                rights: Arc::new(role("admin")),
+                auth_method: AuthMethod::Session(name(&format!("s{number}"))),
+                permissions: Arc::new(role("admin")),
             },
             csrf: "one-token".into(),
-            ends_at: Timestamp::from_millis(NOW.millis() + HOUR),
-            is_due: false,
+            expires_at: Timestamp::from_millis(NOW.millis() + HOUR),
+            needs_rotation: false,
         };
         let mut sessions = self.sessions.lock().expect("no panic");
         sessions.insert(secret.clone(), session.clone());
@@ -122,7 +122,7 @@ impl Gatekeeper for MockAuthenticator {
             return unauthenticated("the session is over");
         };
         Ok(Session {
-            is_due: self.is_due.load(std::sync::atomic::Ordering::Relaxed),
+            needs_rotation: self.is_due.load(std::sync::atomic::Ordering::Relaxed),
             ..session.clone()
         })
     }
@@ -132,7 +132,7 @@ impl Gatekeeper for MockAuthenticator {
         let sessions = self.sessions.lock().expect("no panic");
         let sessions = sessions.values().map(|session| &session.principal);
         let mut known = tokens.values().chain(sessions);
-        let known = known.find(|known| known.by == principal.by);
+        let known = known.find(|known| known.auth_method == principal.auth_method);
         known.map_or_else(|| unauthenticated("it is gone"), |known| Ok(known.clone()))
     }
 
@@ -177,16 +177,16 @@ impl Gatekeeper for MockAuthenticator {
     fn sessions(&self, user: Option<&str>) -> Vec<SessionView> {
         let sessions = self.sessions.lock().expect("no panic");
         let all = sessions.values().filter_map(|session| {
-            let AuthMethod::Session(id) = &session.principal.by else {
+            let AuthMethod::Session(id) = &session.principal.auth_method else {
                 return None;
             };
             Some(SessionView {
                 id: id.clone(),
                 user: name(&session.principal.name),
                 address: Some(Ipv4Addr::LOCALHOST.into()),
-                agent: None,
-                made_at: NOW,
-                ends_at: session.ends_at,
+                user_agent: None,
+                created_at: NOW,
+                expires_at: session.expires_at,
             })
         });
         all.filter(|session| user.is_none_or(|user| user == session.user.as_str()))
@@ -196,7 +196,8 @@ impl Gatekeeper for MockAuthenticator {
     fn end_session<'a>(&'a self, id: &'a Name) -> BoxFuture<'a, Result<bool, AuthenticationError>> {
         let mut sessions = self.sessions.lock().expect("no panic");
         let before = sessions.len();
-        sessions.retain(|_, session| session.principal.by != AuthMethod::Session(id.clone()));
+        sessions
+            .retain(|_, session| session.principal.auth_method != AuthMethod::Session(id.clone()));
         self.changes.send_modify(|count| *count += 1);
         Box::pin(std::future::ready(Ok(sessions.len() < before)))
     }
@@ -205,9 +206,9 @@ impl Gatekeeper for MockAuthenticator {
         &self,
         change: PasswordChange,
     ) -> BoxFuture<'_, Result<(), AuthenticationError>> {
-        let result = if change.present.reveal() != PASSWORD {
+        let result = if change.current_password.reveal() != PASSWORD {
             unauthenticated("wrong name or password")
-        } else if change.next.reveal().len() < 10 {
+        } else if change.new_password.reveal().len() < 10 {
             Err(AuthenticationError::Invalid(InvalidField {
                 pointer: "/next".to_owned(),
                 detail: "too short".to_owned(),

@@ -57,7 +57,7 @@ impl ScriptedCluster {
         self.nodes.set_peer(Peer {
             node,
             boot: Some(Boot(1)),
-            reach: Reachability::Connected,
+            reachability: Reachability::Connected,
         });
     }
 

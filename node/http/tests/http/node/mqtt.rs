@@ -110,7 +110,7 @@ impl TestNode {
     async fn session(&self, id: &str, principal: &str) -> Session {
         let client = ClientId::parse(id).expect("a client ID");
         let identity = Identity {
-            until: None,
+            expires_at: None,
             profile: None,
             claim: umbel_core::device::IdClaim::Listener,
             legacy_principal: principal

@@ -86,7 +86,7 @@ async fn start(policy: Policy) -> TestNode {
     );
     let (media, sinks) = storage_settings(folder.path());
     let (media, media_tasks) =
-        LocalMedia::start(media, (&fleet, SHARDS), &nodes, &clock).expect("media");
+        LocalMedia::start(media, &fleet, SHARDS, &nodes, &clock).expect("media");
     let adopted = watch::Sender::new(0);
     let kv = fleet.weak_kv();
     let sinks = SinkRunner::start(&sinks, (&catalog, &nodes), &broker, kv, &clock, adopted).await;
@@ -99,9 +99,9 @@ async fn start(policy: Policy) -> TestNode {
         fleet: fleet.local().clone(),
         transport: None,
         control_plane: Arc::clone(&cluster) as _,
-        clocks: None,
+        clock_offsets: None,
         started_at: NOW,
-        cuts: SnapshotReaders::default(),
+        snapshot_readers: SnapshotReaders::default(),
         usage: UsageLog::default(),
         handover: umbel_services::cluster::HandoverProgress::default(),
         sinks: Arc::clone(&sinks.sinks),
@@ -177,8 +177,8 @@ async fn start_fleet(
         .await
         .expect("a fleet");
     let timing = Timing {
-        deadline: TIMEOUT,
-        nobody_within: Duration::ZERO,
+        request_timeout: TIMEOUT,
+        ownerless_timeout: Duration::ZERO,
         ..Timing::default()
     };
     let (fleet, rounds) = FleetRouter::start(fleet, Arc::clone(cluster) as _, timing);
@@ -210,7 +210,7 @@ fn storage_settings(folder: &Path) -> (MediaSettings, SinkSettings) {
     let keep = Duration::from_hours(24);
     let files = umbel_media::Config {
         folder: folder.join("media"),
-        keep,
+        retention: keep,
         bytes_max: 1 << 20,
         file_bytes_max: 1 << 20,
         free_bytes_min: 0,

@@ -53,7 +53,7 @@ impl Connections {
             Some(existing)
                 if existing.is_connected()
                     && !self
-                        .take_overs
+                        .takeover_limiter
                         .admit(&identity.client, self.common.clock.tick()) =>
             {
                 metrics::refused("take_over");

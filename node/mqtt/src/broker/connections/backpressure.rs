@@ -24,10 +24,10 @@ use crate::broker::common::Common;
 /// Number of retrying sessions that starts backpressure. Fewer may have exceeded their own quota.
 const RETRYING_MIN: usize = 32;
 const WINDOW: WindowLimits = WindowLimits {
-    first: 256,
+    initial: 256,
     min: 64,
     max: 8_192,
-    quick: Duration::from_secs(1),
+    latency_threshold: Duration::from_secs(1),
     order: QueueOrder::Fifo,
 };
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,7 +43,7 @@ pub(crate) struct Backpressure {
     common: Arc<Common>,
     window: CongestionWindow,
     retrying: Arc<AtomicUsize>,
-    is_on: AtomicBool,
+    is_active: AtomicBool,
     review: Mutex<Review>,
 }
 
@@ -66,12 +66,15 @@ impl Drop for Retrying {
 
 impl Backpressure {
     pub(super) fn new(common: Arc<Common>) -> Arc<Self> {
-        let quick = common.config.timeout_scale.apply(WINDOW.quick);
+        let quick = common.config.timeout_scale.apply(WINDOW.latency_threshold);
         Arc::new(Self {
             common,
-            window: CongestionWindow::new(WindowLimits { quick, ..WINDOW }),
+            window: CongestionWindow::new(WindowLimits {
+                latency_threshold: quick,
+                ..WINDOW
+            }),
             retrying: Arc::default(),
-            is_on: AtomicBool::new(false),
+            is_active: AtomicBool::new(false),
             review: Mutex::default(),
         })
     }
@@ -109,7 +112,7 @@ impl Backpressure {
     }
 
     fn applies(&self) -> bool {
-        self.is_on.load(Ordering::Relaxed) && self.review()
+        self.is_active.load(Ordering::Relaxed) && self.review()
     }
 
     /// Turns backpressure on or off, and returns whether it is on.
@@ -117,7 +120,7 @@ impl Backpressure {
         let now = Instant::now();
         let mut review = self.review.lock();
         if review.last.is_some_and(|last| now - last < REVIEW_INTERVAL) {
-            return self.is_on.load(Ordering::Relaxed);
+            return self.is_active.load(Ordering::Relaxed);
         }
         review.last = Some(now);
 
@@ -136,7 +139,7 @@ impl Backpressure {
             && review
                 .ownerless_since
                 .is_none_or(|since| now - since < OUTAGE_AFTER);
-        self.is_on.store(is_active, Ordering::Relaxed);
+        self.is_active.store(is_active, Ordering::Relaxed);
         is_active
     }
 
@@ -146,7 +149,7 @@ impl Backpressure {
         let is_down = |node| {
             peers
                 .iter()
-                .any(|peer| peer.node == node && peer.reach != Reachability::Connected)
+                .any(|peer| peer.node == node && peer.reachability != Reachability::Connected)
         };
         (0..self.common.ledger.shards()).any(|shard| {
             nodes

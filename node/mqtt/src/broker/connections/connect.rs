@@ -169,7 +169,7 @@ impl Connections {
             mailbox: Arc::clone(&mailbox),
             epoch: opened.epoch,
             policy: identity.policy,
-            pulse: opened.pulse,
+            activity: opened.activity_hook,
             version: connect.version,
             is_bridge: connect.is_bridge,
             window,
@@ -178,7 +178,7 @@ impl Connections {
                 .min(self.common.config.topic_alias_out_max),
             expiry: settings.expiry,
             // Use the clock that validated the certificate.
-            until: identity.until.map(|expires_at| {
+            authorized_until: identity.expires_at.map(|expires_at| {
                 self.common.clock.tick() + expires_at.since(self.common.clock.wall())
             }),
         });
@@ -448,7 +448,7 @@ impl Connections {
 
         // The subscriptions are gone, so other group members get the shared messages.
         self.sessions
-            .handle_undelivered(std::mem::take(&mut detached.leavings));
+            .handle_undelivered(std::mem::take(&mut detached.undelivered));
         self.close_link(mailbox, epoch, &mut detached);
         true
     }

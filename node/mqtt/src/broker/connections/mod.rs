@@ -47,9 +47,9 @@ pub(crate) struct Connections {
     pub(super) connected: Arc<Mailboxes>,
     index: Arc<index::ConnectionIndex>,
     pub(crate) cohorts: Arc<cohorts::Cohorts>,
-    windows: window::ProxyShared,
+    proxies: window::ProxyShared,
     pub(crate) backpressure: Arc<backpressure::Backpressure>,
-    take_overs: TakeoverLimiter,
+    takeover_limiter: TakeoverLimiter,
     /// Server references for drained clients.
     pub(super) other_servers: Mutex<Vec<String>>,
     /// Held during a step of a rebalance, so that concurrent requests cannot add up their rates.
@@ -72,8 +72,8 @@ impl Connections {
             connected,
             index: Arc::default(),
             cohorts: Arc::default(),
-            windows: window::ProxyShared::default(),
-            take_overs: TakeoverLimiter::default(),
+            proxies: window::ProxyShared::default(),
+            takeover_limiter: TakeoverLimiter::default(),
             other_servers: Mutex::default(),
             shedding: tokio::sync::Mutex::default(),
             meters: Meters::new(),

@@ -74,12 +74,15 @@ impl Connections {
 
     /// Checks the parts of the session that are on this node. Another node records its own losses.
     fn can_receive(&self, client: &ClientId) -> bool {
-        let mailboxes = [self.sessions.homes.get(client), self.connected.get(client)];
+        let mailboxes = [
+            self.sessions.durable.get(client),
+            self.connected.get(client),
+        ];
         mailboxes.iter().flatten().all(|mailbox| {
             let mut state = mailbox.lock();
             let queue = state.outbound_if_any();
             mailbox.is_connected()
-                && queue.is_none_or(|queue| queue.is_half_empty(&self.common.bounds))
+                && queue.is_none_or(|queue| queue.is_half_empty(&self.common.queue_limits))
         })
     }
 }

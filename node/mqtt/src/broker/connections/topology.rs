@@ -32,7 +32,7 @@ struct ObservedCluster {
 impl Connections {
     /// Starts following the cluster. Later calls are ignored.
     pub(crate) fn follow(self: &Arc<Self>) {
-        if !self.sessions.homes.begin_following() {
+        if !self.sessions.durable.begin_following() {
             return;
         }
         let connections = Weak::clone(&self.this);

@@ -106,7 +106,7 @@ impl Broker {
                 collect(mailbox, true);
             }
         });
-        for session in self.sessions.homes.iter() {
+        for session in self.sessions.durable.iter() {
             collect(&session, session.is_connected());
         }
 

@@ -93,7 +93,7 @@ pub(crate) struct TraceInput<'a> {
 }
 
 struct Trace {
-    recording: TraceSettings,
+    settings: TraceSettings,
     entries: VecDeque<TraceEntry>,
     overwritten: u64,
 }
@@ -102,8 +102,8 @@ struct Trace {
 pub(crate) struct Tracer {
     clock: Arc<dyn Clock>,
     /// The latest end time of any trace in milliseconds. Reset to 0 after it passes.
-    until: AtomicU64,
-    numbers: AtomicU64,
+    latest_end_millis: AtomicU64,
+    next_number: AtomicU64,
     traces: RwLock<BTreeMap<String, Mutex<Trace>>>,
 }
 
@@ -144,9 +144,9 @@ impl<'a> TraceInput<'a> {
 impl Tracer {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
-            numbers: AtomicU64::new(clock.wall().millis().saturating_mul(1_000).max(1)),
+            next_number: AtomicU64::new(clock.wall().millis().saturating_mul(1_000).max(1)),
             clock,
-            until: AtomicU64::new(0),
+            latest_end_millis: AtomicU64::new(0),
             traces: RwLock::default(),
         }
     }
@@ -157,7 +157,7 @@ impl Tracer {
         let mut traces = self.traces.write();
         let existing = traces
             .get_mut(client.as_str())
-            .map(|trace| trace.get_mut().recording);
+            .map(|trace| trace.get_mut().settings);
         if existing.is_some_and(|existing| existing.started_at == settings.started_at) {
             return true;
         }
@@ -165,7 +165,7 @@ impl Tracer {
         if existing.is_none() && traces.len() >= TRACES_MAX {
             let end_times = traces
                 .iter_mut()
-                .map(|(name, trace)| (trace.get_mut().recording.until, name.clone()));
+                .map(|(name, trace)| (trace.get_mut().settings.until, name.clone()));
             let Some((_, oldest)) = end_times.min().filter(|(until, _)| *until <= now) else {
                 return false;
             };
@@ -173,12 +173,12 @@ impl Tracer {
         }
 
         let trace = Trace {
-            recording: settings,
+            settings,
             entries: VecDeque::new(),
             overwritten: 0,
         };
         traces.insert(client.as_str().to_owned(), Mutex::new(trace));
-        self.until
+        self.latest_end_millis
             .fetch_max(settings.until.millis(), Ordering::Relaxed);
         true
     }
@@ -186,24 +186,24 @@ impl Tracer {
     pub(super) fn stop(&self, client: &ClientId) {
         let mut traces = self.traces.write();
         if let Some(trace) = traces.get_mut(client.as_str()) {
-            let until = &mut trace.get_mut().recording.until;
+            let until = &mut trace.get_mut().settings.until;
             *until = self.clock.shared().min(*until);
         }
         let end_times = traces
             .values_mut()
-            .map(|trace| trace.get_mut().recording.until.millis());
-        self.until
+            .map(|trace| trace.get_mut().settings.until.millis());
+        self.latest_end_millis
             .store(end_times.max().unwrap_or_default(), Ordering::Relaxed);
     }
 
     pub(super) fn read(&self, client: &ClientId, after: u64) -> Option<NodeTrace> {
         let now = self.clock.shared();
         let mut traces = self.traces.write();
-        traces.retain(|_, trace| now < trace.get_mut().recording.until + RETENTION);
+        traces.retain(|_, trace| now < trace.get_mut().settings.until + RETENTION);
         let trace = traces.get_mut(client.as_str())?.get_mut();
         let entries = trace.entries.iter().filter(|entry| entry.number > after);
         Some(NodeTrace {
-            recording: trace.recording,
+            recording: trace.settings,
             entries: entries.cloned().collect(),
             overwritten: trace.overwritten,
         })
@@ -211,33 +211,36 @@ impl Tracer {
 
     /// Records an event if the client is traced.
     pub(crate) fn record<'a>(&self, client: &str, input: impl FnOnce() -> TraceInput<'a>) {
-        let until = self.until.load(Ordering::Relaxed);
+        let until = self.latest_end_millis.load(Ordering::Relaxed);
         if until == 0 {
             return;
         }
         let now = self.clock.shared();
         if now.millis() >= until {
             // It fails if a trace began meanwhile.
-            let _is_reset =
-                self.until
-                    .compare_exchange(until, 0, Ordering::Relaxed, Ordering::Relaxed);
+            let _is_reset = self.latest_end_millis.compare_exchange(
+                until,
+                0,
+                Ordering::Relaxed,
+                Ordering::Relaxed,
+            );
             return;
         }
 
         let traces = self.traces.read();
         let trace = traces.get(client).map(Mutex::lock);
-        let Some(mut trace) = trace.filter(|trace| now < trace.recording.until) else {
+        let Some(mut trace) = trace.filter(|trace| now < trace.settings.until) else {
             return;
         };
 
         let input = input();
-        let payload = input.payload.filter(|_| trace.recording.has_payloads);
+        let payload = input.payload.filter(|_| trace.settings.has_payloads);
         if trace.entries.len() == ENTRIES_MAX {
             trace.entries.pop_front();
             trace.overwritten += 1;
         }
         trace.entries.push_back(TraceEntry {
-            number: self.numbers.fetch_add(1, Ordering::Relaxed),
+            number: self.next_number.fetch_add(1, Ordering::Relaxed),
             at: now,
             event: input.event,
             topic: input.topic.chars().take(TEXT_MAX).collect(),
@@ -248,7 +251,7 @@ impl Tracer {
 
     /// Records a packet of an open connection if its client is traced.
     pub(crate) fn record_packet(&self, client: &ClientId, packet: &Packet) {
-        if self.until.load(Ordering::Relaxed) == 0 {
+        if self.latest_end_millis.load(Ordering::Relaxed) == 0 {
             return;
         }
 

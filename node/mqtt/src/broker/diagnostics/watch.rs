@@ -55,7 +55,7 @@ impl Broker {
             principal: principal.to_owned(),
             policy: Policy::open().compile(&Context::new(client.clone())),
             client,
-            until: None,
+            expires_at: None,
             profile: None,
             claim: umbel_core::device::IdClaim::Listener,
             legacy_principal: None,

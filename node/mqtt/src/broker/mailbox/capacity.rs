@@ -18,12 +18,12 @@ impl Mailbox {
 
     /// Marks the session as ended permanently, as opposed to moved.
     pub(crate) fn set_terminated(&self) {
-        self.over.store(true, Ordering::Release);
+        self.is_terminated.store(true, Ordering::Release);
     }
 
     /// See [`Self::set_terminated`].
     pub(crate) fn is_terminated(&self) -> bool {
-        self.over.load(Ordering::Acquire)
+        self.is_terminated.load(Ordering::Acquire)
     }
 
     /// Updates the busy hint. Call after each change of the queue.

@@ -115,7 +115,7 @@ pub(crate) struct Mailbox {
     /// Durable session only: the term in which this node loaded it. It writes in no other term.
     term: Term,
     /// Durable session only: the epoch in which it began, if known.
-    began: SessionEpoch,
+    start_epoch: SessionEpoch,
     /// Epoch of the current connection. Older connections must close.
     epoch: AtomicU64,
     connected: AtomicBool,
@@ -123,9 +123,9 @@ pub(crate) struct Mailbox {
     /// [`Self::readiness`].
     busy: AtomicBool,
     /// The session has ended permanently, as opposed to moving to another owner.
-    over: AtomicBool,
+    is_terminated: AtomicBool,
     /// The client's policies changed, so the connection must be reauthorized.
-    summoned: AtomicBool,
+    needs_reauthorization: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -135,7 +135,7 @@ pub(crate) struct State {
     /// The session has ended or moved. Nothing may be added.
     pub(crate) ended: bool,
     /// Proxy only: the durable session may have more messages in storage.
-    pub(crate) hungry: bool,
+    pub(crate) needs_refill: bool,
     /// Durable session only: storage is being read for a remote proxy.
     pub(crate) reading: bool,
     /// Proxy only: the link to the durable session.
@@ -144,7 +144,7 @@ pub(crate) struct State {
     pub(crate) gateway: Option<Box<AttachedProxy>>,
     pub(crate) eviction: Option<Eviction>,
     /// Dropped once the connection has read the input that was pending when this was set.
-    pub(crate) roll_call: Option<oneshot::Sender<()>>,
+    pub(crate) catch_up_signal: Option<oneshot::Sender<()>>,
     pub(crate) waker: Option<Waker>,
     /// Maximum number of unacknowledged messages to the client. 0 while offline.
     pub(crate) window: u16,
@@ -183,7 +183,7 @@ impl Mailbox {
     ) -> Self {
         Self {
             term,
-            began: start_epoch,
+            start_epoch,
             ..Self::new(client, summary, Role::Durable, first_sequence)
         }
     }
@@ -194,20 +194,20 @@ impl Mailbox {
             summary,
             role,
             term: Term::default(),
-            began: SessionEpoch::default(),
+            start_epoch: SessionEpoch::default(),
             epoch: AtomicU64::new(0),
             connected: AtomicBool::new(false),
             busy: AtomicBool::new(false),
-            over: AtomicBool::new(false),
-            summoned: AtomicBool::new(false),
+            is_terminated: AtomicBool::new(false),
+            needs_reauthorization: AtomicBool::new(false),
             state: Mutex::new(State {
                 ended: false,
-                hungry: false,
+                needs_refill: false,
                 reading: false,
                 link: None,
                 gateway: None,
                 eviction: None,
-                roll_call: None,
+                catch_up_signal: None,
                 waker: None,
                 window: 0,
                 subscriptions: Vec::new(),
@@ -235,7 +235,7 @@ impl Mailbox {
 
     /// Returns the epoch in which the durable session began, or the lowest epoch if unknown.
     pub(crate) const fn start_epoch(&self) -> SessionEpoch {
-        self.began
+        self.start_epoch
     }
 
     pub(crate) const fn is_durable(&self) -> bool {
@@ -277,7 +277,7 @@ impl Mailbox {
         state.next_sequence = 1;
         state.backfill = None;
         state.link = None;
-        state.hungry = false;
+        state.needs_refill = false;
         state.eviction = None;
         state.window = connection.window;
         state.connection = Some(connection);
@@ -307,8 +307,8 @@ impl Mailbox {
         }
 
         Some(DetachedConnection {
-            leavings: undelivered,
-            sent,
+            undelivered,
+            highest_sent: sent,
             link: state.link.take(),
         })
     }
@@ -371,7 +371,7 @@ impl Mailbox {
         EndedSession {
             subscriptions: std::mem::take(&mut state.subscriptions),
             rows,
-            leavings: outbound
+            undelivered: outbound
                 .map_or_else(Undelivered::default, |outbound| outbound.into_undelivered()),
         }
     }
@@ -395,7 +395,7 @@ impl Mailbox {
         if self.epoch() != epoch || state.connection.is_none() {
             return None;
         }
-        state.roll_call = Some(sender);
+        state.catch_up_signal = Some(sender);
         state.wake();
         Some(receiver)
     }
@@ -422,7 +422,7 @@ impl Mailbox {
         delivery: Delivery,
         common: &Common,
     ) -> EnqueueResult {
-        let limits = &common.bounds;
+        let limits = &common.queue_limits;
         if state.ended {
             return EnqueueResult::Absent;
         }

@@ -7,13 +7,14 @@ use super::Mailbox;
 impl Mailbox {
     /// Sets the flag and wakes the connection.
     pub(crate) fn request_reauthorization(&self) {
-        self.summoned.store(true, Ordering::Release);
+        self.needs_reauthorization.store(true, Ordering::Release);
         self.lock().wake();
     }
 
     /// Returns and clears the flag.
     pub(crate) fn take_reauthorization_request(&self) -> bool {
         // Called on every poll of every connection, so read before writing.
-        self.summoned.load(Ordering::Relaxed) && self.summoned.swap(false, Ordering::AcqRel)
+        self.needs_reauthorization.load(Ordering::Relaxed)
+            && self.needs_reauthorization.swap(false, Ordering::AcqRel)
     }
 }

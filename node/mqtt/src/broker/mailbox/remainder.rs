@@ -11,15 +11,15 @@ pub(crate) struct EndedSession {
     /// Durable session only.
     pub(crate) rows: RemainingRows,
     /// Messages that were only in memory.
-    pub(crate) leavings: Undelivered,
+    pub(crate) undelivered: Undelivered,
 }
 
 #[derive(Debug)]
 pub(crate) struct DetachedConnection {
     /// Messages that were only in memory.
-    pub(crate) leavings: Undelivered,
+    pub(crate) undelivered: Undelivered,
     /// The highest sequence number the client was sent.
-    pub(crate) sent: u64,
+    pub(crate) highest_sent: u64,
     /// Proxy only: the link to the durable session.
     pub(crate) link: Option<Box<ProxyLink>>,
 }

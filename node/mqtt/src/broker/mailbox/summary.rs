@@ -53,7 +53,7 @@ pub(crate) struct Indexes {
     /// The progress of this node's proxies, by remote owner.
     pub(crate) proxies: BTreeMap<NodeId, ProgressDigest>,
     /// The progress of this node's durable sessions, by remote gateway.
-    pub(crate) homes: BTreeMap<NodeId, ProgressDigest>,
+    pub(crate) durable_sessions: BTreeMap<NodeId, ProgressDigest>,
 }
 
 /// One side's view of the link between a proxy and a durable session on another node.
@@ -166,7 +166,7 @@ impl ShardSummary {
         }
 
         let digests = if mailbox.is_durable() {
-            &mut indexes.homes
+            &mut indexes.durable_sessions
         } else {
             &mut indexes.proxies
         };

@@ -32,7 +32,7 @@ impl Outbound {
     pub(crate) fn reassign_inflight(&mut self, sequence: u64) {
         self.finish_sequence(sequence);
         self.deleting.insert(sequence);
-        self.of_others.insert(sequence);
+        self.reassigning.insert(sequence);
     }
 
     /// Returns whether the message is in flight and its PUBREC is not persisted yet.
@@ -98,7 +98,7 @@ impl Outbound {
     /// Records that the row was deleted.
     pub(crate) fn end_delete(&mut self, sequence: u64) {
         self.deleting.remove(&sequence);
-        self.of_others.remove(&sequence);
+        self.reassigning.remove(&sequence);
     }
 
     pub(super) fn position(&self, id: NonZeroU16) -> Option<usize> {

@@ -41,14 +41,14 @@ impl Outbound {
         let count_before = self.waiting.len();
         let mut bytes = 0;
         let mut qos0 = 0;
-        let released_backups = &mut self.returned;
+        let released_backups = &mut self.released_backups;
         self.waiting.retain(|delivery| {
             let has_to_stay = delivery.released || has_rows && delivery.sequence > 0;
             let is_expired = !has_to_stay && delivery.message.expires_at.is_some_and(is_past);
             if is_expired {
                 bytes += cost(&delivery.message);
                 qos0 += usize::from(delivery.qos == Qos::AtMostOnce);
-                released_backups.extend(delivery.share.as_ref().and_then(|share| share.lender));
+                released_backups.extend(delivery.share.as_ref().and_then(|share| share.backup));
             }
             !is_expired
         });
@@ -76,7 +76,7 @@ impl Outbound {
                 && !row.released
                 && !self.deleting.contains(&sequence)
                 && self.uncommitted.binary_search(&sequence).is_err();
-            if is_stored_only && (is_full || sequence > self.sent) {
+            if is_stored_only && (is_full || sequence > self.sent_before) {
                 self.spilled = self.spilled.saturating_sub(1);
                 self.uncount(row.cost);
                 self.deleting.insert(sequence);

@@ -103,7 +103,7 @@ pub(crate) struct PageRequest {
     /// before it ends.
     deleting: BTreeSet<u64>,
     /// The read generation of this request.
-    turn: u64,
+    generation: u64,
 }
 
 /// A row of the queue, without its message.
@@ -130,7 +130,7 @@ pub(crate) struct Outbound {
     deleting: BTreeSet<u64>,
     /// The part of `deleting` that is being reassigned. These rows stay until another group member
     /// has the message.
-    of_others: BTreeSet<u64>,
+    reassigning: BTreeSet<u64>,
     next_sequence: u64,
     /// Rows up to here belong to an earlier session of this client.
     base: u64,
@@ -141,9 +141,9 @@ pub(crate) struct Outbound {
     stored_messages: u64,
     stored_bytes: u64,
     /// The highest sequence number an earlier connection may have sent: up to here DUP is set.
-    sent: u64,
+    sent_before: u64,
     /// The highest sequence number this connection was sent.
-    highest: u64,
+    highest_sent: u64,
     /// Some rows came by shared subscriptions.
     has_shared: bool,
     /// Earliest known expiry of a row.
@@ -152,12 +152,12 @@ pub(crate) struct Outbound {
     keeps_expired: bool,
     /// Messages whose backup on another node can be released, because they are acknowledged or must
     /// not be redelivered.
-    returned: Vec<BackupLocation>,
+    released_backups: Vec<BackupLocation>,
     /// Dropped QoS 0 messages that the shard owner can rebuild, until [`Self::report_evicted`].
     evicted: Vec<Arc<Message>>,
     /// Read generation. Incremented when reading restarts, so that a new proxy ignores pages read
     /// for an earlier one.
-    turn: u64,
+    read_generation: u64,
 }
 
 impl Outbound {
@@ -187,7 +187,7 @@ impl Outbound {
             spilled: count,
             stored_messages: count,
             stored_bytes: rows.iter().map(|(_, cost)| *cost as u64).sum(),
-            sent: sent_before,
+            sent_before,
             ..Self::default()
         }
     }
@@ -320,7 +320,7 @@ impl Outbound {
 
     /// Whether an earlier connection may have sent this.
     pub(crate) const fn was_sent(&self, sequence: u64) -> bool {
-        sequence <= self.sent
+        sequence <= self.sent_before
     }
 
     /// Returns the next page to read, if memory is available and storage has more rows.
@@ -341,7 +341,7 @@ impl Outbound {
             before,
             limit: free_slots.min(PAGE_MAX),
             deleting: self.deleting.clone(),
-            turn: self.turn,
+            generation: self.read_generation,
         })
     }
 
@@ -354,7 +354,7 @@ impl Outbound {
         is_last: bool,
         limits: &QueueLimits,
     ) {
-        if (request.turn, request.after) != (self.turn, self.loaded) {
+        if (request.generation, request.after) != (self.read_generation, self.loaded) {
             return; // the connection changed meanwhile
         }
 
@@ -453,19 +453,19 @@ impl Outbound {
     }
 
     fn release_backup(&mut self, delivery: &Delivery) {
-        let backup = delivery.share.as_ref().and_then(|share| share.lender);
-        self.returned.extend(backup);
+        let backup = delivery.share.as_ref().and_then(|share| share.backup);
+        self.released_backups.extend(backup);
     }
 
     /// Takes the backups that other nodes can release.
     pub(crate) fn take_returned(&mut self) -> Vec<BackupLocation> {
-        std::mem::take(&mut self.returned)
+        std::mem::take(&mut self.released_backups)
     }
 
     fn add_inflight(&mut self, entry: InFlight) {
         self.inflight_bytes += entry.cost;
         self.shared_bytes += entry.shared.as_ref().map_or(0, |_| entry.cost);
-        self.highest = self.highest.max(entry.sequence);
+        self.highest_sent = self.highest_sent.max(entry.sequence);
         self.inflight.push_back(entry);
     }
 

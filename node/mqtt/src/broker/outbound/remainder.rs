@@ -14,7 +14,7 @@ pub(crate) struct Undelivered {
     /// Number of messages that are lost.
     pub(crate) lost: usize,
     /// Backups that other nodes can release.
-    pub(crate) returned: Vec<BackupLocation>,
+    pub(crate) released_backups: Vec<BackupLocation>,
 }
 
 /// The remaining rows of an ended durable session. Empty by default.
@@ -45,7 +45,7 @@ impl Outbound {
         self.spilled = self.spilled.saturating_sub(1);
         self.uncount(cost);
         self.deleting.insert(sequence);
-        self.of_others.insert(sequence);
+        self.reassigning.insert(sequence);
     }
 
     /// Whether messages wait in storage of which some may have come by a shared subscription.
@@ -69,7 +69,7 @@ impl Outbound {
     /// Restores a row that no other member accepted.
     pub(crate) fn restore_row(&mut self, sequence: u64, cost: usize) {
         if self.deleting.remove(&sequence) {
-            self.of_others.remove(&sequence);
+            self.reassigning.remove(&sequence);
             self.spilled += 1;
             self.stored_messages += 1;
             self.stored_bytes += cost as u64;
@@ -82,11 +82,11 @@ impl Outbound {
             has_shared: self.has_shared,
             base: self.base,
             next: self.next_sequence,
-            sent: self.sent.max(self.highest),
+            sent: self.sent_before.max(self.highest_sent),
             unsettled: self
                 .uncommitted
                 .iter()
-                .chain(&self.of_others)
+                .chain(&self.reassigning)
                 .copied()
                 .collect(),
             deleting: self.deleting.clone(),
@@ -97,7 +97,7 @@ impl Outbound {
     /// handles stored rows.
     pub(crate) fn into_undelivered(self) -> Undelivered {
         let mut undelivered = Undelivered {
-            returned: self.returned,
+            released_backups: self.released_backups,
             ..Undelivered::default()
         };
         for entry in self.inflight {

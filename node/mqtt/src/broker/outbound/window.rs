@@ -121,17 +121,17 @@ impl Outbound {
 
     /// Returns the highest sequence number that an earlier connection may have been sent.
     pub(crate) const fn sent(&self) -> u64 {
-        self.sent
+        self.sent_before
     }
 
     /// See [`Self::sent`].
     pub(crate) fn set_sent(&mut self, sent: u64) {
-        self.sent = sent;
+        self.sent_before = sent;
     }
 
     /// The highest sequence number this connection was sent.
     pub(crate) fn highest_sent(&self) -> u64 {
-        self.highest
+        self.highest_sent
     }
 
     /// Resets the queue after its proxy detached. The rows are read again for the next one. `sent`
@@ -139,8 +139,8 @@ impl Outbound {
     /// count as sent.
     pub(crate) fn detach(&mut self, sent: Option<u64>) -> usize {
         let lost = self.waiting_qos0;
-        self.sent = self.sent.max(sent.unwrap_or(self.highest));
-        self.highest = 0;
+        self.sent_before = self.sent_before.max(sent.unwrap_or(self.highest_sent));
+        self.highest_sent = 0;
 
         self.waiting = VecDeque::new();
         self.inflight = VecDeque::new();
@@ -150,7 +150,7 @@ impl Outbound {
         self.waiting_qos0 = 0;
 
         self.loaded = self.base;
-        self.turn += 1;
+        self.read_generation += 1;
         self.spilled = self.stored_messages;
         lost
     }

@@ -146,13 +146,13 @@ impl Broadcasts {
 /// The receivers that need a row in one shard, or those that need none.
 struct Group {
     receivers: Vec<Receiver>,
-    committed: Option<Completer>,
+    completer: Option<Completer>,
 }
 
 struct DeferredFanOut {
     routing: Arc<Routing>,
     message: Arc<Message>,
-    policy: RetryPolicy,
+    retry_policy: RetryPolicy,
     origin: Origin,
     is_broadcast: bool,
 }
@@ -195,7 +195,7 @@ impl Routing {
                 routing: Arc::clone(self),
                 message: Arc::clone(message),
                 // If a busy shard failed one slice, the publisher would repeat them all.
-                policy: if is_broadcast {
+                retry_policy: if is_broadcast {
                     RetryPolicy::WhileBusy
                 } else {
                     retry_policy
@@ -227,7 +227,7 @@ impl DeferredFanOut {
             let shard = needs_row(&self.message, &receiver).then(|| receiver.mailbox.shard());
             let group = groups.entry(shard).or_insert_with(|| Group {
                 receivers: Vec::new(),
-                committed: shard.map(|shard| {
+                completer: shard.map(|shard| {
                     let (commit_completer, ticket) = Ticket::pair();
                     rows.push((shard, Pending::Waiting(ticket)));
                     commit_completer
@@ -246,7 +246,7 @@ impl DeferredFanOut {
             metrics::dropped(DropReason::QueueFull, count);
             for completer in groups
                 .into_values()
-                .filter_map(|group| group.committed)
+                .filter_map(|group| group.completer)
                 .chain([queue_completer])
             {
                 completer.complete(Outcome::QuotaExceeded);
@@ -269,7 +269,7 @@ impl DeferredFanOut {
 
     async fn deliver(&self, group: Group) {
         let mut receivers = group.receivers.into_iter();
-        let Some(completer) = group.committed else {
+        let Some(completer) = group.completer else {
             while receivers.len() > SLICE_RECEIVERS {
                 self.enqueue(receivers.by_ref().take(SLICE_RECEIVERS));
                 yield_now().await;
@@ -303,7 +303,10 @@ impl DeferredFanOut {
 
     /// Fails if a session has moved since the lookup, so that its next owner gets the message.
     fn enqueue(&self, receivers: impl Iterator<Item = Receiver>) -> Pending {
-        let mut batch = self.routing.batch(self.policy).with_receipts(self.origin);
+        let mut batch = self
+            .routing
+            .batch(self.retry_policy)
+            .with_receipts(self.origin);
         if self.is_broadcast {
             batch.mark_split();
         }

@@ -47,9 +47,9 @@ pub(crate) struct Routing {
     routes: routes::Routes,
     pub(super) broadcasts: broadcast::Broadcasts,
     rejected: order::RejectedMessages,
-    pub(super) lent: share::SharedBackups,
+    pub(super) shared_backups: share::SharedBackups,
     /// A client subscribed to this node's status topics.
-    status_asked: AtomicBool,
+    is_status_wanted: AtomicBool,
     /// Lets methods that take `&self` obtain an `Arc`.
     this: Weak<Self>,
 }
@@ -81,8 +81,8 @@ impl Routing {
             router: router::Router::default(),
             broadcasts: broadcast::Broadcasts::default(),
             rejected: order::RejectedMessages::default(),
-            lent: share::SharedBackups::default(),
-            status_asked: AtomicBool::new(false),
+            shared_backups: share::SharedBackups::default(),
+            is_status_wanted: AtomicBool::new(false),
             this: Weak::clone(this),
         })
     }
@@ -128,7 +128,7 @@ impl Routing {
                 Box::pin(async move { Ok(RouteResponse::Kept(cleared.await.into())) })
             },
             RouteRequest::Returned(backups) => {
-                self.lent.forget(from, &backups);
+                self.shared_backups.forget(from, &backups);
                 Box::pin(std::future::ready(Ok(RouteResponse::Heard)))
             },
         }

@@ -40,9 +40,9 @@ type Source = (NodeId, ClientId, SessionEpoch);
 
 #[derive(Default)]
 pub(super) struct RejectedMessages {
-    places: Mutex<Places>,
+    positions: Mutex<Places>,
     /// While this is unset, a message needs no lock.
-    has_places: AtomicBool,
+    has_positions: AtomicBool,
 }
 
 #[derive(Default)]
@@ -56,7 +56,7 @@ impl RejectedMessages {
     /// Frees the place of a message, and returns whether an earlier one still has a place.
     fn is_behind(&self, source: &Source, shard: ShardId, count: u64) -> bool {
         let now = Instant::now();
-        let mut positions = self.places.lock();
+        let mut positions = self.positions.lock();
         if positions.sweep_at <= Some(now) {
             positions.sweep_at = Some(now + PLACE_TIMEOUT);
             positions.expiries.retain(|_, expiry| *expiry > now);
@@ -64,19 +64,19 @@ impl RejectedMessages {
 
         let key = (source.clone(), shard, count);
         positions.expiries.remove(&key);
-        self.has_places
+        self.has_positions
             .store(!positions.expiries.is_empty(), Ordering::Release);
         let mut earlier = positions.expiries.range((source.clone(), shard, 0)..key);
         earlier.any(|(_, expiry)| *expiry > now)
     }
 
     fn insert(&self, source: Source, shard: ShardId, count: u64) {
-        let mut positions = self.places.lock();
+        let mut positions = self.positions.lock();
         if positions.expiries.len() < PLACES_MAX {
             positions
                 .expiries
                 .insert((source, shard, count), Instant::now() + PLACE_TIMEOUT);
-            self.has_places.store(true, Ordering::Release);
+            self.has_positions.store(true, Ordering::Release);
         }
     }
 }
@@ -92,7 +92,7 @@ impl Routing {
         let Envelope {
             id,
             message,
-            policy: retry_policy,
+            retry_policy,
             ..
         } = envelope;
         let origin = Origin::new(message, gateway, *id);
@@ -108,7 +108,7 @@ impl Routing {
             |receiver: &Receiver| needs_row(message, receiver).then(|| receiver.mailbox.shard());
 
         let mut blocked = BTreeSet::new();
-        if self.rejected.has_places.load(Ordering::Acquire) {
+        if self.rejected.has_positions.load(Ordering::Acquire) {
             blocked.extend(receivers.iter().filter_map(shard_of));
             blocked.retain(|shard| self.rejected.is_behind(&source(), *shard, id.count));
             receivers.retain(|receiver| {

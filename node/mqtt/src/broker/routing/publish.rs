@@ -157,7 +157,7 @@ impl Routing {
     ) -> Pending {
         let enqueued = self.enqueue_in_order(self.common.nodes.me(), &envelope, receivers);
         let is_done = |(_, commit): &(_, Pending)| commit.known().is_some_and(Outcome::is_done);
-        if envelope.policy.retries() || enqueued.rows.iter().all(is_done) {
+        if envelope.retry_policy.retries() || enqueued.rows.iter().all(is_done) {
             return enqueued.all();
         }
 

@@ -46,7 +46,7 @@ struct Entry {
     bytes: u64,
     expires_at: Option<Timestamp>,
     /// The message until it is committed. Storage backpressure bounds their total.
-    on_its_way: Option<Arc<Message>>,
+    uncommitted: Option<Arc<Message>>,
     /// The client whose quota the message uses.
     holder: Option<ClientId>,
 }
@@ -58,7 +58,7 @@ impl Entry {
             version,
             bytes: cost(message) as u64,
             expires_at: message.expires_at,
-            on_its_way: None,
+            uncommitted: None,
             holder: holder(message),
         }
     }
@@ -155,7 +155,7 @@ impl RetainedStore {
         } else {
             self.ensure_capacity(&mut inner, message)?;
             let entry = Entry {
-                on_its_way: Some(Arc::new(message.clone())),
+                uncommitted: Some(Arc::new(message.clone())),
                 ..Entry::committed(message, inner.version + 1)
             };
             inner.insert(&message.topic, entry);
@@ -202,7 +202,7 @@ impl RetainedStore {
         inner.commit_deletion(topic, version);
         let entry = inner.index.get_mut(topic);
         if let Some(entry) = entry.filter(|entry| entry.version == version) {
-            entry.on_its_way = None;
+            entry.uncommitted = None;
         }
     }
 
@@ -251,7 +251,7 @@ impl RetainedStore {
     /// Returns the latest message for a new subscriber, even if uncommitted. Existing subscribers
     /// also get it before the commit. Only the publisher waits.
     pub(crate) fn latest(&self, topic: &str, moment: Moment) -> Option<Message> {
-        let latest = self.inner.read().index.get(topic)?.on_its_way.clone();
+        let latest = self.inner.read().index.get(topic)?.uncommitted.clone();
         let latest = match latest {
             Some(message) => Some(Arc::unwrap_or_clone(message)),
             None => self.read(topic),

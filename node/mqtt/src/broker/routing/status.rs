@@ -23,7 +23,7 @@ impl Routing {
 
     /// Returns whether a client subscribed since the last call and awaits the first values.
     pub(crate) fn take_status_requested(&self) -> bool {
-        self.status_asked.swap(false, Ordering::Relaxed)
+        self.is_status_wanted.swap(false, Ordering::Relaxed)
     }
 
     /// Sends a value to local subscribers. It is not stored.
@@ -54,7 +54,7 @@ impl Routing {
 
     pub(crate) fn record_status_subscription(&self, filter: &Filter) {
         if filter.pattern().starts_with(ROOT) {
-            self.status_asked.store(true, Ordering::Relaxed);
+            self.is_status_wanted.store(true, Ordering::Relaxed);
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::broker::{
 /// The outcome of a message in streams, sinks and rules.
 struct Tapped {
     stored: Pending,
-    is_taken: bool,
+    is_matched: bool,
     is_consumed: bool,
 }
 
@@ -39,7 +39,7 @@ impl Routing {
     fn apply_rules(&self, message: &Message, author: Author<'_>, tapped: &mut Tapped) {
         let rules = self.common.extensions.rules.get();
         let Some(RuleEffects {
-            is_taken: is_matched,
+            is_matched,
             is_consumed,
             pending,
         }) = rules.and_then(|rules| rules.apply(message, author))
@@ -47,7 +47,7 @@ impl Routing {
             return;
         };
 
-        tapped.is_taken |= is_matched;
+        tapped.is_matched |= is_matched;
         tapped.is_consumed |= is_consumed;
         if pending.is_empty() {
             return;
@@ -100,13 +100,13 @@ impl Routing {
         let writes = Some(outcome.writes).filter(|_| is_awaited);
         let mut tapped = Tapped {
             stored: writes.map_or(NOTHING, |writes| wait_until_stored(writes, author)),
-            is_taken: outcome.is_taken,
+            is_matched: outcome.is_taken,
             is_consumed: outcome.is_consumed,
         };
 
         self.apply_rules(&message, author, &mut tapped);
         if parse_basic_ingest(&message.topic).is_some()
-            && !std::mem::replace(&mut tapped.is_taken, true)
+            && !std::mem::replace(&mut tapped.is_matched, true)
         {
             // As on AWS, clients cannot discover which rules exist.
             metrics::counter!(umbel_actors::metrics::STREAM_UNKNOWN_RULE).increment(1);
@@ -118,7 +118,7 @@ impl Routing {
             (stored, Some(committed)) => start_settled(Box::pin(async move {
                 settle_profile(committed.await).and(stored.settled().await)
             })),
-            (Pending::Ready(Outcome::NoMatch), None) if tapped.is_taken => {
+            (Pending::Ready(Outcome::NoMatch), None) if tapped.is_matched => {
                 Pending::Ready(Outcome::Done)
             },
             (Pending::Ready(Outcome::NoMatch), None) => {

@@ -31,8 +31,8 @@ struct Writer {
 #[derive(Debug)]
 pub(super) struct Writers {
     recent: HashMap<String, Writer>,
-    before: HashMap<String, Writer>,
-    turned: Instant,
+    previous: HashMap<String, Writer>,
+    rotated_at: Instant,
     /// Cleared topics that are not remembered any more.
     forgotten: Vec<String>,
 }
@@ -41,8 +41,8 @@ impl Writers {
     pub(super) fn new() -> Self {
         Self {
             recent: HashMap::new(),
-            before: HashMap::new(),
-            turned: Instant::now(),
+            previous: HashMap::new(),
+            rotated_at: Instant::now(),
             forgotten: Vec::new(),
         }
     }
@@ -109,19 +109,19 @@ impl Writers {
     }
 
     fn is_due(&self, now: Instant) -> bool {
-        now - self.turned >= WRITER_RETENTION
+        now - self.rotated_at >= WRITER_RETENTION
     }
 
     fn rotate(&mut self, now: Instant) {
         let recent = std::mem::take(&mut self.recent);
-        let oldest = std::mem::replace(&mut self.before, recent);
+        let oldest = std::mem::replace(&mut self.previous, recent);
         let cleared = oldest.into_iter().filter(|(_, writer)| writer.has_cleared);
         self.forgotten.extend(cleared.map(|(topic, _)| topic));
-        self.turned = now;
+        self.rotated_at = now;
     }
 
     fn writer(&self, topic: &str) -> Option<&Writer> {
-        self.recent.get(topic).or_else(|| self.before.get(topic))
+        self.recent.get(topic).or_else(|| self.previous.get(topic))
     }
 }
 
@@ -180,7 +180,7 @@ mod tests {
         for number in 0..3 * TOPICS_MAX {
             writers.record(&message(&number.to_string(), "a", 7), now);
         }
-        assert!(writers.recent.len() + writers.before.len() <= 2 * TOPICS_MAX);
+        assert!(writers.recent.len() + writers.previous.len() <= 2 * TOPICS_MAX);
         assert!(writers.is_late(&message(&(2 * TOPICS_MAX).to_string(), "a", 6)));
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct PendingCleanups(Mutex<Inner>);
 struct Inner {
     sessions: BTreeMap<ClientId, Pending>,
     /// Size at which to prune next: twice the size after the last pruning.
-    tidy_at: usize,
+    prune_threshold: usize,
 }
 
 impl PendingCleanups {
@@ -36,7 +36,7 @@ impl PendingCleanups {
         let mut inner = self.0.lock();
         let Inner {
             sessions,
-            tidy_at: prune_threshold,
+            prune_threshold,
         } = &mut *inner;
         if sessions.len() >= *prune_threshold {
             sessions.retain(|_, cleanup| cleanup.known().is_none());
@@ -58,7 +58,7 @@ impl PendingCleanups {
 impl Sessions {
     /// Completes when all rows of the client's earlier sessions are deleted.
     pub(super) fn wait_for_cleanup(&self, session: &Mailbox) -> Pending {
-        let Some(cleanup) = self.clearing.for_client(session.client()) else {
+        let Some(cleanup) = self.cleanups.for_client(session.client()) else {
             return Pending::Ready(Outcome::Done);
         };
         let has_failed = cleanup.known().is_some_and(|outcome| !outcome.is_done());
@@ -66,7 +66,7 @@ impl Sessions {
             return cleanup;
         }
         self.purge(session);
-        self.clearing
+        self.cleanups
             .for_client(session.client())
             .unwrap_or(cleanup)
     }

@@ -35,10 +35,10 @@ impl Sessions {
     /// would not know its rows.
     pub(crate) fn propose(&self, shard: ShardId, term: Term, mut writes: Vec<Write>) -> Receipt {
         self.deletions.prepend_in_doubt(term, &mut writes);
-        let generation = self.homes.unwritten_generation(shard);
+        let generation = self.durable.unwritten_generation(shard);
         writes.extend(generation.map(rows::generation));
 
-        let term = if self.homes.is_following() {
+        let term = if self.durable.is_following() {
             Some(term)
         } else {
             self.common.ledger.term(shard)
@@ -51,7 +51,7 @@ impl Sessions {
 
     /// Returns whether the shard is still in the term in which the session was loaded.
     pub(super) fn may_write(&self, session: &Mailbox) -> bool {
-        !self.homes.is_following()
+        !self.durable.is_following()
             || self.common.ledger.term(session.shard()) == Some(session.term())
     }
 
@@ -125,7 +125,7 @@ impl Sessions {
         let receipt = self.propose_for(mailbox, writes.into());
         if tokio::runtime::Handle::try_current().is_ok() {
             let cleanup = start(Box::pin(async move { Outcome::from(receipt.await) }));
-            self.clearing.add(mailbox.client(), cleanup);
+            self.cleanups.add(mailbox.client(), cleanup);
         }
     }
 }

@@ -14,10 +14,10 @@ use crate::broker::{
 impl Sessions {
     /// Ends the local durable session of this or an older epoch.
     pub(crate) fn end_durable(self: &Arc<Self>, client: &ClientId, epoch: SessionEpoch) {
-        if self.homes.get(client).is_none() {
+        if self.durable.get(client).is_none() {
             return; // most clients have none
         }
-        let mut mailboxes = self.homes.lock(client);
+        let mut mailboxes = self.durable.lock(client);
         if mailboxes
             .get(client)
             .is_some_and(|session| session.epoch() <= epoch)
@@ -32,7 +32,7 @@ impl Sessions {
     pub(crate) fn handle_undelivered(&self, undelivered: Undelivered) {
         metrics::dropped(DropReason::ConnectionEnded, undelivered.lost);
         self.redistribute(undelivered.shared);
-        self.routing.release_backups(undelivered.returned);
+        self.routing.release_backups(undelivered.released_backups);
     }
 
     /// Destroys a mailbox. The caller holds the client's table lock, so a newer session is not
@@ -47,10 +47,10 @@ impl Sessions {
         let ended = mailbox.end(superseded_by);
         self.routing
             .remove_subscriptions(&ended.subscriptions, mailbox);
-        self.handle_undelivered(ended.leavings);
+        self.handle_undelivered(ended.undelivered);
 
         if mailbox.is_durable() {
-            self.homes.raise_floor(mailbox.shard(), next_sequence);
+            self.durable.raise_floor(mailbox.shard(), next_sequence);
             // Rows of an earlier session may also await redistribution.
             if ended.rows.has_shared || self.leftovers.has_rows_of(mailbox.client()) {
                 self.redistribute_rows(Arc::clone(mailbox), ended.rows);

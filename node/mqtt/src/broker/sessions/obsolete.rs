@@ -25,7 +25,7 @@ impl Sessions {
             if !self.is_shard_ready(self.common.shard_of(&entry.device)) {
                 return false;
             }
-            let session = self.homes.get(&entry.device);
+            let session = self.durable.get(&entry.device);
             let session = session.filter(|session| !session.is_connected());
             let next_sequence = session.as_ref().and_then(|session| {
                 let mut state = session.lock();

@@ -55,7 +55,7 @@ impl Sessions {
     /// Starts redistribution tasks. `away` holds the offline sessions with shared subscription
     /// messages.
     pub(super) fn redistribute_offline(&self, offline: Vec<Arc<Mailbox>>) {
-        let mut tracked = self.away.0.lock();
+        let mut tracked = self.offline_members.0.lock();
         if offline.is_empty() && tracked.is_empty() {
             return;
         }
@@ -198,7 +198,7 @@ async fn offer(sessions: Weak<Sessions>, session: Arc<Mailbox>, may_reconnect: b
         let should_continue = session.readiness() == MemberReadiness::Offline
             && sessions.has_connected_group_member(&session);
         if cursor.is_none() || !should_continue {
-            if let Some(member) = sessions.away.0.lock().get_mut(session.client()) {
+            if let Some(member) = sessions.offline_members.0.lock().get_mut(session.client()) {
                 member.is_offering = false;
             }
             return;

@@ -59,11 +59,11 @@ pub(crate) struct Queues {
     receipts: Vec<ReceiptRow>,
     unreadable: usize,
     /// The table could be read to its end.
-    pub(crate) is_whole: bool,
+    pub(crate) is_complete: bool,
     /// The previous owner's generation. See [`super::durable`].
     pub(crate) generation: u64,
     /// The highest sequence number.
-    pub(crate) highest: u64,
+    pub(crate) max_sequence: u64,
 }
 
 impl Sessions {
@@ -74,7 +74,7 @@ impl Sessions {
             let queues = self.read_queues(shard);
             self.recover_shard(shard, Term::default(), queues, &mut recovered);
         }
-        recovered.sessions = self.homes.len();
+        recovered.sessions = self.durable.len();
 
         tracing::info!(
             sessions = recovered.sessions,
@@ -93,7 +93,7 @@ impl Sessions {
         is_known: impl Fn(&ClientId) -> Option<bool>,
     ) -> usize {
         let mut orphans: Vec<_> = self
-            .homes
+            .durable
             .iter()
             .map(|mailbox| mailbox.client().clone())
             .collect();
@@ -122,7 +122,7 @@ impl Sessions {
         recovered.unreadable += queues.unreadable;
         self.common.receipts.load(shard, term, queues.receipts);
 
-        let floor = self.homes.floor(shard);
+        let floor = self.durable.floor(shard);
         let window = usize::from(self.common.config.inflight_max);
         let mut members = Vec::new();
         for (client, queue) in queues.rows {
@@ -229,9 +229,9 @@ impl Sessions {
 
         Queues {
             rows,
-            is_whole: is_complete,
+            is_complete,
             generation,
-            highest: max_sequence,
+            max_sequence,
             ..queues
         }
     }
@@ -276,7 +276,7 @@ impl Sessions {
 
     /// Returns the session that a row belongs to, and creates it if necessary.
     fn get_or_create_session(&self, client: &ClientId, shard: ShardId, term: Term) -> Arc<Mailbox> {
-        let mut mailboxes = self.homes.lock(client);
+        let mut mailboxes = self.durable.lock(client);
         if let Some(existing) = mailboxes.get(client) {
             if existing.term() == term {
                 return Arc::clone(existing);
@@ -288,7 +288,7 @@ impl Sessions {
                 .remove_subscriptions(&ended.subscriptions, &old);
         }
 
-        let floor = self.homes.floor(shard);
+        let floor = self.durable.floor(shard);
         let mailbox = Arc::new(Mailbox::durable(
             client.clone(),
             self.common.summaries.of(shard),
@@ -320,7 +320,7 @@ impl Sessions {
 
             will_checks.extend(self.reauthorize_wills(&client, &record));
             if record.session.is_some_and(|session| session.durable)
-                && self.homes.get(&client).is_none()
+                && self.durable.get(&client).is_none()
             {
                 rowless.push(client);
             }
@@ -334,7 +334,7 @@ impl Sessions {
         }
 
         for client in rowless {
-            let mut mailboxes = self.homes.lock(&client);
+            let mut mailboxes = self.durable.lock(&client);
             // The session may have ended since the scan. If it ends later, this mailbox is removed
             // with it.
             let should_adopt = mailboxes.get(&client).is_none()
@@ -342,7 +342,7 @@ impl Sessions {
                 && fleet.lookup_session(&client) == SessionLookup::Session;
             if should_adopt {
                 let term = self.loaded_term(shard);
-                let floor = self.homes.floor(shard);
+                let floor = self.durable.floor(shard);
                 let epoch = SessionEpoch::default();
                 mailboxes.insert(Arc::new(Mailbox::durable(
                     client,

@@ -48,7 +48,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A row that no longer belongs to its client.
 #[derive(Clone, Debug)]
 struct Row {
-    home: Arc<Mailbox>,
+    mailbox: Arc<Mailbox>,
     sequence: u64,
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct Leftover {
 impl Leftover {
     pub(crate) fn with_row(delivery: Delivery, mailbox: &Arc<Mailbox>, sequence: u64) -> Self {
         let row = Row {
-            home: Arc::clone(mailbox),
+            mailbox: Arc::clone(mailbox),
             sequence,
         };
         Self {
@@ -123,14 +123,14 @@ impl Leftovers {
         }
         self.messages.fetch_add(1, Ordering::Relaxed);
         if let Some(row) = row {
-            self.hold_row(row.home.client());
+            self.hold_row(row.mailbox.client());
         }
         true
     }
 
     fn remove(&self, Leftover { delivery, row }: &Leftover) {
         if let Some(row) = row {
-            self.release_row(row.home.client());
+            self.release_row(row.mailbox.client());
         }
         self.bytes
             .fetch_sub(cost(&delivery.message), Ordering::Relaxed);
@@ -160,7 +160,7 @@ impl Sessions {
         metrics::dropped(DropReason::QueueFull, dropped.len());
         let lenders = dropped
             .into_iter()
-            .filter_map(|leftover| leftover.delivery.share?.lender);
+            .filter_map(|leftover| leftover.delivery.share?.backup);
         self.routing.release_backups(lenders.collect());
 
         let Ok(runtime) = tokio::runtime::Handle::try_current() else {
@@ -185,9 +185,9 @@ impl Sessions {
 
     /// Waits for pending redistributions before shutdown.
     pub(crate) async fn finish_redistribution(&self) {
-        self.routing.lent.begin_shutdown();
+        self.routing.shared_backups.begin_shutdown();
         let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
-        let is_done = || self.leftovers.len() == 0 && self.routing.lent.is_settled();
+        let is_done = || self.leftovers.len() == 0 && self.routing.shared_backups.is_settled();
         while !is_done() && Instant::now() < deadline {
             time::sleep(Duration::from_millis(10)).await;
         }
@@ -217,7 +217,7 @@ impl Sessions {
             .routing
             .redeliver_shared(&delivery.message, filter)
             .await;
-        let is_stopping = self.routing.lent.is_stopping();
+        let is_stopping = self.routing.shared_backups.is_stopping();
         match outcome {
             Outcome::NoMatch => {
                 // All messages of a group share one timeout while it has no member.
@@ -251,7 +251,7 @@ impl Sessions {
 
         let cleared = start(Box::pin(async move { Outcome::from(receipt.await) }));
         let (completer, ticket) = Ticket::pair();
-        self.clearing
+        self.cleanups
             .add(mailbox.client(), cleared.and(Pending::Waiting(ticket)));
 
         self.leftovers.hold_row(mailbox.client());
@@ -378,7 +378,7 @@ async fn redistribute_group(sessions: Weak<Sessions>, leftovers: Vec<Leftover>) 
             let is_owner = leftover
                 .row
                 .as_ref()
-                .is_none_or(|row| sessions.may_write(&row.home));
+                .is_none_or(|row| sessions.may_write(&row.mailbox));
             let outcome = if is_owner {
                 sessions
                     .redistribute_one(&leftover, &mut orphaned_since)
@@ -390,9 +390,9 @@ async fn redistribute_group(sessions: Weak<Sessions>, leftovers: Vec<Leftover>) 
             if outcome.is_some() {
                 sessions.leftovers.remove(&leftover);
                 if let Some(row) = leftover.row.filter(|_| is_owner) {
-                    sessions.delete_soon(&row.home, row.sequence);
+                    sessions.delete_soon(&row.mailbox, row.sequence);
                 }
-                let lender = leftover.delivery.share.and_then(|share| share.lender);
+                let lender = leftover.delivery.share.and_then(|share| share.backup);
                 sessions
                     .routing
                     .release_backups(lender.into_iter().collect());

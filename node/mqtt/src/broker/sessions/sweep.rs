@@ -54,7 +54,7 @@ pub(crate) struct Backlog {
 impl Sessions {
     /// See [`Broker::start_maintenance`](crate::broker::Broker::start_maintenance).
     pub(crate) fn start_maintenance(self: &Arc<Self>) {
-        if !self.homes.is_following() {
+        if !self.durable.is_following() {
             let sessions = Arc::clone(self);
             drop(umbel_storage::spawn_blocking(move || {
                 for shard in (0..sessions.common.ledger.shards()).map(ShardId) {
@@ -110,12 +110,12 @@ impl Sessions {
         self.redistribute_offline(
             offline
                 .iter()
-                .filter_map(|client| self.homes.get(client))
+                .filter_map(|client| self.durable.get(client))
                 .collect(),
         );
 
         let mut rows_read = 0;
-        for mailbox in due.iter().filter_map(|client| self.homes.get(client)) {
+        for mailbox in due.iter().filter_map(|client| self.durable.get(client)) {
             if rows_read >= ROWS_PER_PASS {
                 break;
             }

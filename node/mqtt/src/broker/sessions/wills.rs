@@ -31,7 +31,7 @@ pub type PolicyResolver =
 
 #[derive(Default)]
 pub(crate) struct Wills {
-    rights: OnceLock<Box<PolicyResolver>>,
+    policy_resolver: OnceLock<Box<PolicyResolver>>,
     /// Epochs of the denied wills. An identical will of a later connection may be allowed.
     forbidden: Mutex<BTreeMap<ClientId, Vec<SessionEpoch>>>,
     /// The principal and address of each connection whose will is being published.
@@ -71,7 +71,7 @@ impl Sessions {
 
     /// See [`Broker::set_will_authorizer`](crate::broker::Broker::set_will_authorizer).
     pub(crate) fn set_will_authorizer(&self, policy_resolver: Box<PolicyResolver>) {
-        if self.wills.rights.set(policy_resolver).is_err() {
+        if self.wills.policy_resolver.set(policy_resolver).is_err() {
             tracing::warn!("an authorizer for stored wills is already attached");
         }
     }
@@ -90,7 +90,7 @@ impl Sessions {
         let pending = pending.map(|pending| (pending.epoch, &pending.will.message));
         let mut wills = current.chain(pending).peekable();
 
-        let policy_resolver = self.wills.rights.get();
+        let policy_resolver = self.wills.policy_resolver.get();
         let mut policy_lookup =
             policy_resolver.filter(|_| wills.peek().is_some())?(client, session);
         if let Some(policy) = (&mut policy_lookup).now_or_never() {

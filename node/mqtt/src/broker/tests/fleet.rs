@@ -107,7 +107,7 @@ impl Node {
     pub(super) async fn connect(&self, hello: ConnectBuilder) -> Client {
         let client = ClientId::parse(&hello.name).expect("valid");
         let identity = Identity {
-            until: None,
+            expires_at: None,
             profile: None,
             claim: umbel_core::device::IdClaim::Listener,
             legacy_principal: None,

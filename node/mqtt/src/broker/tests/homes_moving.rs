@@ -55,7 +55,7 @@ async fn an_owner_failure_mid_stream_loses_and_repeats_nothing() {
             match next {
                 ServerPacket::Publish(received) if acknowledged.contains(&received.payload) => {},
                 ServerPacket::Publish(received) if received.qos == 1 => {
-                    packets.extend(reader.puback(received.id))
+                    packets.extend(reader.puback(received.id));
                 },
                 ServerPacket::Publish(received) => packets.extend(reader.pubrec(received.id)),
                 ServerPacket::PubRel(id, 0) => packets.extend(reader.pubcomp(id)),

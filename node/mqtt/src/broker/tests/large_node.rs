@@ -140,7 +140,7 @@ async fn totals_and_sweeps_visit_only_sessions_with_expired_messages() {
     {
         // A scan would block on this lock.
         let idle = sessions
-            .homes
+            .durable
             .get(&ClientId::parse("idle").unwrap())
             .unwrap();
         let _locked = idle.lock();

@@ -53,7 +53,7 @@ impl Authenticator for AllowAll {
         Box::pin(async move {
             let client = ClientId::parse(shown.client_id).map_err(|_bad| AuthError::ClientId)?;
             Ok(Identity {
-                until: None,
+                expires_at: None,
                 profile: None,
                 claim: umbel_core::device::IdClaim::Listener,
                 legacy_principal: None,
@@ -113,7 +113,7 @@ impl Node {
         let config = ListenerConfig {
             id: ListenerId::new("test"),
             bind: SocketAddr::from(([127, 0, 0, 1], 0)),
-            wire: TransportConfig::Tcp,
+            transport: TransportConfig::Tcp,
             proxy_protocol: false,
             tls_record_bytes_max: None,
         };

@@ -168,7 +168,7 @@ async fn an_admission_rejection_is_sent_as_connack() {
         let mut served = served();
         served
             .admission
-            .change(|script| script.refusal = Some(ReasonCode::NotAuthorized));
+            .change(|script| script.reject_reason = Some(ReasonCode::NotAuthorized));
         served
             .client
             .write_all(&connect(version, 0))
@@ -186,7 +186,7 @@ async fn a_silent_rejection_closes_without_connack() {
     for version in [ProtocolVersion::V311, ProtocolVersion::V5] {
         let mut served = served();
         served.admission.change(|script| {
-            script.refusal = Some(ReasonCode::NotAuthorized);
+            script.reject_reason = Some(ReasonCode::NotAuthorized);
             script.is_silent = true;
         });
         let hello = connect(version, 0);

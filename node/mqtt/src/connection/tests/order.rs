@@ -203,7 +203,7 @@ async fn g6_the_session_closes_before_disconnect_is_sent() {
     let task = serve(&edge, watched);
     mqtt_handshake(&mut client, ProtocolVersion::V5, 0).await;
     let close = Close::with_reason(ReasonCode::UseAnotherServer, CloseCause::Moved);
-    admission.change(|script| script.end = Some(close));
+    admission.change(|script| script.pending_close = Some(close));
     assert_eq!(read_remaining(&mut client).await, [0xE0, 2, 0x9C, 0]);
     drop(client);
     task.await.expect("no panic");

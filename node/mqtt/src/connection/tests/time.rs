@@ -164,7 +164,9 @@ async fn the_session_can_end_a_connection_that_is_stalled() {
     sleep(Duration::from_secs(1)).await;
     let start = Instant::now();
     let close = Close::with_reason(ReasonCode::SessionTakenOver, CloseCause::TakenOver);
-    served.admission.change(|script| script.end = Some(close));
+    served
+        .admission
+        .change(|script| script.pending_close = Some(close));
     crate::testing::eventually("closed", || !served.admission.closed().is_empty()).await;
     assert!(
         start.elapsed() < Duration::from_millis(100),
@@ -201,7 +203,7 @@ async fn a_connection_closes_when_its_credentials_are_distrusted() {
     // An idle connection is woken for the check.
     served
         .admission
-        .change(|script| script.is_distrusted = true);
+        .change(|script| script.fails_reauthorization = true);
     served.edge.reauthorize_all().await;
     served.task.await.expect("no panic");
     let goodbye = read_remaining(&mut served.client).await;
@@ -213,13 +215,13 @@ async fn a_connection_closes_when_its_credentials_are_distrusted() {
 async fn a_single_connection_can_be_reauthorized() {
     let mut served = served();
     mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
-    let summon = |script: &mut Script| script.is_summoned = true;
+    let summon = |script: &mut Script| script.must_reauthorize = true;
     served.admission.change(summon);
     served.client.write_all(&[0xC0, 0]).await.expect("open");
     expect(&mut served.client, &[0xD0, 0]).await;
     served
         .admission
-        .change(|script| script.is_distrusted = true);
+        .change(|script| script.fails_reauthorization = true);
     served.client.write_all(&[0xC0, 0]).await.expect("open");
     expect(&mut served.client, &[0xD0, 0]).await;
     served.admission.change(summon);

@@ -26,11 +26,13 @@ impl<G: Admission> PendingConnection<G> {
     pub(super) async fn dispatch(
         mut self,
         mut stream: TlsStream<TcpStream>,
-        (origins, https): (Origins, mpsc::Sender<(TlsStream<TcpStream>, SocketAddr)>),
-        (tasks, permit): (&TaskTracker, OwnedSemaphorePermit),
+        origins: Origins,
+        https: mpsc::Sender<(TlsStream<TcpStream>, SocketAddr)>,
+        tasks: &TaskTracker,
+        permit: OwnedSemaphorePermit,
     ) -> Option<()> {
         let certificates = certificates_of(&stream);
-        let time_limit = self.edge.limits.connect_timeout;
+        let time_limit = self.context.limits.connect_timeout;
 
         match self
             .unless_evicted(timeout(time_limit, stream.fill_buf()))

@@ -23,7 +23,7 @@ fn run(wire: TransportConfig, proxy_protocol: bool, limits: Limits) -> Running {
     let config = ListenerConfig {
         id: ListenerId::new("test"),
         bind: SocketAddr::from(([127, 0, 0, 1], 0)),
-        wire,
+        transport: wire,
         proxy_protocol,
         tls_record_bytes_max: None,
     };

@@ -97,7 +97,7 @@ async fn t1_a_silent_socket_does_not_keep_the_last_connection_permit() {
         .await
         .expect("it listens");
     eventually("it is half-open", || {
-        running.listeners.edge.half_open.len() == 1
+        running.listeners.context.half_open.len() == 1
     })
     .await;
 

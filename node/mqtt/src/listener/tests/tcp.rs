@@ -97,7 +97,7 @@ async fn half_open_connections_of_one_address_are_bounded() {
         stream.write_all(&[0x10]).await.expect("open");
         dribblers.push(stream);
     }
-    let half_open = &running.listeners.edge.half_open;
+    let half_open = &running.listeners.context.half_open;
     eventually("all are waiting", || half_open.len() == 3).await;
     assert_eq!(
         read_remaining(&mut client(&running).await).await,
@@ -224,7 +224,7 @@ async fn a_port_in_use_is_named_and_nothing_is_accepted() {
     let config = |bind| ListenerConfig {
         id: ListenerId::new("second"),
         bind,
-        wire: TransportConfig::Tcp,
+        transport: TransportConfig::Tcp,
         proxy_protocol: false,
         tls_record_bytes_max: None,
     };

@@ -250,7 +250,7 @@ async fn a_handshake_holds_no_permit_while_it_waits_for_its_client() {
             .await
             .expect("open");
         expect(&mut stream, &[0x16]).await;
-        assert!(!running.listeners.edge.is_congested());
+        assert!(!running.listeners.context.is_congested());
         slow.push(stream);
     }
     assert_eq!(slow.len(), 2);
@@ -315,7 +315,7 @@ async fn records_respect_the_configured_size_limit() {
     let config = |tls_record_bytes_max| ListenerConfig {
         id: ListenerId::new("test"),
         bind: SocketAddr::from(([127, 0, 0, 1], 0)),
-        wire: TransportConfig::Tls(
+        transport: TransportConfig::Tls(
             authority.handle(ClientCertificates::None, ApplicationProtocol::Mqtt),
         ),
         proxy_protocol: false,

@@ -189,7 +189,7 @@ pub async fn read_client_hello<S: AsyncRead + AsyncWrite + Unpin>(
     let start = LazyConfigAcceptor::new(Acceptor::default(), recorded)
         .await
         .map_err(HandshakeError::Tls)?;
-    let requested = record_size::parse_record_limit(&start.io.seen);
+    let requested = record_size::parse_record_limit(&start.io.recorded);
     let accepted = start.accepted;
     let start = StartHandshake::from_parts(accepted, stream);
 

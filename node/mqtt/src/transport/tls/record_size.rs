@@ -25,14 +25,14 @@ const LIMIT_MIN: u16 = 64;
 /// A stream that remembers the start of what was read from it.
 pub(super) struct RecordingStream<'a, S> {
     stream: &'a mut S,
-    pub(super) seen: Vec<u8>,
+    pub(super) recorded: Vec<u8>,
 }
 
 impl<'a, S> RecordingStream<'a, S> {
     pub(super) const fn new(stream: &'a mut S) -> Self {
         Self {
             stream,
-            seen: Vec::new(),
+            recorded: Vec::new(),
         }
     }
 }
@@ -47,8 +47,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for RecordingStream<'_, S> {
         let filled_before = buffer.filled().len();
         let result = Pin::new(&mut *this.stream).poll_read(cx, buffer);
         let received = buffer.filled().get(filled_before..).unwrap_or_default();
-        let room = SEEN_BYTES_MAX.saturating_sub(this.seen.len());
-        this.seen
+        let room = SEEN_BYTES_MAX.saturating_sub(this.recorded.len());
+        this.recorded
             .extend_from_slice(received.get(..room).unwrap_or(received));
         result
     }

@@ -46,7 +46,7 @@ pub(crate) enum WebSocketEnd {
 #[derive(Clone, Copy, Debug)]
 struct Frame {
     opcode: u8,
-    left: u64,
+    remaining: u64,
     /// Rotated so that its first byte applies to the next payload byte.
     mask: [u8; 4],
 }
@@ -84,12 +84,12 @@ impl FrameDecoder {
                 continue;
             };
 
-            let count = usize::try_from(frame.left)
+            let count = usize::try_from(frame.remaining)
                 .unwrap_or(usize::MAX)
                 .min(rest.len());
             let part = rest.get_mut(..count).unwrap_or_default();
             unmask(part, &mut frame.mask);
-            frame.left -= count as u64;
+            frame.remaining -= count as u64;
 
             if frame.opcode & 0x8 == 0 {
                 bytes.copy_within(offset..offset + count, payload_len);
@@ -167,13 +167,13 @@ impl FrameDecoder {
         }
         Ok(Frame {
             opcode,
-            left: remaining,
+            remaining,
             mask,
         })
     }
 
     fn finish_frame(&mut self, responses: &mut BytesMut) {
-        let Some(frame) = self.frame.take_if(|frame| frame.left == 0) else {
+        let Some(frame) = self.frame.take_if(|frame| frame.remaining == 0) else {
             return;
         };
 

@@ -133,7 +133,7 @@ impl ClusterService {
             for &node in &nodes {
                 let is_down = peers
                     .iter()
-                    .any(|peer| peer.node == node && peer.reach != Reachability::Connected);
+                    .any(|peer| peer.node == node && peer.reachability != Reachability::Connected);
                 let call =
                     (!is_down).then(|| self.send(node, request.clone(), min_release, timeout));
                 calls.push(async move {

@@ -335,7 +335,7 @@ impl ClusterObservation {
         let may_run = |node: NodeId| {
             self.peers
                 .iter()
-                .any(|peer| peer.node == node && peer.reach != Reachability::Gone)
+                .any(|peer| peer.node == node && peer.reachability != Reachability::Gone)
         };
         self.owner(ShardId::META).is_some()
             && self

@@ -72,7 +72,7 @@ fn peer(node: u64, reach: Reachability) -> Peer {
     Peer {
         node: NodeId(node),
         boot: Some(Boot(1)),
-        reach,
+        reachability: reach,
     }
 }
 

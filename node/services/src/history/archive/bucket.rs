@@ -98,8 +98,10 @@ impl ArchiveBucket {
     /// Uploads a file and commits it. The index must have no garbage.
     pub(super) async fn upload(
         &self,
-        (archive, index): (&str, &mut Index),
-        (path, source): (&str, ClosedFile),
+        archive: &str,
+        index: &mut Index,
+        path: &str,
+        source: ClosedFile,
         file: fs::File,
     ) -> Result<()> {
         let slot = index
@@ -143,7 +145,8 @@ impl ArchiveBucket {
     pub fn download<'a>(
         &'a self,
         archive: &'a str,
-        (path, file): (&'a str, &'a ArchivedFile),
+        path: &'a str,
+        file: &'a ArchivedFile,
         target: fs::File,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {

@@ -27,7 +27,7 @@ pub(super) struct Archive {
     stores: Arc<Inherited>,
     cache: Arc<Mutex<Cache>>,
     /// The purged position in the erasure log, for each archive that this node writes.
-    purged: parking_lot::Mutex<BTreeMap<NodeId, u64>>,
+    purge_positions: parking_lot::Mutex<BTreeMap<NodeId, u64>>,
 }
 
 impl Archive {
@@ -36,13 +36,17 @@ impl Archive {
         Self {
             bucket: ArchiveBucket::new(bucket),
             cache: Arc::new(Mutex::new(cache)),
-            purged: parking_lot::Mutex::default(),
+            purge_positions: parking_lot::Mutex::default(),
             stores,
         }
     }
 
     pub(super) fn purged(&self, origin: NodeId) -> u64 {
-        self.purged.lock().get(&origin).copied().unwrap_or(0)
+        self.purge_positions
+            .lock()
+            .get(&origin)
+            .copied()
+            .unwrap_or(0)
     }
 }
 

@@ -55,7 +55,7 @@ impl Archive {
             move || path.create(&root)
         };
         let target = spawn_blocking(create).await??;
-        self.bucket.download(name, (key, file), target).await?;
+        self.bucket.download(name, key, file, target).await?;
 
         let stores = Arc::clone(&self.stores);
         let root = root.to_owned();
@@ -63,7 +63,7 @@ impl Archive {
         if spawn_blocking(move || stores.purge_copy(&root, &path, after)).await?? {
             let purged = fs::File::open(copy).await?.into_std().await;
             self.bucket
-                .upload((name, index), (key, file.source), purged)
+                .upload(name, index, key, file.source, purged)
                 .await?;
         }
         Ok(())

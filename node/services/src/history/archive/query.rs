@@ -93,7 +93,7 @@ impl Archive {
                 .is_none_or(|(cached, _)| cached != file)
             {
                 let result = self
-                    .download(cache, started_at, (name, &root), (&path, &file))
+                    .download(cache, started_at, name, &root, &path, &file)
                     .await;
                 if result.is_err() {
                     // The file may not exist. A partial one would look damaged to other queries.
@@ -117,8 +117,10 @@ impl Archive {
         &self,
         cache: &mut Cache,
         query_start: Instant,
-        (name, root): (&str, &Path),
-        (path, file): (&FilePath, &ArchivedFile),
+        name: &str,
+        root: &Path,
+        path: &FilePath,
+        file: &ArchivedFile,
     ) -> Result<()> {
         // The cache takes at most half of the spare space, so that it does not evict recorded history.
         let check_space = |cache: &Cache| {
@@ -135,7 +137,7 @@ impl Archive {
         let path = path.clone();
         let root = root.to_owned();
         let target = spawn_blocking(move || path.create(&root)).await??;
-        self.bucket.download(name, (&key, file), target).await
+        self.bucket.download(name, &key, file, target).await
     }
 }
 

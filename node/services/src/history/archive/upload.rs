@@ -31,7 +31,7 @@ const STORE_PURGE_TIMEOUT: Duration = Duration::from_hours(31);
 /// The last purge that downloaded a whole archive.
 struct FullPurge {
     position: u64,
-    ended: Instant,
+    ended_at: Instant,
 }
 
 struct Uploader {
@@ -119,7 +119,7 @@ impl Uploader {
         }
 
         self.archive
-            .purged
+            .purge_positions
             .lock()
             .insert(origin, index.purged.unwrap_or(0));
         self.indexes.insert(origin, index);
@@ -129,7 +129,7 @@ impl Uploader {
     /// Purges all objects of an archive whose store is lost, or cannot purge or upload its files.
     async fn purge_without_store(&mut self, origin: NodeId, has_files: bool) -> Result<()> {
         let last = self.full_purges.get(&origin);
-        if last.is_some_and(|last| last.ended.elapsed() < PURGE_INTERVAL) {
+        if last.is_some_and(|last| last.ended_at.elapsed() < PURGE_INTERVAL) {
             return Ok(());
         }
 
@@ -174,14 +174,12 @@ impl Uploader {
         .await?;
 
         let ended_at = Instant::now();
-        self.full_purges.insert(
-            origin,
-            FullPurge {
-                position,
-                ended: ended_at,
-            },
-        );
-        self.archive.purged.lock().insert(origin, new_position);
+        self.full_purges
+            .insert(origin, FullPurge { position, ended_at });
+        self.archive
+            .purge_positions
+            .lock()
+            .insert(origin, new_position);
         self.indexes.insert(origin, index);
         Ok(())
     }
@@ -213,7 +211,7 @@ impl Uploader {
                 Snapshot::Open(file) => {
                     self.archive
                         .bucket
-                        .upload((name, index), (&path, source), file)
+                        .upload(name, index, &path, source, file)
                         .await?;
                 },
                 Snapshot::Deleted => {},

@@ -375,8 +375,8 @@ impl Replica<'_> {
         timeout: Duration,
     ) -> Result<Bytes, ClickHouseError> {
         let limits = ResponseLimits {
-            bytes: RESPONSE_BYTES_MAX,
-            time: timeout + RESPONSE_MARGIN,
+            body_bytes_max: RESPONSE_BYTES_MAX,
+            timeout: timeout + RESPONSE_MARGIN,
         };
         let started_at = Instant::now();
         let request = self.request(insert, body.clone(), timeout)?;
@@ -429,7 +429,7 @@ impl Replica<'_> {
 }
 
 fn into_body(response: WebResponse) -> Result<Bytes, ClickHouseError> {
-    if response.is_cut {
+    if response.is_truncated {
         return Err(ClickHouseError::TooLarge);
     }
     if response.status == StatusCode::OK {

@@ -68,7 +68,7 @@ pub struct ClickHouse {
     nodes: Arc<dyn Nodes>,
     client: Arc<Client>,
     pub(super) writer: Arc<Writer>,
-    readers: Semaphore,
+    read_permits: Semaphore,
     _tasks: Vec<TaskHandle>,
 }
 
@@ -89,7 +89,7 @@ impl ClickHouse {
             nodes: Arc::clone(nodes),
             client,
             writer,
-            readers: Semaphore::new(READERS_MAX),
+            read_permits: Semaphore::new(READERS_MAX),
             _tasks: tasks,
         })
     }
@@ -142,7 +142,7 @@ impl ClickHouse {
     }
 
     pub(super) async fn query(&self, query: &Query) -> Result<QueryResult, ClickHouseError> {
-        let _permit = self.readers.acquire().await;
+        let _permit = self.read_permits.acquire().await;
         let deadline = Instant::now() + QUERY_TIMEOUT;
         let exceeded = |limit| QueryResult {
             exceeded: Some(limit),

@@ -28,7 +28,7 @@ impl Erasures {
     /// Like [`Self::publish`], for the erasures that this node already knows.
     pub(super) async fn publish_copy(&self, clickhouse: &ClickHouse) -> Result<()> {
         let after = self
-            .published
+            .published_position
             .load(SeqCst)
             .max(self.log().progress().purged);
         self.publish_after(clickhouse, after).await
@@ -48,7 +48,7 @@ impl Erasures {
         if !rows.is_empty() {
             clickhouse.insert(erase::RECORD, rows.into()).await?;
         }
-        self.published.fetch_max(position, SeqCst);
+        self.published_position.fetch_max(position, SeqCst);
         Ok(())
     }
 

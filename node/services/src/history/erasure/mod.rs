@@ -68,7 +68,7 @@ pub struct Erasures {
     is_loaded: AtomicBool,
     next_load: Mutex<Instant>,
     /// The position up to which this node has copied the log to ClickHouse.
-    published: AtomicU64,
+    published_position: AtomicU64,
     wake: Arc<Notify>,
 }
 
@@ -79,7 +79,7 @@ impl Erasures {
             fleet,
             is_loaded: AtomicBool::new(false),
             next_load: Mutex::new(Instant::now()),
-            published: AtomicU64::new(0),
+            published_position: AtomicU64::new(0),
             wake: Arc::default(),
         }
     }

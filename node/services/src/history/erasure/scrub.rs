@@ -85,7 +85,7 @@ impl ScrubNode {
 struct Scrubber {
     erasures: Arc<Erasures>,
     interval: Duration,
-    changes_keep: Duration,
+    change_retention: Duration,
     next_attempt: Instant,
     /// The task keeps failing between attempts, so that its alert fires.
     outcome: Result<(), String>,
@@ -105,7 +105,7 @@ impl Erasures {
         let scrubber = Scrubber {
             erasures: Arc::clone(self),
             interval,
-            changes_keep: change_retention,
+            change_retention,
             next_attempt: Instant::now(),
             outcome: Ok(()),
         };
@@ -134,7 +134,7 @@ impl Scrubber {
     }
 
     fn margin(&self) -> Duration {
-        CHANGE_MARGIN.min(self.changes_keep)
+        CHANGE_MARGIN.min(self.change_retention)
     }
 
     fn due_target(&self) -> Option<u64> {
@@ -146,7 +146,7 @@ impl Scrubber {
         fleet.load_local_erasures().ok()?;
 
         // The retention of the change log runs up to two margins late.
-        let delay = self.changes_keep.saturating_add(3 * self.margin());
+        let delay = self.change_retention.saturating_add(3 * self.margin());
         let delay = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
         let now = self.erasures.cluster.0.clock.shared();
         let trimmed_until = Timestamp::from_millis(now.millis().saturating_sub(delay));

@@ -34,9 +34,9 @@ struct Purger {
     next_purge: Instant,
     /// A failed purge can repeat from this time, while the log is still at `attempted`.
     next_retry: Instant,
-    attempted: u64,
+    attempted_position: u64,
     /// The position up to which the devices' shards have confirmed the erasures.
-    cleared: u64,
+    cleared_position: u64,
     audit: AuditRedaction,
     next_expiry: Instant,
     /// Has its own pauses, so that pending erasures do not delay the expiry.
@@ -52,8 +52,8 @@ impl Erasures {
             erasures: Arc::clone(self),
             next_purge: Instant::now(),
             next_retry: Instant::now(),
-            attempted: 0,
-            cleared: 0,
+            attempted_position: 0,
+            cleared_position: 0,
             audit: AuditRedaction::default(),
             next_expiry: Instant::now(),
             recheck: ClickHousePurge::default(),
@@ -91,7 +91,7 @@ impl Purger {
         }
 
         let is_retry =
-            self.outcome.is_err() && self.attempted == erasures.log().progress().recorded;
+            self.outcome.is_err() && self.attempted_position == erasures.log().progress().recorded;
         let due = if is_retry {
             self.next_retry
         } else {
@@ -145,7 +145,7 @@ impl Purger {
             let result = result.unwrap_or_else(|panic| Err(panic.into()));
             outcome = outcome.and(result);
 
-            self.attempted = recorded;
+            self.attempted_position = recorded;
             self.next_retry = end_of_pause(started_at, RETRY_PAUSE);
             // The check of old erasures after a start must not delay the next one.
             if progress.purged < recorded {
@@ -163,8 +163,9 @@ impl Purger {
             return Ok(());
         }
 
-        self.cleared = clear_devices(erasures, self.cleared.max(progress.purged)).await;
-        let mut purged = progress.recorded.min(self.cleared);
+        self.cleared_position =
+            clear_devices(erasures, self.cleared_position.max(progress.purged)).await;
+        let mut purged = progress.recorded.min(self.cleared_position);
         let mut unfinished = BTreeSet::new();
         unfinished.extend((purged < progress.recorded).then(|| "a device's shard".to_owned()));
 

@@ -12,8 +12,8 @@ use umbel_web::ResponseLimits;
 
 /// Allows for key sets with certificates, and for users in hundreds of groups.
 const BOUNDS: ResponseLimits = ResponseLimits {
-    bytes: 256 * 1024,
-    time: Duration::from_secs(5),
+    body_bytes_max: 256 * 1024,
+    timeout: Duration::from_secs(5),
 };
 /// Maximum length of the quoted error response.
 const ERROR_CHARACTERS_MAX: usize = 200;

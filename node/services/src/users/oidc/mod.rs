@@ -43,7 +43,7 @@ const SECRET_CHARACTERS: usize = 32;
 pub(crate) struct Oidc {
     settings: OidcSettings,
     web: ProviderClient,
-    places: Semaphore,
+    permits: Semaphore,
 }
 
 /// Provider metadata (OpenID Connect Discovery 1.0).
@@ -78,7 +78,7 @@ impl Oidc {
         Self {
             web: ProviderClient::new(settings.roots.clone()),
             settings,
-            places: Semaphore::new(LOGIN_CONCURRENCY),
+            permits: Semaphore::new(LOGIN_CONCURRENCY),
         }
     }
 
@@ -134,7 +134,7 @@ impl Oidc {
         step: impl Future<Output = Result<T, OidcError>>,
     ) -> Result<T, AuthenticationError> {
         let busy = |_full| AuthenticationError::Throttled(Duration::from_secs(1));
-        let _permit = self.places.try_acquire().map_err(busy)?;
+        let _permit = self.permits.try_acquire().map_err(busy)?;
 
         let result = timeout(STEP_TIMEOUT, step).await;
         let error = match result {

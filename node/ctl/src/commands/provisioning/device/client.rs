@@ -73,17 +73,17 @@ pub(super) struct Server {
 }
 
 pub(super) struct Connection {
-    asking: http1::SendRequest<Full<Bytes>>,
+    sender: http1::SendRequest<Full<Bytes>>,
     /// The server's certificate chain, leaf first.
-    shown: Vec<CertificateDer<'static>>,
+    server_chain: Vec<CertificateDer<'static>>,
     /// The task that drives the connection.
-    end: JoinHandle<hyper::Result<()>>,
+    task: JoinHandle<hyper::Result<()>>,
 }
 
 pub(super) struct RawResponse {
     pub(super) status: u16,
     /// Value of the `Retry-After` header.
-    pub(super) wait: Option<Duration>,
+    pub(super) retry_after: Option<Duration>,
     pub(super) body: Bytes,
 }
 
@@ -158,9 +158,9 @@ impl Server {
         let handshake = http1::handshake(TokioIo::new(stream)).await;
         let (sender, connection) = handshake.map_err(|error| self.classify_error(&error))?;
         Ok(Connection {
-            asking: sender,
-            shown: server_chain,
-            end: tokio::spawn(connection),
+            sender,
+            server_chain,
+            task: tokio::spawn(connection),
         })
     }
 
@@ -186,11 +186,11 @@ impl Server {
             request.map_err(|error| DeviceCommandError::Usage(format!("--token: {error}")))?;
 
         let exchange = async {
-            let response = match connection.asking.send_request(request).await {
+            let response = match connection.sender.send_request(request).await {
                 Ok(response) => response,
                 Err(error) => {
                     return Err(self
-                        .classify_request_error(&mut connection.end, &error)
+                        .classify_request_error(&mut connection.task, &error)
                         .await);
                 },
             };
@@ -203,7 +203,7 @@ impl Server {
             let body = body.await.map_err(|error| self.classify_error(&*error))?;
             Ok::<_, DeviceCommandError>(RawResponse {
                 status,
-                wait: retry_after.map(Duration::from_secs),
+                retry_after: retry_after.map(Duration::from_secs),
                 body: body.to_bytes(),
             })
         };
@@ -218,7 +218,7 @@ impl Server {
             return Vec::new();
         };
         let has_signed = |ca: &&CertificateDer<'static>| {
-            let mut presented = connection.shown.iter();
+            let mut presented = connection.server_chain.iter();
             presented.any(|presented| umbel_pki::has_signed(ca, presented))
         };
         cas.iter().filter(has_signed).cloned().collect()

@@ -173,7 +173,8 @@ impl DeviceDir {
     pub(super) fn store(
         &self,
         device: &DeviceId,
-        (server_settings, device_settings): (&ServerSettings, DeviceSettings),
+        server_settings: &ServerSettings,
+        device_settings: DeviceSettings,
         ca_chain: &str,
         certificate: &str,
     ) -> Result<(), DeviceCommandError> {

@@ -94,7 +94,7 @@ async fn register(folder: &DeviceDir, args: &RegisterArgs) -> Result<(), DeviceC
     let server = Server::new(&args.server, trust, provisioning_credentials(args)?)?;
     let key = folder.key(&device, args.key_type)?;
     print_step(format!("key: {}", key.path().display()))?;
-    request_certificate(folder, &server, (&device, &key), facts, args.valid_for).await
+    request_certificate(folder, &server, &device, &key, facts, args.valid_for).await
 }
 
 async fn renew(folder: &DeviceDir, args: &RenewArgs) -> Result<(), DeviceCommandError> {
@@ -132,7 +132,7 @@ async fn renew(folder: &DeviceDir, args: &RenewArgs) -> Result<(), DeviceCommand
     let key = folder.key(&device, KeyKind::default())?;
     let credentials = ClientCredentials::Certificate(chain, load_key(key.path())?);
     let server = Server::new(&settings.broker_url, trust, credentials)?;
-    request_certificate(folder, &server, (&device, &key), Map::new(), args.valid_for).await
+    request_certificate(folder, &server, &device, &key, Map::new(), args.valid_for).await
 }
 
 /// Loads the provisioning credentials: a bootstrap certificate or a token.
@@ -200,7 +200,8 @@ struct CertificateBundle {
 async fn request_certificate(
     folder: &DeviceDir,
     server: &Server,
-    (device, key): (&DeviceId, &DeviceKey),
+    device: &DeviceId,
+    key: &DeviceKey,
     mut body: Map<String, Value>,
     validity: Option<Duration>,
 ) -> Result<(), DeviceCommandError> {
@@ -220,7 +221,10 @@ async fn request_certificate(
             break (parse_response(&response)?, server.signers(&connection));
         }
 
-        let delay = response.wait.unwrap_or(RETRY_DELAY).min(RETRY_DELAY_MAX);
+        let delay = response
+            .retry_after
+            .unwrap_or(RETRY_DELAY)
+            .min(RETRY_DELAY_MAX);
         print_step(format!(
             "the server is busy: retrying in {} s",
             delay.as_secs()
@@ -261,7 +265,8 @@ async fn request_certificate(
     };
     folder.store(
         device,
-        (&server_settings, device_settings),
+        &server_settings,
+        device_settings,
         &ca_chain,
         &certificate,
     )?;

@@ -126,8 +126,8 @@ pub(super) async fn download(
         format,
         metrics,
         runs,
-        fleet: subject.is_none().then_some(pager),
-        parts: Vec::new(),
+        pager: subject.is_none().then_some(pager),
+        pending: Vec::new(),
         gaps: Gaps::default(),
     };
     if let Some(subject) = &subject {
@@ -136,7 +136,7 @@ pub(super) async fn download(
 
     // Read the first chunk while an error status can still be returned.
     let mut first = export.next().await?.unwrap_or_default();
-    while first.is_empty() && subject.is_some() && !export.parts.is_empty() {
+    while first.is_empty() && subject.is_some() && !export.pending.is_empty() {
         first = export.next().await?.unwrap_or_default();
     }
     if let Some(subject) = &subject {
@@ -226,9 +226,9 @@ struct Export {
     /// The ranges with their steps. There are several if the zone's UTC offset changes.
     runs: Vec<(TimeRange, Option<u64>)>,
     /// Source of further devices.
-    fleet: Option<TargetPager>,
+    pager: Option<TargetPager>,
     /// A stack: the next query is last.
-    parts: Vec<PendingQuery>,
+    pending: Vec<PendingQuery>,
     gaps: Gaps,
     _permit: Permit,
 }
@@ -238,7 +238,7 @@ impl Export {
         // Lines are ordered by device first, so several runs are read one device at a time.
         let batch_size = if self.runs.len() > 1 { 1 } else { usize::MAX };
         for devices in devices.chunks(batch_size).rev() {
-            self.parts
+            self.pending
                 .extend(self.runs.iter().rev().map(|(range, step)| PendingQuery {
                     devices: devices.to_vec(),
                     range: *range,
@@ -251,8 +251,8 @@ impl Export {
     /// Returns the next lines, which may be empty, or `None` at the end.
     async fn next(&mut self) -> Result<Option<String>, Problem> {
         let services = Arc::clone(&self.context.services);
-        if self.parts.is_empty()
-            && let Some(pager) = &mut self.fleet
+        if self.pending.is_empty()
+            && let Some(pager) = &mut self.pager
             && let Some(devices) = pager
                 .next(services.as_ref(), &self.scope, &mut self.gaps)
                 .await?
@@ -260,19 +260,19 @@ impl Export {
             self.add(&devices);
         }
 
-        while let Some(pending) = self.parts.pop() {
+        while let Some(pending) = self.pending.pop() {
             let mut reader = HistoryReader::new(services.as_ref());
             reader.gaps = std::mem::take(&mut self.gaps);
             let result = reader.try_query(self.query(&pending)).await;
             self.gaps = reader.gaps;
             let Some(result) = result? else {
                 let halves = pending.split().ok_or_else(too_large)?;
-                self.parts.extend(halves.into_iter().rev());
+                self.pending.extend(halves.into_iter().rev());
                 continue;
             };
 
             let lines = self.format.lines(&result, &pending.devices);
-            self.parts.extend(result.cut.map(|cut| {
+            self.pending.extend(result.cut.map(|cut| {
                 PendingQuery {
                     // Skip the finished devices.
                     devices: pending
@@ -332,10 +332,13 @@ impl Export {
         if *self.context.stop.borrow() {
             return Err("the node is stopping".to_owned());
         }
-        if !matches!(self.principal.by, AuthMethod::Local | AuthMethod::Anonymous) {
+        if !matches!(
+            self.principal.auth_method,
+            AuthMethod::Local | AuthMethod::Anonymous
+        ) {
             let principal = self.context.gatekeeper.revalidate(&self.principal).ok();
             let scope =
-                principal.map(|principal| principal.rights.scope(Area::Devices, Verb::Read));
+                principal.map(|principal| principal.permissions.scope(Area::Devices, Verb::Read));
             if scope.as_ref() != Some(&self.scope.0) {
                 return Err("the caller's permissions have changed".to_owned());
             }

@@ -105,7 +105,7 @@ impl Connections {
 
     async fn retry_attach(self: &Arc<Self>, proxy: &Arc<Mailbox>, epoch: SessionEpoch) {
         for retries in 0.. {
-            let outcome = match self.windows.attaching.acquire().await {
+            let outcome = match self.proxies.attach_permits.acquire().await {
                 Ok(_permit) => self.attach_once(proxy, epoch).await,
                 Err(_closed) => return,
             };
@@ -124,7 +124,7 @@ impl Connections {
 
     /// Returns the last known owner of a shard's durable sessions.
     pub(super) fn session_owner(&self, shard: ShardId) -> Option<Owner> {
-        if self.sessions.homes.is_following() {
+        if self.sessions.durable.is_following() {
             return self.common.nodes.owner(shard);
         }
         Some(Owner {
@@ -148,11 +148,11 @@ impl Connections {
         if owner.node == self.common.nodes.me() {
             return match self.sessions.attach_local(&request, proxy) {
                 Ok(attachment) => {
-                    if !attachment.cleared.outcome().await.is_done() {
+                    if !attachment.cleanup.outcome().await.is_done() {
                         return AttachOutcome::Retry;
                     }
-                    let session = Arc::clone(&attachment.home);
-                    if self.open_link(proxy, epoch, request.generation, Some(attachment.home)) {
+                    let session = Arc::clone(&attachment.session);
+                    if self.open_link(proxy, epoch, request.generation, Some(attachment.session)) {
                         self.sessions.feed(&session);
                     }
                     AttachOutcome::Attached(attachment.inbound)
@@ -203,14 +203,14 @@ impl Connections {
         let highest = state.next_sequence() - 1; // A proxy's next sequence number is one above the highest that it received.
 
         let link = state.link.as_mut()?;
-        link.way = LinkState::Attaching;
+        link.state = LinkState::Attaching;
         link.node = owner.node;
         link.term = owner.term;
-        link.home = None;
-        link.generation = self.windows.next_generation();
+        link.local_session = None;
+        link.generation = self.proxies.next_generation();
         link.received = 0;
         link.acked = 0;
-        link.late.clear(); // Late acknowledgments are implied by their absence from `unacknowledged`.
+        link.late_acks.clear(); // Late acknowledgments are implied by their absence from `unacknowledged`.
 
         Some(Attach {
             speaker: ConnectionRef {
@@ -248,12 +248,12 @@ impl Connections {
             return false;
         };
 
-        let sequences = std::mem::take(&mut link.late);
+        let sequences = std::mem::take(&mut link.late_acks);
         link.acked += sequences.len() as u64;
-        link.home.clone_from(&session);
+        link.local_session.clone_from(&session);
         // A push may have revealed a gap before the response arrived.
-        let has_no_gap = link.way == LinkState::Attaching;
-        link.way = LinkState::Open;
+        let has_no_gap = link.state == LinkState::Attaching;
+        link.state = LinkState::Open;
         link.is_fresh = false;
         let node = link.node;
         drop(state);
@@ -339,6 +339,6 @@ fn begin_reattach(proxy: &Mailbox, epoch: SessionEpoch) -> bool {
     let mut state = proxy.lock_as(epoch);
     let link = state.as_mut().and_then(|state| state.link.as_mut());
     link.is_some_and(|link| {
-        std::mem::replace(&mut link.way, LinkState::Attaching) != LinkState::Attaching
+        std::mem::replace(&mut link.state, LinkState::Attaching) != LinkState::Attaching
     })
 }

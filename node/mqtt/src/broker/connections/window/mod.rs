@@ -41,10 +41,10 @@ pub(crate) struct ProxyLink {
     node: NodeId,
     term: Term,
     /// The durable session, if it is on this node.
-    home: Option<Arc<Mailbox>>,
+    local_session: Option<Arc<Mailbox>>,
     /// Identifies the attach attempt. Pushes for other generations are ignored.
     pub(crate) generation: u64,
-    way: LinkState,
+    state: LinkState,
     /// The proxy was never attached, and the session is new.
     is_fresh: bool,
     /// The session has a shared subscription, so a remote owner needs the client's policy.
@@ -57,7 +57,7 @@ pub(crate) struct ProxyLink {
     /// owner.
     pub(crate) sent: Option<u64>,
     /// Sequence numbers acknowledged while the proxy was not attached.
-    late: Vec<u64>,
+    late_acks: Vec<u64>,
     pub(crate) push_times: PushTimes,
     window: u16,
 }
@@ -75,10 +75,10 @@ enum LinkState {
 #[derive(Debug)]
 pub(crate) struct ProxyShared {
     generation: AtomicU64,
-    attaching: Arc<Semaphore>,
+    attach_permits: Arc<Semaphore>,
     /// Acknowledgments to forward to other nodes.
-    acked: Mutex<BTreeMap<NodeId, Vec<Acked>>>,
-    is_telling: AtomicBool,
+    pending_acks: Mutex<BTreeMap<NodeId, Vec<Acked>>>,
+    is_flush_scheduled: AtomicBool,
     /// Owners with a running reconciliation, and whether another one is due after it.
     reconciling: Mutex<BTreeMap<NodeId, bool>>,
 }
@@ -87,10 +87,10 @@ impl Default for ProxyShared {
     fn default() -> Self {
         Self {
             generation: AtomicU64::new(0),
-            attaching: Arc::new(Semaphore::new(ATTACHING_MAX)),
-            acked: Mutex::default(),
+            attach_permits: Arc::new(Semaphore::new(ATTACHING_MAX)),
+            pending_acks: Mutex::default(),
             reconciling: Mutex::default(),
-            is_telling: AtomicBool::new(false),
+            is_flush_scheduled: AtomicBool::new(false),
         }
     }
 }
@@ -104,12 +104,14 @@ impl ProxyShared {
 impl ProxyLink {
     /// Returns the durable session if it is local and attached.
     pub(crate) fn local_session(&self) -> Option<&Arc<Mailbox>> {
-        self.home.as_ref().filter(|_| self.way == LinkState::Open)
+        self.local_session
+            .as_ref()
+            .filter(|_| self.state == LinkState::Open)
     }
 
     /// Returns the progress if the durable session is remote and attached.
     pub(crate) fn remote_progress(&self) -> Option<LinkProgress> {
-        (self.way == LinkState::Open && self.home.is_none()).then_some(LinkProgress {
+        (self.state == LinkState::Open && self.local_session.is_none()).then_some(LinkProgress {
             peer: self.node,
             generation: self.generation,
             messages: self.received,
@@ -122,15 +124,15 @@ impl ProxyLink {
         Self {
             node,
             term: Term::default(),
-            home: None,
+            local_session: None,
             generation: 0,
-            way: LinkState::Lost,
+            state: LinkState::Lost,
             is_fresh,
             is_group_member: false,
             received: 0,
             acked: 0,
             sent: None,
-            late: Vec::new(),
+            late_acks: Vec::new(),
             push_times: PushTimes::NONE,
             window,
         }

@@ -44,7 +44,7 @@ impl Connections {
 
         if link.received != pushed_before {
             // A push was lost. Reattaching makes the owner resend it.
-            link.way = LinkState::Lost;
+            link.state = LinkState::Lost;
             drop(state);
             return self.reattach(&proxy, connection.epoch);
         }
@@ -63,7 +63,7 @@ impl Connections {
                 &mut times,
                 &delivery,
             ) {
-                dropped += outbound.accept_pushed(delivery, &self.common.bounds);
+                dropped += outbound.accept_pushed(delivery, &self.common.queue_limits);
             }
         }
 
@@ -103,8 +103,8 @@ impl Connections {
         let Some(link) = state.link.as_mut() else {
             return;
         };
-        if link.way != LinkState::Open {
-            link.late.push(sequence);
+        if link.state != LinkState::Open {
+            link.late_acks.push(sequence);
             return;
         }
 
@@ -118,7 +118,7 @@ impl Connections {
             sequences: vec![sequence],
         };
         let node = link.node;
-        let session = link.home.clone();
+        let session = link.local_session.clone();
         drop(state);
 
         match session {
@@ -130,7 +130,7 @@ impl Connections {
     /// Queues acknowledgments, so that those of many clients share one notification.
     pub(super) fn queue_acks(self: &Arc<Self>, node: NodeId, acked: Acked) {
         {
-            let mut pending = self.windows.acked.lock();
+            let mut pending = self.proxies.pending_acks.lock();
             let pending = pending.entry(node).or_default();
             match pending.last_mut() {
                 Some(last)
@@ -142,22 +142,22 @@ impl Connections {
             }
         }
 
-        if self.windows.is_telling.swap(true, Ordering::AcqRel) {
+        if self.proxies.is_flush_scheduled.swap(true, Ordering::AcqRel) {
             return;
         }
         let connections = Arc::clone(self);
         tokio::spawn(async move {
             tokio::task::yield_now().await;
             connections
-                .windows
-                .is_telling
+                .proxies
+                .is_flush_scheduled
                 .store(false, Ordering::Release);
             connections.flush_acks();
         });
     }
 
     fn flush_acks(&self) {
-        let pending = std::mem::take(&mut *self.windows.acked.lock());
+        let pending = std::mem::take(&mut *self.proxies.pending_acks.lock());
         for (node, mut acked) in pending {
             while !acked.is_empty() {
                 let rest = acked.split_off(acked.len().min(ACKED_MAX));
@@ -184,9 +184,9 @@ impl Connections {
         let Some(link) = detached.link.take() else {
             return;
         };
-        if let Some(session) = link.home {
+        if let Some(session) = link.local_session {
             self.sessions
-                .detach_proxy(&session, epoch, Some(detached.sent));
+                .detach_proxy(&session, epoch, Some(detached.highest_sent));
             return;
         }
 
@@ -199,7 +199,7 @@ impl Connections {
         // If this is lost, the owner finds out on its next push.
         drop(self.sessions.notify_peer(
             link.node,
-            SessionNotification::Detach(connection, Some(detached.sent)),
+            SessionNotification::Detach(connection, Some(detached.highest_sent)),
         ));
     }
 

@@ -40,7 +40,7 @@ impl Connections {
 
         for node in owners {
             let is_running = *self
-                .windows
+                .proxies
                 .reconciling
                 .lock()
                 .entry(node)
@@ -58,7 +58,7 @@ impl Connections {
     async fn reconcile_while_due(self: Arc<Self>, node: NodeId) {
         loop {
             self.reconcile_with(node).await;
-            let mut reconciling = self.windows.reconciling.lock();
+            let mut reconciling = self.proxies.reconciling.lock();
             if reconciling.insert(node, false) != Some(true) {
                 reconciling.remove(&node);
                 return;
@@ -135,7 +135,7 @@ impl Connections {
         }
 
         // The semaphore is fair, so the next batch waits for the attempts that are queued.
-        drop(self.windows.attaching.acquire().await);
+        drop(self.proxies.attach_permits.acquire().await);
         Some(())
     }
 

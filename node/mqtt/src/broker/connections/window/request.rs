@@ -258,7 +258,7 @@ impl Connections {
     fn is_in_outage(&self, proxy: &Mailbox) -> bool {
         let owner = self.session_owner(proxy.shard());
         self.common.nodes.peers().iter().any(|peer| {
-            peer.reach != Reachability::Connected
+            peer.reachability != Reachability::Connected
                 && owner.is_none_or(|owner| owner.node == peer.node)
         })
     }
@@ -273,7 +273,7 @@ impl Connections {
         let route = {
             let state = proxy.lock_as(epoch)?;
             let link = state.link.as_ref()?;
-            match (link.way, &link.home) {
+            match (link.state, &link.local_session) {
                 (LinkState::Open, Some(_)) => Route::Local,
                 (LinkState::Open, None) => Route::Remote(link.node),
                 (LinkState::Attaching | LinkState::Lost, _) => Route::Unavailable,

@@ -85,7 +85,7 @@ impl Inner {
 
     fn uncommitted(&self, topic: &str) -> Option<&Message> {
         match self.index.get(topic) {
-            Some(entry) => entry.on_its_way.as_deref(),
+            Some(entry) => entry.uncommitted.as_deref(),
             None => self.deletions.get(topic).map(|deletion| &deletion.message),
         }
     }

@@ -147,13 +147,13 @@ impl Routing {
         }
         let version = self.routes.local.lock().version();
         let peers = self.common.nodes.peers();
-        if is_propagated(&self.routes.heard.borrow(), &peers, version) {
+        if is_propagated(&self.routes.acked_versions.borrow(), &peers, version) {
             return Pending::Ready(Outcome::Done);
         }
 
         let nodes = Arc::clone(&self.common.nodes);
         let timeout = self.common.config.timeout_scale.apply(PROPAGATION_TIMEOUT);
-        let mut acked_versions = self.routes.heard.subscribe();
+        let mut acked_versions = self.routes.acked_versions.subscribe();
 
         start(Box::pin(async move {
             let mut changes = nodes.changes();
@@ -180,7 +180,7 @@ impl Routing {
     /// Returns whether every node and shard has advertised its subscriptions once. Until then
     /// messages are broadcast, so a starting node should not get clients yet.
     pub(crate) fn knows_routes(&self) -> bool {
-        let was_complete = &self.routes.is_oriented;
+        let was_complete = &self.routes.was_complete;
         if !was_complete.load(Ordering::Acquire) && self.routes.table.read().blind() == 0 {
             was_complete.store(true, Ordering::Release);
         }
@@ -189,7 +189,7 @@ impl Routing {
 
     /// Returns whether all subscriptions are known. An unreachable node may have gained new ones.
     pub(crate) fn sees_all_subscriptions(&self) -> bool {
-        self.routes.sees_all.load(Ordering::Acquire)
+        self.routes.can_reach_all.load(Ordering::Acquire)
     }
 
     fn boot_of(&self, node: NodeId) -> Option<Boot> {
@@ -229,13 +229,17 @@ impl Routing {
     }
 
     fn can_reach_all(&self, peers: &[Peer]) -> bool {
-        let is_connected_or_gone =
-            |peer: &Peer| matches!(peer.reach, Reachability::Connected | Reachability::Gone);
+        let is_connected_or_gone = |peer: &Peer| {
+            matches!(
+                peer.reachability,
+                Reachability::Connected | Reachability::Gone
+            )
+        };
         let node_id = self.common.nodes.me();
         let is_reachable = |node: NodeId| {
             let mut connected = peers
                 .iter()
-                .filter(|peer| peer.reach == Reachability::Connected);
+                .filter(|peer| peer.reachability == Reachability::Connected);
             node == node_id || connected.any(|peer| peer.node == node)
         };
 
@@ -257,10 +261,10 @@ impl Routing {
             (table.len(), table.blind())
         };
         metrics::record_routes(&metrics::RouteStats {
-            elsewhere: remote_filters,
-            blind: flood_dests,
-            here: self.routes.local.lock().len(),
-            waiting: self.routes.lanes.len(),
+            remote_filters,
+            flood_dests,
+            local_filters: self.routes.local.lock().len(),
+            waiting: self.routes.retry_queues.len(),
         });
     }
 }
@@ -271,7 +275,7 @@ impl Routing {
     pub(crate) fn is_converged(&self) -> bool {
         let version = self.routes.local.lock().version();
         is_propagated(
-            &self.routes.heard.borrow(),
+            &self.routes.acked_versions.borrow(),
             &self.common.nodes.peers(),
             version,
         ) && self.routes.table.read().blind() == 0
@@ -279,7 +283,7 @@ impl Routing {
 
     /// Counts the messages in the retry queues.
     pub(crate) fn waiting_for_owners(&self) -> usize {
-        self.routes.lanes.len()
+        self.routes.retry_queues.len()
     }
 
     /// Counts the known remote filters.
@@ -295,7 +299,7 @@ fn is_propagated(
 ) -> bool {
     peers
         .iter()
-        .filter(|peer| peer.reach == Reachability::Connected)
+        .filter(|peer| peer.reachability == Reachability::Connected)
         .all(|peer| {
             acked_versions
                 .get(&peer.node)
@@ -316,7 +320,7 @@ fn watch_peers(routing: &Weak<Routing>, known_peers: &mut BTreeSet<NodeId>) -> t
     let can_reach_all = routing.can_reach_all(&peers);
     routing
         .routes
-        .sees_all
+        .can_reach_all
         .store(can_reach_all, Ordering::Release);
 
     for peer in peers {
@@ -395,11 +399,11 @@ async fn advertise_to(routing: Weak<Routing>, to: NodeId) {
 
         is_probe_due = false;
         if advertisement.is_first {
-            stream = stream + 1;
+            stream += 1;
             sequence = 0;
         }
         let Some(is_acked) =
-            send_advertisement(&routing, to, (stream, sequence), advertisement).await
+            send_advertisement(&routing, to, stream, sequence, advertisement).await
         else {
             return;
         };
@@ -448,17 +452,21 @@ const fn build_probe() -> UpdateBatch {
 }
 
 fn next_for(routing: &Routing, to: NodeId, cursor: &mut Cursor) -> NextAction {
-    let is_connected = |peer: &Peer| peer.node == to && peer.reach == Reachability::Connected;
+    let is_connected =
+        |peer: &Peer| peer.node == to && peer.reachability == Reachability::Connected;
     if !routing.common.nodes.peers().iter().any(is_connected) {
         return NextAction::Wait;
     }
 
     // Everything read before has been acknowledged.
     let covered = cursor.covered();
-    routing.routes.heard.send_if_modified(|acked_versions| {
-        let before = acked_versions.insert(to, covered);
-        before != Some(covered)
-    });
+    routing
+        .routes
+        .acked_versions
+        .send_if_modified(|acked_versions| {
+            let before = acked_versions.insert(to, covered);
+            before != Some(covered)
+        });
 
     // Read into a local first, because the recursion takes the lock again.
     let batch = cursor.read(&routing.routes.local.lock());
@@ -474,7 +482,8 @@ fn next_for(routing: &Routing, to: NodeId, cursor: &mut Cursor) -> NextAction {
 async fn send_advertisement(
     routing: &Weak<Routing>,
     to: NodeId,
-    (stream, sequence): (u64, u64),
+    stream: u64,
+    sequence: u64,
     advertisement: UpdateBatch,
 ) -> Option<bool> {
     let mut advertisement = Advertisement {

@@ -55,7 +55,7 @@ impl Routing {
         envelope: &Envelope,
     ) -> Pending {
         let target = RetryTarget::Owner(shard);
-        let (pending, is_first) = self.routes.lanes.add(target, recipients, envelope);
+        let (pending, is_first) = self.routes.retry_queues.add(target, recipients, envelope);
         if is_first {
             tokio::spawn(critical(
                 "deferred_messages",
@@ -63,7 +63,7 @@ impl Routing {
             ));
         }
 
-        if envelope.policy.retries() {
+        if envelope.retry_policy.retries() {
             return pending;
         }
         let routing = Arc::clone(self);
@@ -83,7 +83,7 @@ impl Routing {
         Settled::or_retry(outcome, move |_| {
             // A queue would delay the shard's other messages, so a busy owner gets the retry directly.
             let owner = self.common.nodes.owner(shard);
-            if owner.is_none_or(|owner| self.routes.lanes.blocks(shard, owner.term)) {
+            if owner.is_none_or(|owner| self.routes.retry_queues.blocks(shard, owner.term)) {
                 return self.wait_for_owner(shard, recipients, &envelope);
             }
 
@@ -116,7 +116,7 @@ impl Routing {
         };
 
         let target = RetryTarget::Node(node, boot);
-        let (pending, is_first) = self.routes.lanes.add(target, recipients, envelope);
+        let (pending, is_first) = self.routes.retry_queues.add(target, recipients, envelope);
         if pending.known().is_some() {
             self.drop_for_node(node, recipients, envelope);
             self.abandon_node(node, boot);
@@ -146,7 +146,10 @@ impl Routing {
     /// node finds out.
     fn abandon_node(&self, node: NodeId, boot: Boot) {
         self.routes.change_table(|table| table.forget(node, boot));
-        let lost = self.routes.lanes.give_up(RetryTarget::Node(node, boot));
+        let lost = self
+            .routes
+            .retry_queues
+            .give_up(RetryTarget::Node(node, boot));
         for (envelope, recipients) in &lost {
             self.drop_for_node(node, *recipients, envelope);
         }
@@ -216,13 +219,13 @@ impl Routing {
         });
 
         match self.common.nodes.owner(shard) {
-            Some(owner) if owner.node == self.routes.me => {
-                let delivery = self.handle_deliver(self.routes.me, &deliver);
+            Some(owner) if owner.node == self.routes.node_id => {
+                let delivery = self.handle_deliver(self.routes.node_id, &deliver);
                 Box::pin(async move { Ok(PeerResponse::Routes(delivery.reply().await)) })
             },
             Some(owner) => self.request_delivery(owner.node, deliver),
             None => Box::pin(std::future::ready(Err(PeerError::NotConnected(
-                self.routes.me,
+                self.routes.node_id,
             )))),
         }
     }
@@ -237,12 +240,12 @@ impl Routing {
             let peers = self.common.nodes.peers();
             peers
                 .iter()
-                .any(|peer| peer.node == node && peer.reach == Reachability::Connected)
+                .any(|peer| peer.node == node && peer.reachability == Reachability::Connected)
         };
-        let nodes = self.routes.lanes.reserving_nodes(shard);
+        let nodes = self.routes.retry_queues.reserving_nodes(shard);
         nodes
             .into_iter()
-            .any(|node| node == self.routes.me || is_connected(node))
+            .any(|node| node == self.routes.node_id || is_connected(node))
     }
 
     /// Returns the size of the next batch: one message while a node is disconnected.
@@ -251,8 +254,9 @@ impl Routing {
             return RETRY_BATCH_SIZE;
         };
         let peers = self.common.nodes.peers();
-        let is_unreachable =
-            |peer: &umbel_storage::Peer| peer.node == node && peer.reach != Reachability::Connected;
+        let is_unreachable = |peer: &umbel_storage::Peer| {
+            peer.node == node && peer.reachability != Reachability::Connected
+        };
         if peers.iter().any(is_unreachable) {
             1
         } else {
@@ -276,19 +280,27 @@ async fn drain_queue(routing: Weak<Routing>, target: RetryTarget) {
                 return;
             };
             if let RetryTarget::Node(node, boot) = target
-                && routing.routes.lanes.is_overdue(target, Instant::now())
+                && routing
+                    .routes
+                    .retry_queues
+                    .is_overdue(target, Instant::now())
             {
                 return routing.abandon_node(node, boot);
             }
 
             let changes = routing.common.nodes.changes();
             let batch_size = routing.retry_batch_size(target);
-            let batch = routing.routes.lanes.peek_batch(target, batch_size);
+            let batch = routing.routes.retry_queues.peek_batch(target, batch_size);
             let attempts: Vec<_> = batch
                 .iter()
                 .map(|(envelope, recipients)| {
                     let response = routing.redeliver(target, envelope, *recipients);
-                    (envelope.id.count, envelope.policy, *recipients, response)
+                    (
+                        envelope.id.count,
+                        envelope.retry_policy,
+                        *recipients,
+                        response,
+                    )
                 })
                 .collect();
             (changes, attempts)
@@ -298,7 +310,7 @@ async fn drain_queue(routing: Weak<Routing>, target: RetryTarget) {
         for (count, retry_policy, recipients, response) in attempts {
             outcomes.push(RetryOutcome {
                 count,
-                pieces: recipients,
+                recipients,
                 outcome: retry_policy.classify(outcome_of(response.await)),
             });
         }
@@ -310,7 +322,7 @@ async fn drain_queue(routing: Weak<Routing>, target: RetryTarget) {
             let Some(routing) = routing.upgrade() else {
                 return;
             };
-            let lanes = &routing.routes.lanes;
+            let lanes = &routing.routes.retry_queues;
             if !lanes.settle(target, &outcomes, Instant::now()) {
                 return;
             }

@@ -54,11 +54,11 @@ impl NodeRecipients {
 /// The destinations of a message.
 #[derive(Debug, Default)]
 struct DeliveryPlan {
-    parts: BTreeMap<NodeId, NodeRecipients>,
+    by_node: BTreeMap<NodeId, NodeRecipients>,
     /// Recipients whose shard has no ready owner.
-    held_up: BTreeMap<ShardId, Recipients>,
+    deferred: BTreeMap<ShardId, Recipients>,
     /// Shards whose durable sessions the local router must skip.
-    elsewhere: Vec<ShardId>,
+    skipped_shards: Vec<ShardId>,
     own_clean: bool,
     own_durable: bool,
     relay: Option<Arc<Relay>>,
@@ -68,21 +68,21 @@ struct DeliveryPlan {
 
 impl DeliveryPlan {
     fn part(&mut self, node: NodeId) -> &mut NodeRecipients {
-        self.parts.entry(node).or_default()
+        self.by_node.entry(node).or_default()
     }
 
     fn defer(&mut self, shard: ShardId, recipients: Recipients) {
-        *self.held_up.entry(shard).or_default() |= recipients;
+        *self.deferred.entry(shard).or_default() |= recipients;
     }
 
     /// Returns a relay without the gateways that this node serves, if the device's shard has left this
     /// node since the plan was made.
     fn relay_after_move(&self, node_id: NodeId, topic: &str) -> Option<Relay> {
-        if !self.own_durable || !self.held_up.values().any(|recipients| recipients.own) {
+        if !self.own_durable || !self.deferred.values().any(|recipients| recipients.own) {
             return None;
         }
         let served = self
-            .parts
+            .by_node
             .iter()
             .filter(|(_, recipients)| recipients.own == OwnTopicScope::Here);
         Some(Relay {
@@ -113,7 +113,7 @@ impl Routing {
         let loaded_shards = self.routes.loaded_shards();
         let mut plan = self.plan(&loaded_shards, &message, &matches);
 
-        let skipped_shards = std::mem::take(&mut plan.elsewhere);
+        let skipped_shards = std::mem::take(&mut plan.skipped_shards);
         let scope = Scope {
             clean: true,
             durable: Shards::Of(&loaded_shards, Choice::AllBut(&skipped_shards)),
@@ -136,9 +136,10 @@ impl Routing {
         for candidate in matches.shared {
             add_shared(candidate.filter, &mut shared);
         }
-        self.reroute_lost_shards(&message.topic, &first_lookup, (&mut plan, &mut shared));
+        self.reroute_lost_shards(&message.topic, &first_lookup, &mut plan, &mut shared);
 
-        let is_plan_empty = plan.parts.is_empty() && plan.held_up.is_empty() && shared.is_empty();
+        let is_plan_empty =
+            plan.by_node.is_empty() && plan.deferred.is_empty() && shared.is_empty();
         if is_plan_empty && receivers.is_empty() {
             return match retained {
                 Pending::Ready(Outcome::Done) => Pending::Ready(Outcome::NoMatch),
@@ -153,16 +154,16 @@ impl Routing {
         let is_matched = !receivers.is_empty();
         let own_shard = own_session_shard(&envelope.message, &receivers);
         let Enqueued { rows, mut queued } =
-            self.enqueue_in_order(self.routes.me, &envelope, receivers);
+            self.enqueue_in_order(self.routes.node_id, &envelope, receivers);
         let local = LocalCommits {
             rows,
-            own: own_shard,
+            own_shard,
             is_deferred: queued.known().is_none(),
         };
 
         // A session that was unloaded before the enqueue did not get the message.
         let topic = &envelope.message.topic;
-        self.reroute_lost_shards(topic, &first_lookup, (&mut plan, &mut shared));
+        self.reroute_lost_shards(topic, &first_lookup, &mut plan, &mut shared);
         if let Some(node) = plan.second_request {
             queued = queued.and(self.forward_to_gateway(node, &envelope, None));
         }
@@ -203,7 +204,7 @@ impl Routing {
                 ShardRoute::Remote(node) => plan.part(node).shards.push(shard),
                 ShardRoute::Unavailable => plan.defer(shard, Recipients::SESSIONS),
             }
-            plan.elsewhere.push(shard);
+            plan.skipped_shards.push(shard);
         }
 
         if DeviceTopics::may_cover(&message.topic) {
@@ -222,7 +223,7 @@ impl Routing {
                 ShardRoute::Local => {
                     plan.own_durable = true;
                     match self.gateway_of(&client) {
-                        Some(node) if node == self.routes.me => plan.own_clean = true,
+                        Some(node) if node == self.routes.node_id => plan.own_clean = true,
                         Some(node) => plan.part(node).own = OwnTopicScope::Here,
                         None => {},
                     }
@@ -254,7 +255,7 @@ impl Routing {
 
         let client = relay_level.and_then(|level| topic.split('/').nth(usize::from(level)));
         if let Some(Ok(client)) = client.map(ClientId::parse) {
-            except.push(self.routes.me);
+            except.push(self.routes.node_id);
             plan.relay = Some(Arc::new(Relay { client, except }));
         }
     }
@@ -265,7 +266,8 @@ impl Routing {
         &self,
         topic: &str,
         first_lookup: &FirstLookup<'_>,
-        (plan, shared): (&mut DeliveryPlan, &mut Vec<Filter>),
+        plan: &mut DeliveryPlan,
+        shared: &mut Vec<Filter>,
     ) {
         let mut matches = RemoteMatches::default();
         {
@@ -311,7 +313,7 @@ impl Routing {
         {
             return;
         }
-        let blocked = self.routes.lanes.blocked_shards(loaded_shards);
+        let blocked = self.routes.retry_queues.blocked_shards(loaded_shards);
         if blocked.is_empty() {
             return;
         }
@@ -331,10 +333,12 @@ impl Routing {
 
     fn route_to_shard(&self, loaded_shards: &LoadedShards, shard: ShardId, qos: Qos) -> ShardRoute {
         match self.common.nodes.owner(shard) {
-            Some(owner) if qos > Qos::AtMostOnce && self.routes.lanes.blocks(shard, owner.term) => {
+            Some(owner)
+                if qos > Qos::AtMostOnce && self.routes.retry_queues.blocks(shard, owner.term) =>
+            {
                 ShardRoute::Unavailable
             },
-            Some(owner) if owner.node != self.routes.me => ShardRoute::Remote(owner.node),
+            Some(owner) if owner.node != self.routes.node_id => ShardRoute::Remote(owner.node),
             Some(_) if self.is_served(loaded_shards, shard) => ShardRoute::Local,
             Some(_) | None => ShardRoute::Unavailable,
         }
@@ -360,7 +364,7 @@ impl Routing {
         is_matched: bool,
     ) -> Pending {
         if envelope.message.qos == Qos::AtMostOnce {
-            for (node, node_recipients) in plan.parts {
+            for (node, node_recipients) in plan.by_node {
                 let notification = PeerNotification::Routes(words::RouteNotification::Deliver(
                     envelope.deliver(&node_recipients),
                 ));
@@ -370,7 +374,7 @@ impl Routing {
                     metrics::forwarded(Forwarded::Unacknowledged);
                 }
             }
-            metrics::dropped(DropReason::NodeUnreachable, plan.held_up.len());
+            metrics::dropped(DropReason::NodeUnreachable, plan.deferred.len());
             return Pending::Ready(Outcome::Done);
         }
 
@@ -379,21 +383,21 @@ impl Routing {
         } else {
             Outcome::NoMatch
         });
-        if let Some(relay) = plan.relay_after_move(self.routes.me, &envelope.message.topic)
+        if let Some(relay) = plan.relay_after_move(self.routes.node_id, &envelope.message.topic)
             && self.common.nodes.oldest_release() >= Release::V0_4
         {
             envelope.relay = Some(Arc::new(relay));
         }
-        for (shard, recipients) in plan.held_up {
+        for (shard, recipients) in plan.deferred {
             combined = combined.and(self.wait_for_owner(shard, recipients, &envelope));
         }
 
         local_commits.rows.retain(
             |(_, pending)| !matches!(pending, Pending::Ready(outcome) if outcome.is_done()),
         );
-        for (node, node_recipients) in &mut plan.parts {
+        for (node, node_recipients) in &mut plan.by_node {
             let volatile = node_recipients.volatile();
-            if !volatile.is_none() && self.routes.lanes.has_for_node(*node) {
+            if !volatile.is_none() && self.routes.retry_queues.has_for_node(*node) {
                 // Do not overtake queued messages.
                 combined = combined.and(Pending::Ready(
                     self.wait_for_node(*node, volatile, &envelope),
@@ -406,15 +410,15 @@ impl Routing {
         }
 
         let deliveries: Vec<_> = plan
-            .parts
+            .by_node
             .into_iter()
             .filter(|(_, node_recipients)| *node_recipients != NodeRecipients::default())
             .map(|(node, node_recipients)| {
                 let response = self.start_delivery(node, envelope.deliver(&node_recipients));
                 RemoteDelivery {
                     node,
-                    part: node_recipients,
-                    answer: response,
+                    recipients: node_recipients,
+                    response,
                 }
             })
             .collect();
@@ -440,7 +444,7 @@ impl Routing {
         let relay_id = relay_id.filter(|_| self.common.nodes.oldest_release() >= Release::V0_4);
         let envelope = Envelope {
             relay_id: relay_id.map(Arc::new),
-            ..self.new_envelope(&original.message, original.policy)
+            ..self.new_envelope(&original.message, original.retry_policy)
         };
 
         let recipients = NodeRecipients {
@@ -448,7 +452,7 @@ impl Routing {
             ..NodeRecipients::default()
         };
         let plan = DeliveryPlan {
-            parts: BTreeMap::from([(node, recipients)]),
+            by_node: BTreeMap::from([(node, recipients)]),
             ..DeliveryPlan::default()
         };
         self.send(envelope, plan, LocalCommits::default(), false)

@@ -42,9 +42,9 @@ const ALL_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub(in crate::broker) struct Envelope {
     pub(in crate::broker) id: MessageId,
     pub(in crate::broker) message: Arc<Message>,
-    pub(in crate::broker) policy: RetryPolicy,
+    pub(in crate::broker) retry_policy: RetryPolicy,
     /// The node that keeps a copy until the client has acknowledged it, if one does.
-    pub(in crate::broker) lender: Option<NodeId>,
+    pub(in crate::broker) backup_node: Option<NodeId>,
     /// Set if the topic is a configured device topic.
     pub(in crate::broker) relay: Option<Arc<Relay>>,
     /// Set if this node forwards the message as the device's owner.
@@ -111,25 +111,25 @@ impl Envelope {
                 (OwnTopicScope::Here, _, Some(id)) => OwnTopicScope::Relayed(Arc::clone(id)),
                 (own, ..) => own.clone(),
             },
-            should_retry: self.policy.retries(),
+            should_retry: self.retry_policy.retries(),
         }
     }
 }
 
 #[derive(Debug)]
 struct Waiting {
-    letter: Envelope,
-    pieces: Recipients,
-    until: Instant,
+    envelope: Envelope,
+    recipients: Recipients,
+    deadline: Instant,
     /// The waiters, each with the recipients that it waits for.
-    settlers: Vec<(Recipients, Completer)>,
+    completers: Vec<(Recipients, Completer)>,
 }
 
 /// The outcome of one retry.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetryOutcome {
     pub(super) count: u64,
-    pub(super) pieces: Recipients,
+    pub(super) recipients: Recipients,
     pub(super) outcome: Outcome,
 }
 
@@ -142,7 +142,7 @@ struct RetryQueue {
 
 #[derive(Debug, Default)]
 struct QueueMap {
-    lanes: BTreeMap<RetryTarget, RetryQueue>,
+    queues: BTreeMap<RetryTarget, RetryQueue>,
     bytes: usize,
     /// Number of [`Reservation`]s by shard and destination.
     reserved: BTreeMap<ShardId, BTreeMap<Destination, usize>>,
@@ -153,7 +153,7 @@ type Destination = (NodeId, Option<Term>);
 
 impl QueueMap {
     fn blocks(&self, shard: ShardId, term: Term) -> bool {
-        self.lanes.contains_key(&RetryTarget::Owner(shard))
+        self.queues.contains_key(&RetryTarget::Owner(shard))
             || self
                 .reserved
                 .get(&shard)
@@ -196,7 +196,7 @@ impl RetryQueues {
     /// Returns the local shards for which [`Self::blocks`] is true.
     pub(super) fn blocked_shards(&self, loaded_shards: &LoadedShards) -> BTreeSet<ShardId> {
         let map = self.0.lock();
-        let queued = map.lanes.keys().filter_map(|target| match target {
+        let queued = map.queues.keys().filter_map(|target| match target {
             RetryTarget::Owner(shard) => Some(shard),
             RetryTarget::Node(..) => None,
         });
@@ -240,31 +240,31 @@ impl RetryQueues {
         let map = self.0.lock();
         let incarnations =
             RetryTarget::Node(node, Boot(0))..=RetryTarget::Node(node, Boot(u64::MAX));
-        map.lanes.range(incarnations).next().is_some()
+        map.queues.range(incarnations).next().is_some()
     }
 
     /// Returns whether the oldest message has timed out.
     pub(super) fn is_overdue(&self, target: RetryTarget, now: Instant) -> bool {
         let map = self.0.lock();
-        let waiting = map.lanes.get(&target);
+        let waiting = map.queues.get(&target);
         let first = waiting.and_then(|queue| queue.waiting.values().next());
-        first.is_some_and(|first| first.until <= now)
+        first.is_some_and(|first| first.deadline <= now)
     }
 
     /// Drops a queue and returns its messages.
     pub(super) fn give_up(&self, target: RetryTarget) -> Vec<(Envelope, Recipients)> {
         let mut map = self.0.lock();
-        let queue = map.lanes.remove(&target).unwrap_or_default();
+        let queue = map.queues.remove(&target).unwrap_or_default();
         map.bytes -= queue.bytes;
         let lost = queue.waiting.into_values();
-        lost.map(|waiting| (waiting.letter, waiting.pieces))
+        lost.map(|waiting| (waiting.envelope, waiting.recipients))
             .collect()
     }
 
     /// Counts all queued messages.
     pub(super) fn len(&self) -> usize {
         let map = self.0.lock();
-        map.lanes.values().map(|queue| queue.waiting.len()).sum()
+        map.queues.values().map(|queue| queue.waiting.len()).sum()
     }
 
     /// Queues a message. Also returns true if the queue is new, so the caller must start its task.
@@ -276,7 +276,7 @@ impl RetryQueues {
     ) -> (Pending, bool) {
         let mut map = self.0.lock();
         let QueueMap {
-            lanes: queues,
+            queues,
             bytes: total_bytes,
             ..
         } = &mut *map;
@@ -284,7 +284,7 @@ impl RetryQueues {
         let bytes = cost(&envelope.message);
         // Messages that wait for minutes leave half of the space to wills and deltas.
         let is_long_lived =
-            envelope.policy.outlasts_outage() && matches!(target, RetryTarget::Owner(_));
+            envelope.retry_policy.outlasts_outage() && matches!(target, RetryTarget::Owner(_));
         let divisor = 1 + usize::from(is_long_lived);
         let is_full = |queue: &RetryQueue| {
             queue.waiting.len() >= MESSAGES_MAX / divisor
@@ -297,7 +297,7 @@ impl RetryQueues {
         }
 
         let timeout = match target {
-            RetryTarget::Owner(_) => envelope.policy.delivery_timeout(),
+            RetryTarget::Owner(_) => envelope.retry_policy.delivery_timeout(),
             RetryTarget::Node(..) => NODE_TIMEOUT,
         };
         let queue = queues.entry(target).or_default();
@@ -305,16 +305,16 @@ impl RetryQueues {
             queue.bytes += bytes;
             *total_bytes += bytes;
             Waiting {
-                letter: envelope.clone(),
-                pieces: Recipients::default(),
-                until: Instant::now() + timeout,
-                settlers: Vec::new(),
+                envelope: envelope.clone(),
+                recipients: Recipients::default(),
+                deadline: Instant::now() + timeout,
+                completers: Vec::new(),
             }
         });
-        waiting.pieces |= recipients;
+        waiting.recipients |= recipients;
 
         let (completer, ticket) = Ticket::pair();
-        waiting.settlers.push((recipients, completer));
+        waiting.completers.push((recipients, completer));
         (Pending::Waiting(ticket), is_first)
     }
 
@@ -325,7 +325,7 @@ impl RetryQueues {
         limit: usize,
     ) -> Vec<(Envelope, Recipients)> {
         let map = self.0.lock();
-        let waiting = map.lanes.get(&target).into_iter();
+        let waiting = map.queues.get(&target).into_iter();
         let waiting = waiting.flat_map(|queue| queue.waiting.values());
 
         let mut remaining_bytes = match target {
@@ -334,13 +334,13 @@ impl RetryQueues {
         };
         let fits = |waiting: &&Waiting| {
             let has_space = remaining_bytes > 0;
-            remaining_bytes = remaining_bytes.saturating_sub(cost(&waiting.letter.message));
+            remaining_bytes = remaining_bytes.saturating_sub(cost(&waiting.envelope.message));
             has_space
         };
         waiting
             .take(limit)
             .take_while(fits)
-            .map(|waiting| (waiting.letter.clone(), waiting.pieces))
+            .map(|waiting| (waiting.envelope.clone(), waiting.recipients))
             .collect()
     }
 
@@ -355,7 +355,7 @@ impl RetryQueues {
         let mut completed = Vec::new();
         let mut map = self.0.lock();
         let QueueMap {
-            lanes: queues,
+            queues,
             bytes: total_bytes,
             ..
         } = &mut *map;
@@ -367,19 +367,19 @@ impl RetryQueues {
             let Some(waiting) = queue.waiting.get_mut(&result.count) else {
                 continue;
             };
-            let keeps_retrying = waiting.until > now || matches!(target, RetryTarget::Node(..));
+            let keeps_retrying = waiting.deadline > now || matches!(target, RetryTarget::Node(..));
             if result.outcome == Outcome::Unavailable && keeps_retrying {
                 continue;
             }
 
-            waiting.pieces = waiting.pieces.without(result.pieces);
+            waiting.recipients = waiting.recipients.without(result.recipients);
             let is_covered = |(recipients, _): &mut (Recipients, Completer)| {
-                recipients.without(result.pieces).is_none()
+                recipients.without(result.recipients).is_none()
             };
-            let settled = waiting.settlers.extract_if(.., is_covered);
+            let settled = waiting.completers.extract_if(.., is_covered);
             completed.extend(settled.map(|(_, completer)| (completer, result.outcome)));
-            if waiting.pieces.is_none() {
-                let bytes = cost(&waiting.letter.message);
+            if waiting.recipients.is_none() {
+                let bytes = cost(&waiting.envelope.message);
                 queue.bytes -= bytes;
                 *total_bytes -= bytes;
                 queue.waiting.remove(&result.count);
@@ -392,12 +392,12 @@ impl RetryQueues {
         {
             for (_, expired) in queue
                 .waiting
-                .extract_if(last.count + 1.., |_, waiting| waiting.until <= now)
+                .extract_if(last.count + 1.., |_, waiting| waiting.deadline <= now)
             {
-                let bytes = cost(&expired.letter.message);
+                let bytes = cost(&expired.envelope.message);
                 queue.bytes -= bytes;
                 *total_bytes -= bytes;
-                let completers = expired.settlers.into_iter();
+                let completers = expired.completers.into_iter();
                 completed
                     .extend(completers.map(|(_, completer)| (completer, Outcome::Unavailable)));
             }

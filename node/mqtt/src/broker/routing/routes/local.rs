@@ -216,11 +216,11 @@ struct Dump {
 #[derive(Debug, Default)]
 pub(super) struct Cursor {
     /// The last version read, not counting pending snapshots.
-    reached: u64,
+    read_version: u64,
     /// The last version that is fully read, including snapshots.
-    covered: u64,
+    covered_version: u64,
     dumps: VecDeque<Dump>,
-    begun: bool,
+    has_started: bool,
 }
 
 /// The next updates for a peer.
@@ -234,7 +234,7 @@ pub(super) struct UpdateBatch {
 impl Cursor {
     /// Returns the version that the peer has once it acknowledges everything read so far.
     pub(super) const fn covered(&self) -> u64 {
-        self.covered
+        self.covered_version
     }
 
     /// Starts over with a full snapshot.
@@ -245,10 +245,12 @@ impl Cursor {
     /// Reads the next batch. Returns `None` if the peer is up to date.
     pub(super) fn read(&mut self, local: &LocalFilters) -> Option<UpdateBatch> {
         let mut is_first = false;
-        if !self.begun || self.reached < local.version && local.change(self.reached + 1).is_none() {
+        if !self.has_started
+            || self.read_version < local.version && local.change(self.read_version + 1).is_none()
+        {
             is_first = true;
-            self.begun = true;
-            self.reached = local.version;
+            self.has_started = true;
+            self.read_version = local.version;
             let dumps = local.claims.iter().map(|(dest, term)| dump(*dest, *term));
             self.dumps = dumps.collect();
         }
@@ -264,7 +266,7 @@ impl Cursor {
         }
 
         if self.dumps.is_empty() {
-            self.covered = self.reached;
+            self.covered_version = self.read_version;
         }
         (is_first || !items.is_empty()).then_some(UpdateBatch { items, is_first })
     }
@@ -315,13 +317,13 @@ impl Cursor {
         remaining_bytes: &mut usize,
     ) -> bool {
         let Some(change) = local
-            .change(self.reached + 1)
-            .filter(|_| self.reached < local.version)
+            .change(self.read_version + 1)
+            .filter(|_| self.read_version < local.version)
         else {
             return false;
         };
 
-        self.reached += 1;
+        self.read_version += 1;
         match change {
             Change::Claim(dest, term) => self.dumps.push_back(dump(*dest, *term)),
             Change::Filter(dest, route) if local.claims.contains_key(dest) => {

@@ -40,7 +40,7 @@ impl Routing {
         node: NodeId,
         request: RetainedPageRequest,
     ) -> BoxFuture<'static, Option<RetainedPage>> {
-        if node == self.routes.me || self.common.nodes.oldest_release() < Release::V0_4 {
+        if node == self.routes.node_id || self.common.nodes.oldest_release() < Release::V0_4 {
             return self.request_page(node, request);
         }
 

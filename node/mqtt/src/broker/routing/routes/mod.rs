@@ -62,7 +62,7 @@ const ENTRIES_MAX: usize = 4_000_000;
 pub(crate) type LoadedShards = BTreeMap<ShardId, Term>;
 
 pub(crate) struct Routes {
-    me: NodeId,
+    node_id: NodeId,
     boot: Boot,
     local: Mutex<local::LocalFilters>,
     /// The latest version of `local`.
@@ -71,20 +71,20 @@ pub(crate) struct Routes {
     /// Signaled when the table gets stale entries.
     sweep_trigger: Arc<Notify>,
     /// The latest version that each peer has acknowledged.
-    heard: watch::Sender<BTreeMap<NodeId, u64>>,
+    acked_versions: watch::Sender<BTreeMap<NodeId, u64>>,
     /// Copy-on-write, so that callers can keep a consistent snapshot.
-    homes: RwLock<Arc<LoadedShards>>,
-    lanes: lanes::RetryQueues,
+    loaded_shards: RwLock<Arc<LoadedShards>>,
+    retry_queues: lanes::RetryQueues,
     pub(super) recent: dedup::RecentDeliveries,
     relays: dedup::RecentRelays,
     topics: retain::TopicQueues,
     lookups: lookups::RetainedLookups,
     in_progress: progress::DeliveriesInProgress,
-    count: AtomicU64,
+    message_counter: AtomicU64,
     /// The routing table has been complete at least once.
-    is_oriented: AtomicBool,
+    was_complete: AtomicBool,
     /// Every live node and every shard owner is reachable.
-    sees_all: AtomicBool,
+    can_reach_all: AtomicBool,
 }
 
 impl Routes {
@@ -102,23 +102,23 @@ impl Routes {
         local.claim(Dest::Node(node_id), Term::default());
 
         Self {
-            me: node_id,
+            node_id,
             boot,
             version: watch::Sender::new(local.version()),
             local: Mutex::new(local),
             table: RwLock::new(table::RouteTable::new(node_id, shards, ENTRIES_MAX)),
-            heard: watch::Sender::default(),
-            homes: RwLock::default(),
-            lanes: lanes::RetryQueues::default(),
+            acked_versions: watch::Sender::default(),
+            loaded_shards: RwLock::default(),
+            retry_queues: lanes::RetryQueues::default(),
             recent: dedup::RecentDeliveries::default(),
             relays: dedup::RecentRelays::default(),
             topics: retain::TopicQueues::default(),
             lookups: lookups::RetainedLookups::default(),
             in_progress: progress::DeliveriesInProgress::default(),
             sweep_trigger: Arc::default(),
-            count: AtomicU64::new(0),
-            is_oriented: AtomicBool::new(false),
-            sees_all: AtomicBool::new(is_standalone),
+            message_counter: AtomicU64::new(0),
+            was_complete: AtomicBool::new(false),
+            can_reach_all: AtomicBool::new(is_standalone),
         }
     }
 
@@ -126,7 +126,7 @@ impl Routes {
     pub(super) fn next_message_id(&self, retry_policy: RetryPolicy) -> MessageId {
         MessageId {
             boot: self.boot,
-            count: self.count.fetch_add(2, Ordering::Relaxed)
+            count: self.message_counter.fetch_add(2, Ordering::Relaxed)
                 + u64::from(retry_policy == RetryPolicy::NeverLegacyClient),
         }
     }
@@ -158,7 +158,7 @@ impl Routes {
 
     /// Returns whether the shard's durable sessions are loaded on this node.
     fn is_loaded(&self, shard: ShardId) -> bool {
-        self.homes.read().contains_key(&shard)
+        self.loaded_shards.read().contains_key(&shard)
     }
 
     /// Returns the table of remote subscriptions.
@@ -168,7 +168,7 @@ impl Routes {
 
     /// Returns a snapshot of the loaded shards.
     pub(super) fn loaded_shards(&self) -> Arc<LoadedShards> {
-        Arc::clone(&self.homes.read())
+        Arc::clone(&self.loaded_shards.read())
     }
 }
 

@@ -40,7 +40,7 @@ impl Routing {
 
     /// Records that all durable sessions of a shard are loaded in this term.
     pub(crate) fn shard_ready(&self, shard: ShardId, term: Term) {
-        Arc::make_mut(&mut *self.routes.homes.write()).insert(shard, term);
+        Arc::make_mut(&mut *self.routes.loaded_shards.write()).insert(shard, term);
         self.routes.change_table(|table| table.gained(shard, term));
         self.routes
             .change(|local| local.claim(Dest::Shard(shard), term));
@@ -60,7 +60,7 @@ impl Routing {
             yield_now().await;
         }
 
-        Arc::make_mut(&mut *self.routes.homes.write()).remove(&shard);
+        Arc::make_mut(&mut *self.routes.loaded_shards.write()).remove(&shard);
         self.routes.recent.forget(dest);
         self.common.receipts.unload(shard);
         let mut after = String::new();

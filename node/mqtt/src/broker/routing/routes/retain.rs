@@ -56,14 +56,14 @@ pub(super) const PAGE_BYTES: usize = 512 * 1024;
 #[derive(Debug)]
 struct Waiting {
     message: Message,
-    policy: RetryPolicy,
-    settler: Completer,
+    retry_policy: RetryPolicy,
+    completer: Completer,
 }
 
 /// Per-topic queues of messages that wait for a retained write.
 #[derive(Debug, Default)]
 pub(super) struct TopicQueues {
-    waiting: Mutex<Queues>,
+    queues: Mutex<Queues>,
     count: AtomicUsize,
 }
 
@@ -85,11 +85,11 @@ enum Added {
 
 impl TopicQueues {
     fn holds(&self, topic: &str) -> bool {
-        self.count.load(Ordering::Acquire) > 0 && self.waiting.lock().topics.contains_key(topic)
+        self.count.load(Ordering::Acquire) > 0 && self.queues.lock().topics.contains_key(topic)
     }
 
     fn add(&self, message: Message, retry_policy: RetryPolicy) -> Added {
-        let mut queues = self.waiting.lock();
+        let mut queues = self.queues.lock();
         let bytes = cost(&message);
         let is_full = self.count.load(Ordering::Acquire) >= WAITING_MAX
             || queues.bytes + bytes > WAITING_BYTES_MAX;
@@ -106,8 +106,8 @@ impl TopicQueues {
         let queue = queues.entry(message.topic.clone()).or_default();
         queue.push_back(Waiting {
             message,
-            policy: retry_policy,
-            settler: completer,
+            retry_policy,
+            completer,
         });
 
         if is_first {
@@ -119,14 +119,14 @@ impl TopicQueues {
 
     /// Peeks at a topic's next message. It stays queued, so that new messages line up behind it.
     fn first(&self, topic: &str) -> Option<(Message, RetryPolicy)> {
-        let queues = self.waiting.lock();
+        let queues = self.queues.lock();
         let first = queues.topics.get(topic)?.front()?;
-        Some((first.message.clone(), first.policy))
+        Some((first.message.clone(), first.retry_policy))
     }
 
     /// Pops a topic's first message. Returns its completer and whether more are queued.
     fn done(&self, topic: &str) -> (Option<Completer>, bool) {
-        let mut waiting = self.waiting.lock();
+        let mut waiting = self.queues.lock();
         let Queues { topics, bytes } = &mut *waiting;
         let Some(queue) = topics.get_mut(topic) else {
             return (None, false);
@@ -143,7 +143,7 @@ impl TopicQueues {
         if !has_more {
             topics.remove(topic);
         }
-        (finished.map(|waiting| waiting.settler), has_more)
+        (finished.map(|waiting| waiting.completer), has_more)
     }
 }
 
@@ -192,7 +192,7 @@ impl Routing {
 
     fn is_retained_locally(&self, topic: &str) -> bool {
         let shard = ShardId::for_key(topic, self.common.ledger.shards());
-        self.topic_owner(topic) == Some(self.routes.me)
+        self.topic_owner(topic) == Some(self.routes.node_id)
             && self.is_served(&self.routes.loaded_shards(), shard)
     }
 

@@ -49,7 +49,7 @@ struct OwnTopicRoute {
     /// The device's shard, if this node delivers as its owner.
     shard: Option<ShardId>,
     /// Deliver to a local clean session.
-    is_here: bool,
+    is_local: bool,
     /// The device's gateway, if it is another node.
     gateway: Option<NodeId>,
 }
@@ -76,7 +76,7 @@ impl Routing {
                 durable: Shards::Of(&no_shards, Choice::Only(&[])),
                 ..Scope::ALL
             };
-            let (matched, enqueued) = self.deliver_local(self.routes.me, &envelope, &scope);
+            let (matched, enqueued) = self.deliver_local(self.routes.node_id, &envelope, &scope);
             return Pending::Ready(matched).and(enqueued.all());
         }
 
@@ -84,7 +84,7 @@ impl Routing {
             own: OwnTopicScope::Everywhere,
             ..NodeRecipients::default()
         });
-        self.serve_delivery(self.routes.me, &deliver).own
+        self.serve_delivery(self.routes.node_id, &deliver).own
     }
 
     /// Schedules the current delta behind one from a former owner, which may be outdated.
@@ -112,7 +112,7 @@ impl Routing {
         let mut fresh_shards = Vec::new();
         let loaded_shards = self.routes.loaded_shards();
         for shard in &deliver.shards {
-            match self.deduplicate(&loaded_shards, *shard, (&sessions_key, needs_dedup)) {
+            match self.deduplicate(&loaded_shards, *shard, &sessions_key, needs_dedup) {
                 DedupResult::Fresh => fresh_shards.push(*shard),
                 DedupResult::Known(pending) => outcomes.push((*shard, pending)),
             }
@@ -130,7 +130,7 @@ impl Routing {
         let scope = Scope {
             clean: deliver.clean && self.is_first(deliver, sessions_key),
             durable: Shards::Of(&loaded_shards, Choice::Only(&fresh_shards)),
-            own_clean: own_route.is_here,
+            own_clean: own_route.is_local,
             own_durable: own_route.shard.is_some(),
         };
         let envelope = Envelope::from(deliver);
@@ -179,7 +179,8 @@ impl Routing {
         &self,
         loaded_shards: &LoadedShards,
         shard: ShardId,
-        (key, needs_dedup): (&DedupKey, bool),
+        key: &DedupKey,
+        needs_dedup: bool,
     ) -> DedupResult {
         if !self.is_served(loaded_shards, shard) {
             return DedupResult::Known(Pending::Ready(Outcome::Unavailable));
@@ -200,7 +201,7 @@ impl Routing {
         if deliver.message.qos == Qos::AtMostOnce {
             return true;
         }
-        let dest = Dest::Node(self.routes.me);
+        let dest = Dest::Node(self.routes.node_id);
         self.routes
             .recent
             .remember(dest, key, Pending::Ready(Outcome::Done))
@@ -226,13 +227,13 @@ impl Routing {
             OwnTopicScope::None => return Ok(OwnTopicRoute::default()),
             OwnTopicScope::Here => {
                 return Ok(OwnTopicRoute {
-                    is_here: self.is_first(deliver, *key),
+                    is_local: self.is_first(deliver, *key),
                     ..OwnTopicRoute::default()
                 });
             },
             OwnTopicScope::Relayed(id) => {
                 return Ok(OwnTopicRoute {
-                    is_here: self.is_first_relay(id),
+                    is_local: self.is_first_relay(id),
                     ..OwnTopicRoute::default()
                 });
             },
@@ -246,7 +247,7 @@ impl Routing {
         let shard = self.common.shard_of(&client);
         let needs_dedup = deliver.message.qos > Qos::AtMostOnce;
         if let DedupResult::Known(pending) =
-            self.deduplicate(loaded_shards, shard, (key, needs_dedup))
+            self.deduplicate(loaded_shards, shard, key, needs_dedup)
         {
             return Err(pending);
         }
@@ -259,9 +260,9 @@ impl Routing {
             .filter(|node| relay.is_none_or(|relay| !relay.except.contains(node)));
         Ok(OwnTopicRoute {
             shard: Some(shard),
-            is_here: node == Some(self.routes.me)
+            is_local: node == Some(self.routes.node_id)
                 && (!needs_dedup || self.is_first_relay(&relay_id(shard, key))),
-            gateway: node.filter(|node| *node != self.routes.me),
+            gateway: node.filter(|node| *node != self.routes.node_id),
         })
     }
 
@@ -316,8 +317,8 @@ impl From<&Deliver> for Envelope {
         Self {
             id: deliver.id,
             message: Arc::clone(&deliver.message),
-            policy: RetryPolicy::from_retry_flag(deliver.should_retry),
-            lender: None,
+            retry_policy: RetryPolicy::from_retry_flag(deliver.should_retry),
+            backup_node: None,
             relay: None,
             relay_id: None,
         }

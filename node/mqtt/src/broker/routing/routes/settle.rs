@@ -30,7 +30,7 @@ pub(super) struct LocalCommits {
     /// The rows of a message, by shard.
     pub(super) rows: Vec<(ShardId, Pending)>,
     /// The shard with a row for the topic's own device.
-    pub(super) own: Option<ShardId>,
+    pub(super) own_shard: Option<ShardId>,
     /// The message is a running broadcast, or waits for one.
     pub(super) is_deferred: bool,
 }
@@ -38,8 +38,8 @@ pub(super) struct LocalCommits {
 /// An in-flight delivery to another node.
 pub(super) struct RemoteDelivery {
     pub(super) node: NodeId,
-    pub(super) part: NodeRecipients,
-    pub(super) answer: BoxFuture<'static, Result<PeerResponse, PeerError>>,
+    pub(super) recipients: NodeRecipients,
+    pub(super) response: BoxFuture<'static, Result<PeerResponse, PeerError>>,
 }
 
 /// The recipients to retry, by shard.
@@ -75,7 +75,7 @@ impl Routing {
     ) -> Settled {
         let device = device_of(&envelope.message.topic, envelope.relay.as_deref());
         let own_shard = device.map(|client| self.common.shard_of(&client));
-        let own = local_commits.own;
+        let own = local_commits.own_shard;
         let is_deferred = local_commits.is_deferred;
 
         let rows = merge_by_shard(local_commits.rows)
@@ -84,15 +84,15 @@ impl Routing {
                 let routing = &self;
                 let mut reservations = Vec::new();
                 if is_deferred {
-                    reservations.push(routing.reserve(shard, routing.routes.me));
+                    reservations.push(routing.reserve(shard, routing.routes.node_id));
                 }
                 async move {
                     let mut failed = Failed::default();
-                    let outcome = envelope.policy.classify(pending.outcome().await);
+                    let outcome = envelope.retry_policy.classify(pending.outcome().await);
                     if !outcome.is_done() && routing.routes.is_loaded(shard) {
                         routing.routes.recent.remember_failure(
                             Dest::Shard(shard),
-                            (routing.routes.me, envelope.id, false),
+                            (routing.routes.node_id, envelope.id, false),
                         );
                     }
 
@@ -109,8 +109,8 @@ impl Routing {
         let deliveries = deliveries.into_iter().map(
             |RemoteDelivery {
                  node,
-                 part: node_recipients,
-                 answer: response,
+                 recipients: node_recipients,
+                 response,
              }| {
                 let routing = &self;
                 async move {
@@ -137,7 +137,7 @@ impl Routing {
                         response,
                         &mut failed,
                         own_shard,
-                        envelope.policy,
+                        envelope.retry_policy,
                     );
                     if is_lost {
                         outcome = outcome.and(routing.wait_for_node(
@@ -162,7 +162,7 @@ impl Routing {
         let term = owner
             .filter(|owner| owner.node == node)
             .map(|owner| owner.term);
-        self.routes.lanes.reserve(shard, node, term)
+        self.routes.retry_queues.reserve(shard, node, term)
     }
 
     async fn try_again(

@@ -57,14 +57,14 @@ struct Source {
     term: Term,
     generation: Generation,
     /// Entries of older generations are stale.
-    oldest: Generation,
+    oldest_generation: Generation,
     /// A full snapshot has been received.
     is_complete: bool,
     /// The node has too many filters to track, so it receives every message.
     is_coarse: bool,
     entries: usize,
     /// Entries of this generation.
-    fresh: usize,
+    fresh_entries: usize,
 }
 
 /// A matching shared subscription, and a destination with members.
@@ -89,7 +89,7 @@ pub(crate) struct RemoteMatches {
 
 #[derive(Debug)]
 pub(in crate::broker) struct RouteTable {
-    me: NodeId,
+    node_id: NodeId,
     shards: u16,
     entries_max: usize,
     direct: Trie<Dest, DirectEntry>,
@@ -100,14 +100,14 @@ pub(in crate::broker) struct RouteTable {
     stale: usize,
     cursors: [SweepCursor; 3],
     sources: BTreeMap<Dest, Source>,
-    heard: BTreeMap<NodeId, StreamPosition>,
+    stream_positions: BTreeMap<NodeId, StreamPosition>,
     /// Connected nodes.
     connected: Vec<NodeId>,
     /// Nodes that count as dead but may return with their connections. Their shared subscription
     /// members get no messages.
     gone: Vec<NodeId>,
     /// Destinations that get every message.
-    blind: Vec<Dest>,
+    flood_dests: Vec<Dest>,
     generation: Generation,
     /// Number of times that a shard left this node.
     losses: u64,
@@ -124,7 +124,7 @@ pub(super) enum Applied {
 impl RouteTable {
     pub(super) fn new(node_id: NodeId, shards: u16, entries_max: usize) -> Self {
         let mut table = Self {
-            me: node_id,
+            node_id,
             shards,
             entries_max,
             direct: Trie::new(),
@@ -133,10 +133,10 @@ impl RouteTable {
             stale: 0,
             cursors: Default::default(),
             sources: BTreeMap::new(),
-            heard: BTreeMap::new(),
+            stream_positions: BTreeMap::new(),
             connected: Vec::new(),
             gone: Vec::new(),
-            blind: Vec::new(),
+            flood_dests: Vec::new(),
             generation: Generation::default(),
             losses: 0,
         };
@@ -157,12 +157,12 @@ impl RouteTable {
 
     /// Counts the destinations that get every message.
     pub(super) const fn blind(&self) -> usize {
-        self.blind.len()
+        self.flood_dests.len()
     }
 
     /// Finds the remote destinations of a topic. Does not allocate if there are none.
     pub(in crate::broker) fn find(&self, topic: &str, matches: &mut RemoteMatches) {
-        matches.dests.extend_from_slice(&self.blind);
+        matches.dests.extend_from_slice(&self.flood_dests);
         self.direct.for_each_match(topic, |hit| {
             if let Match::Direct(dest, entry) = hit
                 && self.is_live(dest, entry.0)
@@ -192,7 +192,7 @@ impl RouteTable {
     }
 
     fn find_devices(&self, topic: &str, matches: &mut RemoteMatches) {
-        for dest in &self.blind {
+        for dest in &self.flood_dests {
             if let Dest::Node(node) = dest {
                 matches.gateways.push((*node, None));
             }
@@ -235,12 +235,14 @@ impl RouteTable {
             || self
                 .sources
                 .get(dest)
-                .is_some_and(|source| generation >= source.oldest)
+                .is_some_and(|source| generation >= source.oldest_generation)
     }
 
     /// Returns a node's last advertised incarnation.
     pub(in crate::broker) fn boot_of(&self, node: NodeId) -> Option<Boot> {
-        self.heard.get(&node).map(|position| position.boot)
+        self.stream_positions
+            .get(&node)
+            .map(|position| position.boot)
     }
 
     /// Returns whether every destination has sent a full snapshot.
@@ -250,7 +252,7 @@ impl RouteTable {
 
     /// Returns the destinations that have not sent a full snapshot.
     pub(in crate::broker) fn incomplete(&self) -> impl Iterator<Item = Dest> {
-        let flood_dests = self.blind.iter().copied();
+        let flood_dests = self.flood_dests.iter().copied();
         flood_dests.filter(|dest| {
             self.sources
                 .get(dest)
@@ -260,7 +262,7 @@ impl RouteTable {
 
     /// Returns whether the topic may have a remote subscriber.
     pub(super) fn has_subscribers(&self, topic: &str) -> bool {
-        let mut has_match = !self.blind.is_empty();
+        let mut has_match = !self.flood_dests.is_empty();
         self.direct.for_each_match(topic, |_| has_match = true);
         self.shared.for_each_match(topic, |_| has_match = true);
         self.devices.for_each_match(topic, |_| has_match = true);
@@ -274,7 +276,7 @@ impl RouteTable {
             matching.any(|peer| peer.boot.is_none_or(|current| current <= boot))
         };
         let dead: Vec<_> = self
-            .heard
+            .stream_positions
             .iter()
             .filter(|(node, position)| !is_alive(node, position.boot))
             .map(|(node, _)| *node)
@@ -282,7 +284,9 @@ impl RouteTable {
         self.forget_all(&dead);
 
         let nodes_with = |reachability: Reachability| {
-            let selected = peers.iter().filter(move |peer| peer.reach == reachability);
+            let selected = peers
+                .iter()
+                .filter(move |peer| peer.reachability == reachability);
             selected.map(|peer| peer.node).collect()
         };
         self.connected = nodes_with(Reachability::Connected);
@@ -301,7 +305,7 @@ impl RouteTable {
 
     fn forget_all(&mut self, nodes: &[NodeId]) {
         for node in nodes {
-            self.heard.remove(node);
+            self.stream_positions.remove(node);
             self.stale += self
                 .sources
                 .remove(&Dest::Node(*node))
@@ -323,7 +327,7 @@ impl RouteTable {
 
         let source = Source {
             is_complete: true,
-            ..Source::new(self.me, term, self.next_generation())
+            ..Source::new(self.node_id, term, self.next_generation())
         };
         self.stale += self
             .sources
@@ -341,14 +345,14 @@ impl RouteTable {
     ) {
         let dest = Dest::Shard(shard);
         let source = self.sources.get(&dest);
-        if source.is_none_or(|source| source.from != self.me) {
+        if source.is_none_or(|source| source.from != self.node_id) {
             return;
         }
 
         self.losses += 1;
         for (route, connected) in routes {
             self.put(
-                self.me,
+                self.node_id,
                 dest,
                 route.filter.as_str(),
                 route.client_level,
@@ -368,7 +372,7 @@ impl RouteTable {
             let is_live = self
                 .sources
                 .get(dest)
-                .is_some_and(|source| generation >= source.oldest);
+                .is_some_and(|source| generation >= source.oldest_generation);
             self.stale -= usize::from(!is_live);
             is_live
         };
@@ -391,7 +395,7 @@ impl RouteTable {
         };
         let shards = (0..self.shards).map(|shard| Dest::Shard(ShardId(shard)));
         let nodes = self.connected.iter().map(|node| Dest::Node(*node));
-        self.blind = shards
+        self.flood_dests = shards
             .chain(nodes)
             .filter(|dest| !is_tracked(dest))
             .collect();
@@ -409,11 +413,11 @@ impl Source {
             from,
             term,
             generation,
-            oldest: generation,
+            oldest_generation: generation,
             is_complete: false,
             is_coarse: false,
             entries: 0,
-            fresh: 0,
+            fresh_entries: 0,
         }
     }
 

@@ -44,7 +44,7 @@ enum MemberLocation {
 
 /// The known locations of a group's members.
 struct MemberLookup {
-    places: Vec<MemberPlacement<MemberLocation>>,
+    placements: Vec<MemberPlacement<MemberLocation>>,
     /// The table's shard loss counter at the time of the lookup.
     losses: u64,
 }
@@ -84,15 +84,17 @@ impl Routing {
             let outcome = self.find_member(&envelope, &filter, &mut search).await;
             match outcome {
                 Outcome::NoMatch => {
-                    let has_members = !self.locate_members(&filter).places.is_empty();
+                    let has_members = !self.locate_members(&filter).placements.is_empty();
                     metrics::dropped(DropReason::NotAuthorized, has_members.into());
                     return Settled::new(fallback);
                 },
                 Outcome::Done => {},
                 Outcome::QuotaExceeded | Outcome::TooLarge => {
                     metrics::dropped(DropReason::QueueFull, 1);
-                    let reports_failure =
-                        matches!(envelope.policy, RetryPolicy::Never | RetryPolicy::Bridge);
+                    let reports_failure = matches!(
+                        envelope.retry_policy,
+                        RetryPolicy::Never | RetryPolicy::Bridge
+                    );
                     if !(reports_failure && self.has_connected_member(&filter)) {
                         return Settled::DONE; // as with any subscriber whose queue is full
                     }
@@ -130,7 +132,7 @@ impl Routing {
         fallback: Outcome,
     ) -> Pending {
         start_settled(Box::pin(async move {
-            let snapshots = self.await_snapshots(envelope.policy).await;
+            let snapshots = self.await_snapshots(envelope.retry_policy).await;
             let mut matched = RemoteMatches::default();
             self.routes
                 .table()
@@ -147,7 +149,12 @@ impl Routing {
             late_groups.retain(|filter| !known_groups.contains(filter));
             known_groups.extend_from_slice(&late_groups);
 
-            let shared = self.share(&envelope.message, late_groups, envelope.policy, fallback);
+            let shared = self.share(
+                &envelope.message,
+                late_groups,
+                envelope.retry_policy,
+                fallback,
+            );
             let unknown_groups = Settled::or_retry(snapshots, move |_| {
                 self.await_late_groups(envelope, known_groups, fallback)
             });
@@ -184,8 +191,8 @@ impl Routing {
         Envelope {
             id: self.routes.next_message_id(retry_policy),
             message: Arc::clone(message),
-            policy: retry_policy,
-            lender: None,
+            retry_policy,
+            backup_node: None,
             relay: None,
             relay_id: None,
         }
@@ -196,7 +203,10 @@ impl Routing {
     fn share_at_most_once(self: &Arc<Self>, envelope: &Envelope, filter: &Filter) -> Outcome {
         let mut is_denied = false;
         let mut search = MemberSearch::default();
-        search.begin(&self.locate_members(filter).places, self.router.next_turn());
+        search.begin(
+            &self.locate_members(filter).placements,
+            self.router.next_turn(),
+        );
 
         while let Some((location, worst_readiness)) = search.next_step() {
             let dest = match location {
@@ -258,7 +268,7 @@ impl Routing {
     ) -> Outcome {
         let envelope = self.new_envelope(message, RetryPolicy::Reassigned);
         let mut search = MemberSearch::default();
-        let placements = self.locate_members(filter).places;
+        let placements = self.locate_members(filter).placements;
         search.begin(&placements, self.router.next_turn());
         while let Some(step) = search.next_step()
             && step.1 == MemberReadiness::Free
@@ -282,13 +292,13 @@ impl Routing {
         filter: &Filter,
         search: &mut MemberSearch<MemberLocation>,
     ) -> Outcome {
-        let deadline = Instant::now() + envelope.policy.owner_timeout();
+        let deadline = Instant::now() + envelope.retry_policy.owner_timeout();
         let mut changes = self.common.nodes.changes();
 
         loop {
             changes.mark_unchanged();
             let lookup = self.locate_members(filter);
-            search.begin(&lookup.places, self.router.next_turn());
+            search.begin(&lookup.placements, self.router.next_turn());
             while let Some(step) = search.next_step() {
                 self.offer(envelope, filter, step, search).await;
             }
@@ -304,7 +314,7 @@ impl Routing {
             // Never wait for an offline member. The cluster's own messages do not wait for a slow
             // one either.
             let expects_capacity =
-                || !envelope.policy.retries() && self.has_connected_member(filter);
+                || !envelope.retry_policy.retries() && self.has_connected_member(filter);
             let is_final = failure == Outcome::QuotaExceeded && self.has_seen_all(&lookup);
             if is_final && !expects_capacity() || Instant::now() >= deadline {
                 return failure;
@@ -320,7 +330,7 @@ impl Routing {
             let members = table
                 .members(filter)
                 .map(|(dest, connected)| MemberPlacement {
-                    at: MemberLocation::Remote(dest),
+                    location: MemberLocation::Remote(dest),
                     connected,
                 });
             (members.collect::<Vec<_>>(), table.losses())
@@ -329,14 +339,11 @@ impl Routing {
         let is_free = |member: &Mailbox| member.readiness() == MemberReadiness::Free;
         if let Some(connected) = self.router.count_members(filter, is_free) {
             placements.push(MemberPlacement {
-                at: MemberLocation::Local,
+                location: MemberLocation::Local,
                 connected,
             });
         }
-        MemberLookup {
-            places: placements,
-            losses,
-        }
+        MemberLookup { placements, losses }
     }
 
     /// Returns whether a member is connected, and so may soon have capacity.

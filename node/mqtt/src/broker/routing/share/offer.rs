@@ -51,7 +51,7 @@ struct Offer<'a> {
     envelope: &'a Envelope,
     filter: &'a Filter,
     dest: Dest,
-    worst: MemberReadiness,
+    worst_readiness: MemberReadiness,
 }
 
 impl Offer<'_> {
@@ -66,7 +66,7 @@ impl Offer<'_> {
             && let Some(boot) = self.routing.boot_for_backup(node)
         {
             let backup = Delivery::copy_of(self.envelope, Arc::new(self.filter.clone()).into());
-            if !self.routing.lent.keep(node, id, boot, backup) {
+            if !self.routing.shared_backups.keep(node, id, boot, backup) {
                 return OfferResult::Full;
             }
             incarnation = Some((node, boot));
@@ -82,7 +82,7 @@ impl Offer<'_> {
         };
         let is_alive = self.routing.is_alive(node, boot);
         let is_taken = is_alive && result == OfferResult::Taken;
-        match self.routing.lent.end_offer(node, id, is_taken) {
+        match self.routing.shared_backups.end_offer(node, id, is_taken) {
             None | Some(BackupState::Accepted) => OfferResult::Taken,
             Some(BackupState::Offering) if is_alive => result,
             // A clean session ends with its node, so the search must continue, even at QoS 2.
@@ -97,7 +97,12 @@ impl Offer<'_> {
     /// Repeats an offer with an unknown result, so that no second member gets the message.
     async fn confirm(&self) -> OfferResult {
         let began = Instant::now();
-        let deadline = began + self.envelope.policy.delivery_timeout().max(CONFIRM_TIMEOUT);
+        let deadline = began
+            + self
+                .envelope
+                .retry_policy
+                .delivery_timeout()
+                .max(CONFIRM_TIMEOUT);
         let incarnation = match self.dest {
             Dest::Node(node) => match self.routing.boot_for_backup(node) {
                 Some(boot) => Some((node, boot)),
@@ -108,7 +113,7 @@ impl Offer<'_> {
         };
 
         while Instant::now() < deadline
-            && !self.routing.lent.is_stopping()
+            && !self.routing.shared_backups.is_stopping()
             && incarnation.is_none_or(|(node, boot)| self.routing.is_alive(node, boot))
         {
             let result = timeout_at(deadline, self.send())
@@ -127,7 +132,7 @@ impl Offer<'_> {
         let Some(node) = self.routing.node_of(self.dest) else {
             return OfferResult::Unavailable;
         };
-        let include_offline = self.worst == MemberReadiness::Offline;
+        let include_offline = self.worst_readiness == MemberReadiness::Offline;
         let pick = self.envelope.pick(self.filter, self.dest, include_offline);
         if node == common.nodes.me() {
             let result = self.routing.handle_pick(node, &pick).await;
@@ -156,7 +161,7 @@ impl Routing {
             envelope,
             filter,
             dest,
-            worst: worst_readiness,
+            worst_readiness,
         };
         if let MemberLocation::Remote(dest) = location {
             let result = offer_to(dest).send_with_backup().await;
@@ -243,12 +248,12 @@ impl Routing {
         };
 
         let origin = Origin::new(&envelope.message, gateway, envelope.id);
-        let mut batch = self.batch(envelope.policy).with_receipts(origin);
+        let mut batch = self.batch(envelope.retry_policy).with_receipts(origin);
         let mut delivery = self.delivery_for(&envelope.message, member);
-        let backup = envelope.lender.map(|node| (node, envelope.id));
+        let backup = envelope.backup_node.map(|node| (node, envelope.id));
         let is_acknowledged = delivery.qos > Qos::AtMostOnce;
         if let Some(share) = &mut delivery.share {
-            share.lender = backup.filter(|_| is_acknowledged);
+            share.backup = backup.filter(|_| is_acknowledged);
         }
 
         match batch.offer(&mailbox, delivery) {
@@ -269,10 +274,10 @@ impl Routing {
 
 /// Lets the search continue after an unconfirmed offer, if a failure would lose the message.
 fn continue_if_never_resent(envelope: &Envelope, result: OfferResult) -> OfferResult {
-    let is_reassigned = envelope.policy == RetryPolicy::Reassigned;
+    let is_reassigned = envelope.retry_policy == RetryPolicy::Reassigned;
     let must_continue = match envelope.message.qos {
         Qos::AtMostOnce => false,
-        Qos::AtLeastOnce => is_reassigned || envelope.policy.retries(),
+        Qos::AtLeastOnce => is_reassigned || envelope.retry_policy.retries(),
         Qos::ExactlyOnce => is_reassigned,
     };
     if result == OfferResult::Unknown && must_continue {

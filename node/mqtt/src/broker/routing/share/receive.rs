@@ -74,8 +74,8 @@ impl Routing {
         let envelope = Envelope {
             id: pick.id,
             message: Arc::clone(&pick.message),
-            policy: RetryPolicy::from_retry_flag(pick.should_retry),
-            lender: matches!(pick.dest, Dest::Node(_)).then_some(from),
+            retry_policy: RetryPolicy::from_retry_flag(pick.should_retry),
+            backup_node: matches!(pick.dest, Dest::Node(_)).then_some(from),
             relay: None,
             relay_id: None,
         };
@@ -136,7 +136,7 @@ impl Envelope {
             filter: filter.as_str().to_owned(),
             dest,
             absent_too: include_offline,
-            should_retry: self.policy.retries(),
+            should_retry: self.retry_policy.retries(),
         }
     }
 }

@@ -64,10 +64,10 @@ struct BackupMap {
 
 #[derive(Debug, Default)]
 pub(crate) struct SharedBackups {
-    copies: Mutex<BackupMap>,
+    backups: Mutex<BackupMap>,
     /// IDs of messages that local members acknowledged, by the node with the backup. An entry
     /// exists while a task reports to that node.
-    returns: Mutex<BTreeMap<NodeId, Vec<MessageId>>>,
+    pending_releases: Mutex<BTreeMap<NodeId, Vec<MessageId>>>,
     is_stopping: AtomicBool,
 }
 
@@ -81,7 +81,7 @@ impl SharedBackups {
         };
         let bytes = cost(&backup.delivery.message);
 
-        let mut backups = self.copies.lock();
+        let mut backups = self.backups.lock();
         if backups.bytes + bytes > BYTES_MAX {
             return false;
         }
@@ -105,7 +105,7 @@ impl SharedBackups {
         id: MessageId,
         is_taken: bool,
     ) -> Option<BackupState> {
-        let mut backups = self.copies.lock();
+        let mut backups = self.backups.lock();
         let backup = backups.nodes.get_mut(&node)?.get_mut(&id)?;
         if is_taken && backup.state == BackupState::Offering {
             backup.state = BackupState::Accepted;
@@ -121,7 +121,7 @@ impl SharedBackups {
 
     /// Drops backups.
     pub(crate) fn forget(&self, node: NodeId, ids: &[MessageId]) {
-        let mut backups = self.copies.lock();
+        let mut backups = self.backups.lock();
         let BackupMap { nodes, bytes } = &mut *backups;
         let Some(node_backups) = nodes.get_mut(&node) else {
             return;
@@ -139,7 +139,7 @@ impl SharedBackups {
 
     /// Takes the backups for members on failed nodes. Only marks those whose offer is running.
     fn lost(&self, is_lost: impl Fn(NodeId, Boot) -> bool) -> Vec<Delivery> {
-        let mut backups = self.copies.lock();
+        let mut backups = self.backups.lock();
         let BackupMap { nodes, bytes } = &mut *backups;
         let mut lost = Vec::new();
         for (node, node_backups) in nodes.iter_mut() {
@@ -170,7 +170,7 @@ impl SharedBackups {
 
     /// Returns whether all acknowledgments have been reported.
     pub(crate) fn is_settled(&self) -> bool {
-        self.returns.lock().is_empty()
+        self.pending_releases.lock().is_empty()
     }
 }
 
@@ -185,7 +185,7 @@ impl Routing {
 
     /// Takes the messages of members on failed nodes, for redelivery.
     pub(crate) fn reclaim(&self, is_lost: impl Fn(NodeId, Boot) -> bool) -> Vec<Delivery> {
-        let lost = self.lent.lost(is_lost);
+        let lost = self.shared_backups.lost(is_lost);
         metrics::possible_duplicates(DuplicateCause::MemberLost, lost.len());
         if !lost.is_empty() {
             tracing::info!(
@@ -204,9 +204,9 @@ impl Routing {
 
         let mut new_nodes = Vec::new();
         {
-            let mut releases = self.lent.returns.lock();
+            let mut pending = self.shared_backups.pending_releases.lock();
             for (node, id) in released {
-                let ids = releases.entry(node).or_insert_with(|| {
+                let ids = pending.entry(node).or_insert_with(|| {
                     new_nodes.push(node);
                     Vec::new()
                 });
@@ -229,7 +229,7 @@ impl Routing {
         let peers = self.common.nodes.peers();
         peers.iter().any(|peer| {
             peer.node == node
-                && peer.reach != Reachability::Gone
+                && peer.reachability != Reachability::Gone
                 && peer.boot.is_none_or(|current| current <= boot)
         })
     }
@@ -239,7 +239,7 @@ impl Routing {
 impl Routing {
     /// Counts the backups for remote members.
     pub(crate) fn backup_count(&self) -> usize {
-        let backups = self.lent.copies.lock();
+        let backups = self.shared_backups.backups.lock();
         backups.nodes.values().map(BTreeMap::len).sum()
     }
 }
@@ -252,7 +252,7 @@ async fn report_acks(routing: Weak<Routing>, node: NodeId) {
             let Some(routing) = routing.upgrade() else {
                 return;
             };
-            let mut releases = routing.lent.returns.lock();
+            let mut releases = routing.shared_backups.pending_releases.lock();
             let Some(queued) = releases.get_mut(&node) else {
                 return;
             };

@@ -20,42 +20,42 @@ pub(super) const TOPICS_MAX: usize = 10_000;
 pub(super) struct Latest {
     topics: BTreeMap<String, TopicEntry>,
     /// Logical clock over messages and subscriptions.
-    place: u64,
+    position: u64,
     /// Backfilled entries up to this position expire in the next round.
-    awaited: u64,
+    expiry_position: u64,
 }
 
 #[derive(Debug)]
 struct TopicEntry {
-    place: u64,
-    accepted: Timestamp,
+    position: u64,
+    received_at: Timestamp,
     /// Set if the message was backfilled and may still arrive live.
-    copy: Option<Backfilled>,
+    backfilled: Option<Backfilled>,
 }
 
 #[derive(Debug)]
 struct Backfilled {
     /// Fingerprint that distinguishes messages of one topic.
-    print: u64,
+    fingerprint: u64,
     qos: Qos,
     /// The outcome of storing the message in the session.
-    kept: Pending,
+    commit: Pending,
 }
 
 impl Latest {
     /// Advances the logical clock.
     pub(super) const fn next_position(&mut self) -> u64 {
-        self.place += 1;
-        self.place
+        self.position += 1;
+        self.position
     }
 
     /// Records a live message. Returns false if the topic limit is reached.
     pub(super) fn record_live(&mut self, topic: &str, received_at: Timestamp) -> bool {
         let position = self.next_position();
         let entry = TopicEntry {
-            place: position,
-            accepted: received_at,
-            copy: None,
+            position,
+            received_at,
+            backfilled: None,
         };
         self.put(topic, entry)
     }
@@ -74,7 +74,9 @@ impl Latest {
     /// Returns whether this or a later message of the topic arrived live after position `since`.
     pub(super) fn covers(&self, retained: &Message, since: u64) -> bool {
         self.topics.get(&retained.topic).is_some_and(|entry| {
-            entry.copy.is_none() && entry.place > since && entry.accepted >= retained.received_at
+            entry.backfilled.is_none()
+                && entry.position > since
+                && entry.received_at >= retained.received_at
         })
     }
 
@@ -82,12 +84,12 @@ impl Latest {
     pub(super) fn record_backfilled(&mut self, retained: &Delivery, commit: &Pending) {
         let position = self.next_position();
         let entry = TopicEntry {
-            place: position,
-            accepted: retained.message.received_at,
-            copy: Some(Backfilled {
-                print: compute_fingerprint(retained),
+            position,
+            received_at: retained.message.received_at,
+            backfilled: Some(Backfilled {
+                fingerprint: compute_fingerprint(retained),
                 qos: retained.qos,
-                kept: commit.clone(),
+                commit: commit.clone(),
             }),
         };
         // At the topic limit, the message may arrive twice.
@@ -100,17 +102,17 @@ impl Latest {
         let entry = self.topics.get_mut(&delivery.message.topic)?;
         let is_duplicate = |backfilled: &mut Backfilled| {
             let is_lost = backfilled
-                .kept
+                .commit
                 .known()
                 .is_some_and(|outcome| !outcome.is_done());
             !is_lost
                 && backfilled.qos >= delivery.qos
-                && backfilled.print == compute_fingerprint(delivery)
+                && backfilled.fingerprint == compute_fingerprint(delivery)
         };
-        let backfilled = entry.copy.take_if(is_duplicate)?;
-        self.place += 1;
-        entry.place = self.place;
-        Some(backfilled.kept)
+        let backfilled = entry.backfilled.take_if(is_duplicate)?;
+        self.position += 1;
+        entry.position = self.position;
+        Some(backfilled.commit)
     }
 
     /// Replaces [`Self::record_live`] after the backfill has ended. Later messages of the topic
@@ -121,14 +123,14 @@ impl Latest {
 
     /// Drops the live entries after the backfill has ended.
     pub(super) fn drop_live_entries(&mut self) {
-        self.topics.retain(|_, entry| entry.copy.is_some());
+        self.topics.retain(|_, entry| entry.backfilled.is_some());
     }
 
     /// Drops the backfilled entries that are older than one round.
     pub(super) fn expire_backfilled(&mut self) {
-        let expiry_position = std::mem::replace(&mut self.awaited, self.place);
+        let expiry_position = std::mem::replace(&mut self.expiry_position, self.position);
         self.topics
-            .retain(|_, entry| entry.copy.is_none() || entry.place > expiry_position);
+            .retain(|_, entry| entry.backfilled.is_none() || entry.position > expiry_position);
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -74,7 +74,7 @@ impl Sessions {
                 leg: cursor,
                 filter,
                 serial,
-            }) => self.read_page(mailbox, (cursor, &filter), serial),
+            }) => self.read_page(mailbox, cursor, &filter, serial),
         }
     }
 
@@ -82,7 +82,8 @@ impl Sessions {
     fn read_page(
         self: &Arc<Self>,
         mailbox: &Arc<Mailbox>,
-        (cursor, filter): (ShardCursor, &Filter),
+        cursor: ShardCursor,
+        filter: &Filter,
         serial: u64,
     ) -> bool {
         let request = RetainedPageRequest {
@@ -176,7 +177,7 @@ impl Sessions {
         };
 
         let delivery = retained_delivery(message, options);
-        if !mailbox.has_capacity(&mut state, &delivery, &self.common.bounds) {
+        if !mailbox.has_capacity(&mut state, &delivery, &self.common.queue_limits) {
             state.with_backfill(|backfill| backfill.put_back(delivery.message));
             return BackfillStep::QueueFull;
         }

@@ -58,14 +58,14 @@ impl Sessions {
     }
 
     pub(super) fn needs_policy(&self, request: &Attach) -> bool {
-        let session = self.homes.get(&request.speaker.client);
+        let session = self.durable.get(&request.speaker.client);
         !request.fresh
             && session.is_some_and(|session| session.lock().has_shared_subscription())
             && self.common.nodes.oldest_release() >= Release::V0_4
     }
 
     pub(crate) fn set_policy(&self, connection: &ConnectionRef, policy: Arc<Compiled>) {
-        if let Some(session) = self.homes.get(&connection.client)
+        if let Some(session) = self.durable.get(&connection.client)
             && let Some(mut state) = session.lock_as(connection.epoch)
         {
             state.policy = Some(policy);
@@ -149,10 +149,10 @@ impl Sessions {
         };
 
         Ok(Attachment {
-            home: session,
+            session,
             inbound,
             subscriptions,
-            cleared,
+            cleanup: cleared,
         })
     }
 
@@ -180,7 +180,7 @@ impl Sessions {
     /// the old one.
     fn session_for(self: &Arc<Self>, request: &Attach) -> Result<Arc<Mailbox>, AttachRejection> {
         let ConnectionRef { client, epoch } = &request.speaker;
-        let mut mailboxes = self.homes.lock(client);
+        let mut mailboxes = self.durable.lock(client);
         if let Some(existing) = mailboxes.get(client).cloned() {
             if existing.epoch() > *epoch {
                 return Err(AttachRejection::Stale);
@@ -195,7 +195,7 @@ impl Sessions {
 
         let shard = self.common.shard_of(client);
         let term = self.loaded_term(shard);
-        let floor = self.homes.floor(shard);
+        let floor = self.durable.floor(shard);
         let start_epoch = if request.fresh {
             *epoch
         } else {
@@ -216,7 +216,7 @@ impl Sessions {
     /// and the first notice wins.
     fn supersede(&self, session: &Mailbox, previous_proxy: Option<&AttachedProxy>) {
         if let Some(ProxyLocation::Remote(node)) =
-            previous_proxy.map(|previous_proxy| &previous_proxy.sink)
+            previous_proxy.map(|previous_proxy| &previous_proxy.location)
         {
             let connection = ConnectionRef {
                 client: session.client().clone(),
@@ -265,7 +265,7 @@ impl Sessions {
 
     /// Handles a detach from a remote gateway.
     pub(crate) fn on_detach(&self, connection: &ConnectionRef, sent: Option<u64>) {
-        if let Some(session) = self.homes.get(&connection.client) {
+        if let Some(session) = self.durable.get(&connection.client) {
             self.detach_proxy(&session, connection.epoch, sent);
         }
     }
@@ -276,14 +276,14 @@ impl Sessions {
         is_lost: impl Fn(NodeId, umbel_storage::nodes::Boot) -> bool,
     ) {
         let mut lost = 0_usize;
-        for session in self.homes.iter() {
+        for session in self.durable.iter() {
             consume_budget().await;
             let mut state = session.lock();
             let is_gateway_lost =
                 state
                     .gateway
                     .as_ref()
-                    .is_some_and(|gateway| match gateway.sink {
+                    .is_some_and(|gateway| match gateway.location {
                         ProxyLocation::Remote(node) => is_lost(node, gateway.boot),
                         ProxyLocation::Local(_) => false,
                     });
@@ -332,7 +332,7 @@ fn check(session: &Mailbox, state: &State, request: &Attach) -> Result<(), Attac
 impl AttachedProxy {
     fn new(request: &Attach, location: ProxyLocation) -> Self {
         Self {
-            sink: location,
+            location,
             boot: request.boot,
             generation: request.generation,
             window: usize::from(request.window),

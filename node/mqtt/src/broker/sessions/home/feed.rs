@@ -67,7 +67,8 @@ impl Sessions {
         let is_remote = self.push(session, &mut state);
         session.update_busy(&state);
         // A local proxy reads storage itself, on its connection's task.
-        let must_read = is_remote && !state.reading && state.wants_refill(&self.common.bounds);
+        let must_read =
+            is_remote && !state.reading && state.wants_refill(&self.common.queue_limits);
         state.reading |= must_read;
         drop(state);
         if must_read && let Some(sessions) = self.this.upgrade() {
@@ -100,7 +101,7 @@ impl Sessions {
             return false;
         };
 
-        let result = match gateway.sink.clone() {
+        let result = match gateway.location.clone() {
             ProxyLocation::Local(proxy) => {
                 if let Some(proxy) = proxy.upgrade() {
                     self.push_local(&proxy, session, state, &mut gateway);
@@ -135,7 +136,7 @@ impl Sessions {
         let next = loop {
             let Some(next) = state
                 .outbound_if_any()?
-                .next_within(window, self.common.bounds.window_bytes)
+                .next_within(window, self.common.queue_limits.window_bytes)
             else {
                 break None;
             };
@@ -192,7 +193,7 @@ impl Sessions {
                     &mut times,
                     &next,
                 ) {
-                    dropped += proxy_queue.accept_pushed(next, &self.common.bounds);
+                    dropped += proxy_queue.accept_pushed(next, &self.common.queue_limits);
                 }
                 proxy_queue.report_evicted(proxy.client(), &self.common.resends);
                 gateway.pushed += 1;
@@ -203,8 +204,8 @@ impl Sessions {
         }
 
         state.shrink_if_idle();
-        proxy_state.hungry |= state.wants_refill(&self.common.bounds);
-        if proxy_state.hungry || proxy_state.outbound_if_any().is_some() {
+        proxy_state.needs_refill |= state.wants_refill(&self.common.queue_limits);
+        if proxy_state.needs_refill || proxy_state.outbound_if_any().is_some() {
             proxy_state.wake();
         }
         drop(proxy_state);
@@ -260,7 +261,7 @@ impl Sessions {
             state.gateway.as_ref()?; // Clean sessions have no rows, and offline sessions read none.
             state
                 .outbound_if_any()
-                .and_then(|outbound| outbound.wants_page(&self.common.bounds))
+                .and_then(|outbound| outbound.wants_page(&self.common.queue_limits))
         });
         let Some(request) = request else { return false };
 
@@ -273,7 +274,7 @@ impl Sessions {
         };
         let outbound = state.outbound();
         let loaded_before = outbound.loaded();
-        outbound.page_in(&request, rows, is_last, &self.common.bounds);
+        outbound.page_in(&request, rows, is_last, &self.common.queue_limits);
         outbound.loaded() > loaded_before
     }
 }

@@ -43,7 +43,7 @@ use crate::broker::{
 /// The proxy that a durable session pushes to.
 #[derive(Debug)]
 pub(crate) struct AttachedProxy {
-    sink: ProxyLocation,
+    location: ProxyLocation,
     /// The gateway's incarnation.
     boot: Boot,
     /// Identifies the attach attempt. Older ones are obsolete.
@@ -61,7 +61,7 @@ pub(crate) struct AttachedProxy {
 
 impl AttachedProxy {
     pub(crate) const fn remote_progress(&self) -> Option<LinkProgress> {
-        let ProxyLocation::Remote(peer) = self.sink else {
+        let ProxyLocation::Remote(peer) = self.location else {
             return None;
         };
         Some(LinkProgress {
@@ -86,9 +86,9 @@ enum ProxyLocation {
 
 /// The result of an attach: the session and its inbound packet identifiers in use.
 pub(crate) struct Attachment {
-    pub(crate) home: Arc<Mailbox>,
+    pub(crate) session: Arc<Mailbox>,
     pub(crate) inbound: Vec<(std::num::NonZeroU16, Inbound)>,
     pub(crate) subscriptions: usize,
     /// Completes when the rows of the previous session are deleted.
-    pub(crate) cleared: Pending,
+    pub(crate) cleanup: Pending,
 }

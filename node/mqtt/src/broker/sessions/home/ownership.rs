@@ -33,7 +33,7 @@ impl Sessions {
     /// Loads newly owned shards and unloads lost ones.
     pub(in crate::broker) fn follow_shards(self: &Arc<Self>) {
         for shard in (0..self.common.ledger.shards()).map(ShardId) {
-            let readiness = self.homes.readiness(shard);
+            let readiness = self.durable.readiness(shard);
             let term = self.common.ledger.term(shard);
             match (readiness, term) {
                 (
@@ -42,7 +42,7 @@ impl Sessions {
                 ) if loaded_term == term => {},
                 (_, Some(term)) => {
                     if self
-                        .homes
+                        .durable
                         .transition(shard, readiness, Readiness::Recovering(term))
                     {
                         self.start_unload(shard);
@@ -57,7 +57,7 @@ impl Sessions {
                 (Readiness::Ready(loaded_term), None)
                     if self.has_newer_owner(shard, loaded_term) =>
                 {
-                    if self.homes.transition(shard, readiness, Readiness::Absent) {
+                    if self.durable.transition(shard, readiness, Readiness::Absent) {
                         self.start_unload(shard);
                     }
                 },
@@ -76,9 +76,9 @@ impl Sessions {
     fn start_unload(self: &Arc<Self>, shard: ShardId) {
         let sessions = Arc::clone(self);
         start_critical("session_unloading", async move {
-            let _guard = sessions.homes.lock_for_load(shard).await;
+            let _guard = sessions.durable.lock_for_load(shard).await;
             // A load that got the lock first has unloaded the old sessions itself.
-            if !matches!(sessions.homes.readiness(shard), Readiness::Ready(_)) {
+            if !matches!(sessions.durable.readiness(shard), Readiness::Ready(_)) {
                 sessions.unload_shard(shard).await;
             }
         });
@@ -87,14 +87,14 @@ impl Sessions {
     /// Unloads the sessions of a shard, under its load lock. Their rows stay for the next owner.
     async fn unload_shard(&self, shard: ShardId) {
         self.routing.shard_lost(shard).await;
-        for session in self.homes.of_shard(shard) {
+        for session in self.durable.of_shard(shard) {
             // The work grows with the subscriptions.
             let subscriptions = session.lock().subscriptions.len();
             for _ in 0..=subscriptions / 8 {
                 consume_budget().await;
             }
 
-            let mut mailboxes = self.homes.lock(session.client());
+            let mut mailboxes = self.durable.lock(session.client());
             if mailboxes
                 .get(session.client())
                 .is_some_and(|existing| Arc::ptr_eq(existing, &session))
@@ -112,14 +112,14 @@ impl Sessions {
         let recovering = Readiness::Recovering(term);
         let is_loaded = {
             // A load for an older term may still be running and must clean up first.
-            let _guard = self.homes.lock_for_load(shard).await;
-            self.homes.readiness(shard) == recovering && self.try_load_shard(shard, term).await
+            let _guard = self.durable.lock_for_load(shard).await;
+            self.durable.readiness(shard) == recovering && self.try_load_shard(shard, term).await
         };
 
         if is_loaded {
             self.end_orphans_of(shard).await;
             let sessions = Arc::clone(&self);
-            self.homes
+            self.durable
                 .scan(move || sessions.adopt_sessions(shard))
                 .await;
             return;
@@ -127,7 +127,8 @@ impl Sessions {
 
         // The next check retries if this node still owns the shard.
         tokio::time::sleep(TICK).await;
-        self.homes.transition(shard, recovering, Readiness::Absent);
+        self.durable
+            .transition(shard, recovering, Readiness::Absent);
     }
 
     async fn try_load_shard(self: &Arc<Self>, shard: ShardId, term: Term) -> bool {
@@ -136,7 +137,7 @@ impl Sessions {
         let recovered = self.recover_in(shard, term).await;
         let recovered = recovered.filter(|_| {
             let ready = Readiness::Ready(term);
-            self.homes.transition(shard, recovering, ready)
+            self.durable.transition(shard, recovering, ready)
         });
         let Some(recovered) = recovered else {
             self.unload_shard(shard).await;
@@ -156,22 +157,28 @@ impl Sessions {
 
     async fn recover_in(self: &Arc<Self>, shard: ShardId, term: Term) -> Option<Recovered> {
         let sessions = Arc::clone(self);
-        let queues = self.homes.scan(move || sessions.read_queues(shard)).await?;
-        if !queues.is_whole {
+        let queues = self
+            .durable
+            .scan(move || sessions.read_queues(shard))
+            .await?;
+        if !queues.is_complete {
             return None; // An incomplete scan could lead to a reused sequence number.
         }
 
         // Exceeds every sequence number used so far. See the parent module.
-        let generation = queues.generation.max(queues.highest >> GENERATION_SHIFT) + 1;
-        self.homes.begin_generation(shard, generation);
+        let generation = queues
+            .generation
+            .max(queues.max_sequence >> GENERATION_SHIFT)
+            + 1;
+        self.durable.begin_generation(shard, generation);
         match self.propose(shard, term, Vec::new()).await {
-            Ok(()) => self.homes.generation_written(shard, generation),
+            Ok(()) => self.durable.generation_written(shard, generation),
             // Reads are still served while the disk is full.
             Err(ProposeError::StorageFull) => {
                 let sessions = Weak::clone(&self.this);
                 tokio::spawn(critical(
                     "session_generation",
-                    write_generation(sessions, (shard, term), generation),
+                    write_generation(sessions, shard, term, generation),
                 ));
             },
             Err(_) => return None,
@@ -183,13 +190,13 @@ impl Sessions {
             sessions.recover_shard(shard, term, queues, &mut recovered);
             recovered
         };
-        self.homes.scan(load).await
+        self.durable.scan(load).await
     }
 
     /// Ends the shard's recovered sessions that the fleet does not know, once the fleet has
     /// recovered.
     async fn end_orphans_of(self: &Arc<Self>, shard: ShardId) {
-        let mut recovered: Vec<_> = self.homes.of_shard(shard).collect();
+        let mut recovered: Vec<_> = self.durable.of_shard(shard).collect();
         let mut attempts = 0;
         let mut ended = 0_usize;
         while !recovered.is_empty() && attempts < ORPHAN_TRIES && self.is_shard_ready(shard) {
@@ -227,7 +234,8 @@ impl Sessions {
         let by_node: BTreeMap<NodeId, Peer> = peers.iter().map(|peer| (peer.node, *peer)).collect();
         let is_lost = move |node, boot: Boot| {
             by_node.get(&node).is_none_or(|peer| {
-                peer.reach == Reachability::Gone || peer.boot.is_some_and(|current| current > boot)
+                peer.reachability == Reachability::Gone
+                    || peer.boot.is_some_and(|current| current > boot)
             })
         };
 
@@ -241,11 +249,7 @@ impl Sessions {
 }
 
 /// Retries writing a generation after the disk was full. A session's row may carry it first.
-async fn write_generation(
-    sessions: Weak<Sessions>,
-    (shard, term): (ShardId, Term),
-    generation: u64,
-) {
+async fn write_generation(sessions: Weak<Sessions>, shard: ShardId, term: Term, generation: u64) {
     loop {
         tokio::time::sleep(TICK).await;
         let Some(receipt) = sessions
@@ -264,6 +268,6 @@ async fn write_generation(
     }
 
     if let Some(sessions) = sessions.upgrade() {
-        sessions.homes.generation_written(shard, generation);
+        sessions.durable.generation_written(shard, generation);
     }
 }

@@ -62,7 +62,7 @@ impl Sessions {
                     summary
                         .indexes
                         .lock()
-                        .homes
+                        .durable_sessions
                         .get(&from)
                         .cloned()
                         .unwrap_or_default()
@@ -106,9 +106,9 @@ impl Sessions {
             subscriptions: attachment.subscriptions,
         };
 
-        self.feed(&attachment.home);
+        self.feed(&attachment.session);
         Box::pin(async move {
-            if attachment.cleared.outcome().await.is_done() {
+            if attachment.cleanup.outcome().await.is_done() {
                 SessionResponse::Attached(Box::new(attached))
             } else {
                 SessionResponse::NotHere
@@ -122,7 +122,7 @@ impl Sessions {
         connection: &ConnectionRef,
     ) -> Result<Arc<Mailbox>, SessionResponse> {
         let session = self
-            .homes
+            .durable
             .get(&connection.client)
             .ok_or(SessionResponse::NotAttached)?;
         if session.epoch() > connection.epoch {
@@ -187,7 +187,7 @@ impl Sessions {
             return Err(SessionResponse::NotHere);
         }
         let done = || Ok(Pending::Ready(Outcome::Done));
-        let Some(session) = self.homes.get(&connection.client) else {
+        let Some(session) = self.durable.get(&connection.client) else {
             // A new owner learns of a session without rows when its proxy attaches.
             let fleet = self.common.fleet();
             if fleet.and_then(|fleet| fleet.current_epoch(&connection.client))
@@ -329,7 +329,7 @@ impl Sessions {
 
     /// Handles acknowledgments from a remote gateway.
     pub(crate) fn on_remote_acks(self: &Arc<Self>, acked: &Acked) {
-        if let Some(session) = self.homes.get(&acked.speaker.client) {
+        if let Some(session) = self.durable.get(&acked.speaker.client) {
             self.apply_acks(&session, acked);
         }
     }
@@ -339,7 +339,7 @@ impl Sessions {
     fn reconcile(&self, from: NodeId, progress: &[ProxyProgress]) -> Vec<u32> {
         let mut lost = Vec::new();
         for (index, progress) in (0..).zip(progress) {
-            let session = self.homes.get(&progress.speaker.client);
+            let session = self.durable.get(&progress.speaker.client);
             let is_in_sync = session.is_some_and(|session| {
                 session
                     .lock_as(progress.speaker.epoch)
@@ -361,7 +361,7 @@ impl Sessions {
 impl super::AttachedProxy {
     fn is_in_sync(&mut self, from: NodeId, progress: &ProxyProgress) -> bool {
         let is_same_proxy = self.generation == progress.generation
-            && matches!(self.sink, ProxyLocation::Remote(node) if node == from);
+            && matches!(self.location, ProxyLocation::Remote(node) if node == from);
         let is_in_sync = is_same_proxy
             && progress.received >= self.pushed_before
             && self.acked >= self.acked_before;

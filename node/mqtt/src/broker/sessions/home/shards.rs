@@ -36,7 +36,7 @@ pub(super) enum Readiness {
 struct Shard {
     readiness: Readiness,
     /// The lowest sequence number for a new session.
-    floor: u64,
+    sequence_floor: u64,
     /// The current generation, until its row is known to be committed.
     generation: Option<u64>,
 }
@@ -48,7 +48,7 @@ pub(crate) struct DurableSessions {
     following: AtomicBool,
     shards: Box<[Mutex<Shard>]>,
     /// Serializes the loads and unloads of a shard across terms.
-    taking_up: Box<[tokio::sync::Mutex<()>]>,
+    load_locks: Box<[tokio::sync::Mutex<()>]>,
     scans: Semaphore,
 }
 
@@ -58,7 +58,7 @@ impl DurableSessions {
             table: Mailboxes::new(shards),
             following: AtomicBool::new(false),
             shards: (0..shards).map(|_| Mutex::default()).collect(),
-            taking_up: (0..shards).map(|_| tokio::sync::Mutex::default()).collect(),
+            load_locks: (0..shards).map(|_| tokio::sync::Mutex::default()).collect(),
             scans: Semaphore::new(SCANS_MAX),
         }
     }
@@ -123,7 +123,7 @@ impl DurableSessions {
         &self,
         shard: ShardId,
     ) -> Option<tokio::sync::MutexGuard<'_, ()>> {
-        let load_lock = self.taking_up.get(usize::from(shard.0))?;
+        let load_lock = self.load_locks.get(usize::from(shard.0))?;
         Some(load_lock.lock().await)
     }
 
@@ -139,14 +139,14 @@ impl DurableSessions {
     /// Returns the first sequence number for a new session.
     pub(crate) fn floor(&self, shard: ShardId) -> u64 {
         self.shard(shard)
-            .map_or(1, |shard| shard.lock().floor.max(1))
+            .map_or(1, |shard| shard.lock().sequence_floor.max(1))
     }
 
     /// Raises the first sequence number for new sessions.
     pub(crate) fn raise_floor(&self, shard: ShardId, floor: u64) {
         if let Some(shard) = self.shard(shard) {
             let mut shard = shard.lock();
-            shard.floor = shard.floor.max(floor);
+            shard.sequence_floor = shard.sequence_floor.max(floor);
         }
     }
 
@@ -182,10 +182,10 @@ impl DurableSessions {
 impl Sessions {
     /// Returns whether the shard's sessions are loaded in its current term.
     pub(crate) fn is_shard_ready(&self, shard: ShardId) -> bool {
-        if !self.homes.is_following() {
+        if !self.durable.is_following() {
             return true;
         }
-        match self.homes.readiness(shard) {
+        match self.durable.readiness(shard) {
             Readiness::Ready(term) => self.common.ledger.term(shard) == Some(term),
             Readiness::Absent | Readiness::Recovering(_) => false,
         }
@@ -193,7 +193,7 @@ impl Sessions {
 
     /// Returns the term in which the shard's sessions were loaded.
     pub(crate) fn loaded_term(&self, shard: ShardId) -> Term {
-        match self.homes.readiness(shard) {
+        match self.durable.readiness(shard) {
             Readiness::Ready(term) | Readiness::Recovering(term) => term,
             Readiness::Absent => Term::default(),
         }

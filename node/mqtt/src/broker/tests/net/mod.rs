@@ -162,7 +162,7 @@ impl TestCluster {
             let peer = Peer {
                 node: other,
                 boot: Some(Boot(1)),
-                reach: Reachability::Connected,
+                reachability: Reachability::Connected,
             };
             view.set_peer(peer);
         }
@@ -225,7 +225,7 @@ impl TestCluster {
     ) -> Result<Client, ConnAck> {
         let client = ClientId::parse(&hello.name).expect("valid client id");
         let identity = Identity {
-            until: None,
+            expires_at: None,
             profile: None,
             claim: umbel_core::device::IdClaim::Listener,
             legacy_principal: None,
@@ -274,7 +274,7 @@ impl TestCluster {
         let peer = Peer {
             node: of,
             boot: Some(Boot(1)),
-            reach,
+            reachability: reach,
         };
         self.node(from.0).nodes.set_peer(peer);
     }

@@ -3,7 +3,6 @@
 use super::*;
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a table")]
 fn publish_is_validated() {
     for (version, none) in [(V3, &[][..]), (V5, &[0][..])] {
         let with = |topic: &[u8]| packet(0x30, &cat(&[&s(topic), none, b"x"]));

@@ -3,7 +3,6 @@
 use super::*;
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a table")]
 fn subscribe_is_validated() {
     let id = [0, 1];
     for (version, none) in [(V3, &[][..]), (V5, &[0][..])] {

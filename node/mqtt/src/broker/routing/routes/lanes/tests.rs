@@ -17,8 +17,8 @@ fn letter(count: u64, bytes: usize) -> Envelope {
             count,
         },
         message: Arc::new(message),
-        policy: RetryPolicy::Never,
-        lender: None,
+        retry_policy: RetryPolicy::Never,
+        backup_node: None,
         relay: None,
         relay_id: None,
     }
@@ -42,7 +42,7 @@ fn all_queues_share_one_byte_limit() {
     // Completing one message frees one place.
     let done = RetryOutcome {
         count: taken[0],
-        pieces: Recipients::SESSIONS,
+        recipients: Recipients::SESSIONS,
         outcome: Outcome::Done,
     };
     lanes.settle(RetryTarget::Owner(ShardId(0)), &[done], Instant::now());
@@ -61,7 +61,7 @@ fn recipients_added_during_a_retry_stay_queued() {
     let answers = |sent: &[(Envelope, Recipients)]| -> Vec<_> {
         let answer = |(letter, pieces): &(Envelope, Recipients)| RetryOutcome {
             count: letter.id.count,
-            pieces: *pieces,
+            recipients: *pieces,
             outcome: Outcome::Done,
         };
         sent.iter().map(answer).collect()
@@ -83,14 +83,14 @@ fn a_message_behind_a_waiting_will_times_out_first() {
         Recipients::SESSIONS,
     );
     let will = Envelope {
-        policy: RetryPolicy::Will,
+        retry_policy: RetryPolicy::Will,
         ..letter(1, 0)
     };
     let (will, _) = lanes.add(shard, pieces, &will);
     let (message, _) = lanes.add(shard, pieces, &letter(2, 0));
     let failed = RetryOutcome {
         count: 1,
-        pieces,
+        recipients: pieces,
         outcome: Outcome::Unavailable,
     };
     assert!(lanes.settle(shard, &[failed], Instant::now() + Duration::from_secs(10)));
@@ -105,14 +105,14 @@ fn a_qos_2_message_of_an_mqtt_3_client_keeps_its_id_through_a_partition() {
     let lanes = RetryQueues::default();
     let shard = RetryTarget::Owner(ShardId(3));
     let mut envelope = letter(7, 0);
-    envelope.policy = RetryPolicy::NeverLegacyClient;
+    envelope.retry_policy = RetryPolicy::NeverLegacyClient;
     Arc::make_mut(&mut envelope.message).qos = Qos::ExactlyOnce;
     let began = Instant::now();
     let (pending, _) = lanes.add(shard, Recipients::SESSIONS, &envelope);
 
     let failure = [RetryOutcome {
         count: 7,
-        pieces: Recipients::SESSIONS,
+        recipients: Recipients::SESSIONS,
         outcome: Outcome::Unavailable,
     }];
     lanes.settle(shard, &failure, began + Duration::from_secs(10));

@@ -20,7 +20,7 @@ impl RouteTable {
             stream: advertisement.stream,
             sequence: advertisement.sequence,
         };
-        let previous = self.heard.get(&from);
+        let previous = self.stream_positions.get(&from);
         let previous_key = previous.map(|last| (last.boot, last.stream, last.sequence));
 
         let is_in_order = match previous_key {
@@ -41,7 +41,7 @@ impl RouteTable {
             return Applied::Missed;
         }
 
-        self.heard.insert(from, position);
+        self.stream_positions.insert(from, position);
         let mut has_closed_snapshot = false;
         for item in &advertisement.items {
             has_closed_snapshot |= self.apply_update(from, item);
@@ -79,9 +79,9 @@ impl RouteTable {
                 if let Some(source) = source.filter(|source| source.is_of(from, *term)) {
                     source.is_complete = true;
                     // Entries that the snapshot did not repeat become stale.
-                    self.stale += source.entries - source.fresh;
-                    source.entries = source.fresh;
-                    source.oldest = source.generation;
+                    self.stale += source.entries - source.fresh_entries;
+                    source.entries = source.fresh_entries;
+                    source.oldest_generation = source.generation;
                     return true;
                 }
             },
@@ -100,13 +100,13 @@ impl RouteTable {
             Some(source) => {
                 // The filters of a local shard are in the router, not in this table, so wait for
                 // the full snapshot.
-                let was_local = source.from == self.me;
+                let was_local = source.from == self.node_id;
                 source.is_complete &= !was_local;
                 source.from = from;
                 source.term = term;
                 source.generation = generation;
                 source.is_coarse = false;
-                source.fresh = 0;
+                source.fresh_entries = 0;
                 if was_local {
                     self.losses += 1;
                     self.update_blind();
@@ -172,7 +172,7 @@ impl RouteTable {
 
         source.uncount(replaced, &mut self.stale);
         source.entries += 1;
-        source.fresh += 1;
+        source.fresh_entries += 1;
     }
 
     fn remove(&mut self, from: NodeId, dest: Dest, filter: &str, client_level: Option<u8>) {
@@ -204,10 +204,10 @@ impl Source {
     /// Updates the counts for an entry that was removed or replaced.
     fn uncount(&mut self, entry: Option<Generation>, stale: &mut usize) {
         match entry {
-            Some(generation) if generation < self.oldest => *stale -= 1,
+            Some(generation) if generation < self.oldest_generation => *stale -= 1,
             Some(generation) => {
                 self.entries -= 1;
-                self.fresh -= usize::from(generation == self.generation);
+                self.fresh_entries -= usize::from(generation == self.generation);
             },
             None => {},
         }

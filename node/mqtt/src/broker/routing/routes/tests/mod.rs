@@ -91,7 +91,7 @@ fn peer(node: NodeId, boot: u64, reach: Reachability) -> Peer {
     Peer {
         node,
         boot: Some(Boot(boot)),
-        reach,
+        reachability: reach,
     }
 }
 

@@ -22,7 +22,7 @@ use crate::broker::{
 pub(crate) struct Backfill {
     /// Subscriptions that some node may not know yet. Reading earlier could miss that node's
     /// messages.
-    expected: Vec<Cursor>,
+    unpropagated: Vec<Cursor>,
     /// Subscriptions whose retained messages are still to be read, in the order they were made.
     cursors: VecDeque<Cursor>,
     /// Changes when the current read is abandoned, so that its page is ignored.
@@ -30,7 +30,7 @@ pub(crate) struct Backfill {
     step: Step,
     latest: Latest,
     /// A task that expires backfilled entries is running.
-    is_waiting: bool,
+    has_expiry_task: bool,
 }
 
 /// The backfill progress of one subscription.
@@ -41,7 +41,7 @@ struct Cursor {
     /// The subscription's position on the session's logical clock.
     since: u64,
     /// Shards that are still to be read; `None`: all of them.
-    legs: Option<VecDeque<ShardCursor>>,
+    shard_cursors: Option<VecDeque<ShardCursor>>,
 }
 
 /// Shards that share a read position.
@@ -77,11 +77,11 @@ impl Backfill {
     pub(crate) fn register(&mut self, filter: Filter, options: Options) -> u64 {
         self.remove(&filter);
         let since = self.latest.next_position();
-        self.expected.push(Cursor {
+        self.unpropagated.push(Cursor {
             filter,
             options,
             since,
-            legs: None,
+            shard_cursors: None,
         });
         since
     }
@@ -89,7 +89,8 @@ impl Backfill {
     /// Activates the subscriptions at these positions, which every node now knows.
     fn activate(&mut self, positions: &[u64]) {
         let is_due = |cursor: &mut Cursor| positions.contains(&cursor.since);
-        self.cursors.extend(self.expected.extract_if(.., is_due));
+        self.cursors
+            .extend(self.unpropagated.extract_if(.., is_due));
     }
 
     /// Cancels the backfill of a subscription.
@@ -99,7 +100,7 @@ impl Backfill {
             self.drop_page();
         }
         self.cursors.retain(|cursor| cursor.filter != *filter);
-        self.expected.retain(|cursor| cursor.filter != *filter);
+        self.unpropagated.retain(|cursor| cursor.filter != *filter);
     }
 
     /// Returns whether there are messages to read or queue.
@@ -108,7 +109,7 @@ impl Backfill {
     }
 
     fn is_finished(&self) -> bool {
-        self.cursors.is_empty() && self.expected.is_empty()
+        self.cursors.is_empty() && self.unpropagated.is_empty()
     }
 
     fn drop_page(&mut self) {
@@ -128,7 +129,7 @@ impl Backfill {
         };
 
         let filter = cursor.filter.clone();
-        let shard_cursors = cursor.legs.get_or_insert_with(|| {
+        let shard_cursors = cursor.shard_cursors.get_or_insert_with(|| {
             let target_shards = if filter.has_wildcards() {
                 (0..shards).map(ShardId).collect()
             } else {
@@ -177,7 +178,7 @@ impl Backfill {
         let shard_cursors = self
             .cursors
             .front_mut()
-            .and_then(|cursor| cursor.legs.as_mut());
+            .and_then(|cursor| cursor.shard_cursors.as_mut());
         let (Some(shard_cursors), Some(page)) = (shard_cursors, page) else {
             return;
         };
@@ -217,7 +218,11 @@ impl Backfill {
         }
 
         self.step = Step::Idle;
-        if cursor.legs.as_ref().is_some_and(VecDeque::is_empty) {
+        if cursor
+            .shard_cursors
+            .as_ref()
+            .is_some_and(VecDeque::is_empty)
+        {
             self.cursors.pop_front();
         }
         None
@@ -266,14 +271,14 @@ impl Backfill {
 
     /// Returns true if the caller must start the task that expires backfilled entries.
     pub(super) fn claim_expiry_task(&mut self) -> bool {
-        !self.latest.is_empty() && !mem::replace(&mut self.is_waiting, true)
+        !self.latest.is_empty() && !mem::replace(&mut self.has_expiry_task, true)
     }
 
     /// Runs one expiry round. Returns true if no entries remain.
     pub(super) fn expire_backfilled(&mut self) -> bool {
         self.latest.expire_backfilled();
-        self.is_waiting = !self.latest.is_empty();
-        !self.is_waiting
+        self.has_expiry_task = !self.latest.is_empty();
+        !self.has_expiry_task
     }
 }
 
