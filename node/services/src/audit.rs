@@ -12,14 +12,18 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::timeout};
+use umbel_actors::{AuditPage, Refused};
 use umbel_core::{
-    audit::{AuditId, DenialAggregator, Entry},
+    audit::{AuditId, DenialAggregator, Entry, Filter},
     ids::ShardId,
     supervision::critical,
     time::Timestamp,
 };
 
-use crate::Services;
+use crate::{Services, access::Scope};
+
+/// Maximum reads per page. A selective filter may scan many entries before it finds a match.
+const READS_PER_PAGE_MAX: usize = 20;
 
 /// Maximum time that a client waits for its entry. Most failovers take longer, and the change is
 /// already applied.
@@ -287,6 +291,41 @@ fn log_unstored(entry: &Entry, message: &'static str) {
 /// Counts audit log entries by result.
 pub fn count_entries(result: &'static str, count: usize) {
     metrics::counter!(AUDIT_ENTRIES, "result" => result).increment(count as u64);
+}
+
+/// Fills a page as far as a bounded number of reads allows.
+pub async fn read_page(
+    services: &Services,
+    scope: &Scope,
+    filter: &Filter,
+    before: Option<AuditId>,
+    limit: usize,
+) -> Result<AuditPage, Refused> {
+    let mut page = AuditPage {
+        next: before,
+        ..AuditPage::default()
+    };
+
+    for _ in 0..READS_PER_PAGE_MAX {
+        let remaining = limit - page.entries.len();
+        let batch = services
+            .fleet
+            .audit_log(filter.clone(), page.next, remaining);
+        let batch = batch.await?;
+        page.entries.extend(batch.entries);
+        page.missing = batch.missing;
+        page.next = batch.next;
+        if page.next.is_none() || page.entries.len() >= limit || !page.missing.is_empty() {
+            break;
+        }
+    }
+
+    page.entries = scope
+        .filter_items(services, page.entries, |entry| {
+            entry.device.as_deref().unwrap_or_default()
+        })
+        .await;
+    Ok(page)
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Readiness checks, warnings and metrics of this node.
 
+use crate::{access::Scope, error::ServiceError};
+
 /// A readiness check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
@@ -18,4 +20,12 @@ pub struct HealthProbes {
     pub warnings: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     /// All metrics in the Prometheus text format.
     pub metrics: Box<dyn Fn() -> String + Send + Sync>,
+}
+
+impl HealthProbes {
+    /// Rejects a caller with a device scope.
+    pub fn render_metrics(&self, scope: &Scope) -> Result<String, ServiceError> {
+        scope.require_unrestricted("metrics")?;
+        Ok((self.metrics)())
+    }
 }

@@ -29,6 +29,7 @@ pub mod identity;
 pub mod import;
 pub mod json;
 mod jwt;
+pub mod lists;
 pub mod metrics;
 pub mod provisioning;
 pub mod rollouts;

@@ -4,18 +4,56 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use umbel_actors::{
-    FleetRouter, StreamStatuses,
+    ControllerStore, FleetRouter, Refused, StreamStatuses,
     tasks::{Next, Task, TaskHandle},
 };
 use umbel_cluster::meta::CatalogStore;
-use umbel_core::catalog::{Catalog, Kind};
+use umbel_core::{
+    access::{AccessScope, Area, Verb},
+    catalog::{Catalog, Kind},
+    controllers::{self, SensorTopic},
+    message::Message,
+    streams::{Decoded, Stream},
+};
 
-use crate::{access::Scope, error::ServiceError};
+use crate::{
+    access::{FleetScope, Principal, Scope},
+    error::ServiceError,
+};
 
 /// Sums the counters of all nodes. Rejects a caller with a device scope.
-pub async fn statuses(router: &FleetRouter, scope: &Scope) -> Result<StreamStatuses, ServiceError> {
+pub async fn statuses(
+    router: &FleetRouter,
+    scope: &Scope,
+    principal: &Principal,
+) -> Result<StreamStatuses, ServiceError> {
     scope.require_unrestricted("stream counters")?;
-    Ok(router.stream_statuses().await)
+    let mut statuses = router.stream_statuses().await;
+
+    // A failure can quote any message.
+    let can_read_messages = [Area::Devices, Area::Shadows, Area::Clients, Area::Events]
+        .into_iter()
+        .all(|area| principal.permissions.scope(area, Verb::Read) == AccessScope::Everything);
+    if !can_read_messages {
+        for status in statuses.streams.values_mut() {
+            status.last_failure = None;
+        }
+    }
+    Ok(statuses)
+}
+
+/// Decodes a sensor frame with the controller tables, without storing it.
+pub async fn decode_frame(
+    store: &ControllerStore,
+    _scope: FleetScope,
+    stream: &Stream,
+    topic: SensorTopic,
+    message: &Message,
+) -> Result<Decoded, Refused> {
+    let frame = store.read_with(|snapshot| {
+        controllers::decode(snapshot, stream, topic, message).map_err(|key| vec![key])
+    });
+    Ok(frame.await?.decoded)
 }
 
 /// Applies the current streams and profiles before returning, then each change until the handle is

@@ -126,13 +126,11 @@ async fn create(
     let patch = thing_fields.patch(&empty);
     let attributes = patched(&empty, &patch)?;
 
-    let existing = call.services.devices.get(&thing).await?;
-    if existing
-        .as_ref()
-        .is_some_and(|device| !scope.contains(device))
-    {
-        return Err(unknown(&thing));
-    }
+    let existing = call
+        .services
+        .devices
+        .find_for_create(&scope, &thing, || unknown(&thing))
+        .await?;
     // The call does not change the groups of an existing thing.
     let next = Attributes {
         groups: existing

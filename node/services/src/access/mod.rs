@@ -19,6 +19,6 @@ pub use self::{
     principal::{AuthMethod, Principal},
     quota::{ByteRate, Permit, Pool, Requester, Reserve, Share, Shares},
     rate_limit::{RateLimiter, RemainingQuota, WINDOW, address_key},
-    scope::Scope,
+    scope::{FleetScope, Scope},
     stream::StreamPrincipal,
 };

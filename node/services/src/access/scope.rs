@@ -6,7 +6,7 @@ use umbel_core::{
     access::{AccessScope, Verb},
     catalog::Kind as Resource,
     ids::{DeviceId, Name},
-    query::QueryableDevice,
+    query::{Query, QueryableDevice},
 };
 
 use crate::{
@@ -20,6 +20,11 @@ const LOOKUP_CONCURRENCY: usize = 32;
 /// The caller's device scope for the current route.
 #[derive(Clone, Debug)]
 pub struct Scope(pub AccessScope);
+
+/// Proof that the caller has no device scope. Fleet-wide service methods require it. A handler
+/// obtains it before it parses its input, so that 403 takes precedence over 400.
+#[derive(Clone, Copy, Debug)]
+pub struct FleetScope(());
 
 impl Scope {
     /// For work that must see every device, such as the check whether a resource is in use.
@@ -40,22 +45,39 @@ impl Scope {
 
     /// Returns `true` if a resource is visible. A site is visible only if the scope's devices can
     /// be there.
-    pub fn shows(&self, kind: Resource, name: &Name) -> bool {
+    pub(crate) fn shows(&self, kind: Resource, name: &Name) -> bool {
         kind != Resource::Site || self.0.covers_site(Verb::Read, name.as_str())
     }
 
     /// Rejects a caller with a device scope, because the response counts all devices.
-    pub fn require_unrestricted(&self, subject: &str) -> Result<(), ServiceError> {
+    pub fn require_unrestricted(&self, subject: &str) -> Result<FleetScope, ServiceError> {
         if self.is_partial() {
             let detail =
                 format!("{subject} cover the whole fleet: use credentials without a device scope");
             return Err(ServiceError::new(Trouble::Forbidden).with_detail(detail));
         }
-        Ok(())
+        Ok(FleetScope(()))
+    }
+
+    /// Rejects a partial or empty scope with the given error message.
+    pub fn require_fleet(&self, detail: &str) -> Result<FleetScope, ServiceError> {
+        if !self.is_unrestricted() {
+            return Err(ServiceError::new(Trouble::Forbidden).with_detail(detail));
+        }
+        Ok(FleetScope(()))
+    }
+
+    /// Like [`Self::narrow`], for a device query.
+    pub(crate) fn narrow_query(&self, query: Option<Query>) -> Option<Query> {
+        self.narrow(Filter {
+            query,
+            ..Filter::default()
+        })
+        .query
     }
 
     /// Restricts a filter to the scope, so that shard owners omit other devices.
-    pub fn narrow(&self, filter: Filter) -> Filter {
+    pub(crate) fn narrow(&self, filter: Filter) -> Filter {
         match &self.0 {
             AccessScope::Devices(selector) => filter.within_scope(selector),
             AccessScope::Nothing | AccessScope::Everything => filter,
@@ -72,7 +94,7 @@ impl Scope {
 
     /// Keeps the items whose device, given by `name`, is in the scope. A partial scope excludes
     /// items without a device.
-    pub async fn filter_items<T>(
+    pub(crate) async fn filter_items<T>(
         &self,
         services: &Services,
         items: Vec<T>,
@@ -122,5 +144,21 @@ pub(super) fn query_subject(device: &DeviceView) -> QueryableDevice<'_> {
         id: device.id.as_str(),
         record: &device.record,
         flapping: device.flapping,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fleet_wide_requests_reject_partial_and_empty_scopes() {
+        let partial = AccessScope::Devices(Query::parse("type:door").unwrap());
+        for scope in [partial, AccessScope::Nothing] {
+            let error = Scope(scope).require_fleet("reason").unwrap_err();
+            assert_eq!(error.kind, Trouble::Forbidden);
+            assert_eq!(error.detail.as_deref(), Some("reason"));
+        }
+        Scope::UNRESTRICTED.require_fleet("reason").unwrap();
     }
 }

@@ -19,7 +19,7 @@ use super::{
     sender::Sender,
     sources::{EvaluationRequest, RuleState, Sources},
 };
-use crate::{catalog::CatalogService, sinks::SinkService};
+use crate::{access::FleetScope, catalog::CatalogService, sinks::SinkService};
 
 /// The result of [`AlertService::preview`].
 #[derive(Debug)]
@@ -126,7 +126,11 @@ impl AlertService {
     }
 
     /// Evaluates a rule once, without storing or sending anything.
-    pub fn preview(&self, rule: Rule) -> BoxFuture<'_, Result<Preview, Refused>> {
+    pub fn preview(
+        &self,
+        _scope: FleetScope,
+        rule: Rule,
+    ) -> BoxFuture<'_, Result<Preview, Refused>> {
         Box::pin(async move {
             let sources = &self.sources;
             let request = EvaluationRequest {

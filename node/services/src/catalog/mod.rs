@@ -1,6 +1,7 @@
 //! Adapts the cluster's catalog for the HTTP API and for user authentication.
 
 mod encryption;
+pub mod queries;
 pub mod secrets;
 
 use std::sync::Arc;

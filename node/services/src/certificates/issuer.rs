@@ -34,7 +34,7 @@ use super::{
     parse::parse_certificate_record,
     settings::{IssuerSettings, ValiditySettings},
 };
-use crate::{identity::AccessControl, provisioning::Hooks};
+use crate::{access::FleetScope, identity::AccessControl, provisioning::Hooks};
 
 /// Validity of a temporary claim certificate for manual provisioning. Same as on AWS.
 const CLAIM_VALIDITY: Duration = Duration::from_mins(5);
@@ -373,7 +373,11 @@ impl CertificateIssuer {
     }
 
     /// Issues an unregistered claim certificate for one template, valid for a few minutes.
-    pub fn claim(&self, template: &Name) -> Result<ClaimCertificate, IssuanceError> {
+    pub fn claim(
+        &self,
+        _scope: FleetScope,
+        template: &Name,
+    ) -> Result<ClaimCertificate, IssuanceError> {
         let (certificate, private) = self.signers.issue_claim(template, CLAIM_VALIDITY)?;
         Ok(ClaimCertificate {
             keys: PemKeyPair {

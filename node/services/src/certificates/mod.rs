@@ -56,7 +56,7 @@ pub use self::{
     },
     issuer::CertificateIssuer,
     parse::parse_certificate_record,
-    records::{Refused, StatusChange},
+    records::{AgePage, Refused, Registration, StatusChange},
     settings::{CertificateSettings, IssuerSettings, ValiditySettings},
     site_ca::{LINK_CA_PREFIX, RETIRED_CA_PREFIX},
 };

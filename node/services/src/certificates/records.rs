@@ -15,7 +15,11 @@ use umbel_core::{
 };
 
 use super::CertificateService;
-use crate::{access::Scope, catalog};
+use crate::{
+    access::{FleetScope, Scope},
+    catalog,
+    error::{Kind, ServiceError},
+};
 
 /// A certificate operation failed, or its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -51,10 +55,49 @@ pub struct StatusChange {
     pub remaining: Vec<ClientId>,
 }
 
+/// Certificates in order of age.
+pub struct AgePage {
+    pub certificates: Vec<Certificate>,
+    /// Pagination cursor.
+    pub next: Option<(Timestamp, CertificateId)>,
+}
+
+/// A registration that has passed the scope check.
+pub struct Registration<'a> {
+    service: &'a CertificateService,
+    certificate: Certificate,
+}
+
+impl<'a> Registration<'a> {
+    pub fn commit(self) -> BoxFuture<'a, Result<Certificate, Refused>> {
+        self.service.register(self.certificate)
+    }
+}
+
 impl CertificateService {
     /// Parses a PEM certificate.
     pub fn read(&self, pem: &str) -> Result<Certificate, Refused> {
         self.parse_pem(pem)
+    }
+
+    /// Requires the devices of the certificate and of the `related` records to be in the scope.
+    pub fn prepare_registration<'a>(
+        &'a self,
+        scope: &'a Scope,
+        certificate: Certificate,
+        mut related: Vec<Certificate>,
+    ) -> BoxFuture<'a, Result<Registration<'a>, ServiceError>> {
+        Box::pin(async move {
+            related.push(certificate.clone());
+            if related.len() > self.filter_by_scope(scope, related).await.len() {
+                let detail = "this certificate does not belong to a device in your device scope";
+                return Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
+            }
+            Ok(Registration {
+                service: self,
+                certificate,
+            })
+        })
     }
 
     /// Registers a certificate. Idempotent.
@@ -124,7 +167,7 @@ impl CertificateService {
     }
 
     /// Keeps the certificates whose devices are in the scope. A partial scope excludes unattached ones.
-    pub fn filter_by_scope<'a>(
+    fn filter_by_scope<'a>(
         &'a self,
         scope: &'a Scope,
         certificates: Vec<Certificate>,
@@ -153,16 +196,32 @@ impl CertificateService {
     }
 
     /// Returns a page ordered by age. Scans all certificates.
-    pub fn by_age(
-        &self,
+    pub fn by_age<'a>(
+        &'a self,
+        scope: &'a Scope,
         filter: Filter,
-        order: AgePageRequest,
-    ) -> BoxFuture<'_, Result<Vec<Certificate>, Refused>> {
-        Box::pin(async move { Ok(self.router.certificates_by_age(filter, order).await?) })
+        mut order: AgePageRequest,
+    ) -> BoxFuture<'a, Result<AgePage, Refused>> {
+        Box::pin(async move {
+            let limit = usize::from(order.limit);
+            order.limit = order.limit.saturating_add(1);
+            let mut all = self.router.certificates_by_age(filter, order).await?;
+
+            let has_more = all.len() > limit;
+            all.truncate(limit);
+            let last = all.last().filter(|_| has_more);
+            let next = last.map(|last| (last.made_at, last.id));
+            let certificates = self.filter_by_scope(scope, all).await;
+            Ok(AgePage { certificates, next })
+        })
     }
 
     /// Counts certificates by month of expiry.
-    pub fn ends(&self, filter: Filter) -> BoxFuture<'_, Result<BTreeMap<Month, u64>, Refused>> {
+    pub fn ends(
+        &self,
+        _scope: FleetScope,
+        filter: Filter,
+    ) -> BoxFuture<'_, Result<BTreeMap<Month, u64>, Refused>> {
         Box::pin(async move { Ok(self.router.certificate_expiries(filter).await?) })
     }
 
@@ -174,6 +233,22 @@ impl CertificateService {
         status: Status,
     ) -> BoxFuture<'_, Result<StatusChange, Refused>> {
         Box::pin(self.set(id, status))
+    }
+
+    /// Like [`Self::set_status`], but returns `None` for a certificate outside the scope.
+    pub fn set_status_in_scope<'a>(
+        &'a self,
+        scope: &'a Scope,
+        id: CertificateId,
+        status: Status,
+    ) -> BoxFuture<'a, Result<Option<StatusChange>, Refused>> {
+        Box::pin(async move {
+            // A caller without a device scope may also revoke an unregistered certificate.
+            if !scope.is_unrestricted() && self.find(scope, id).await?.is_none() {
+                return Ok(None);
+            }
+            self.set_status(id, status).await.map(Some)
+        })
     }
 
     /// Revokes a device's registered certificates, and blocks all others issued so far until

@@ -1,12 +1,16 @@
 //! Cluster-wide traces, slow consumers and operator subscriptions.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
-use umbel_actors::Refused;
+use umbel_actors::{Refused, ports::BoxFuture};
 use umbel_core::ids::NodeId;
-use umbel_mqtt::broker::diagnostics::{DiagnosticsRequest, DiagnosticsResponse};
+use umbel_mqtt::broker::{
+    RetainedPage, RetainedUnavailable,
+    diagnostics::{BACKLOGS_MAX, Backlog, DiagnosticsRequest, DiagnosticsResponse},
+};
 
 use super::ClientService;
+use crate::access::{FleetScope, Scope};
 
 /// The nodes' responses to a diagnostics request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,7 +20,47 @@ pub struct Diagnosis {
     pub missing: Vec<NodeId>,
 }
 
+/// The clients with the longest queues, longest first.
+pub struct SlowConsumers {
+    pub backlogs: Vec<(NodeId, Backlog)>,
+    /// Nodes that did not respond.
+    pub missing: Vec<NodeId>,
+}
+
 impl ClientService {
+    pub fn slow_consumers<'a>(
+        &'a self,
+        scope: &'a Scope,
+    ) -> BoxFuture<'a, Result<SlowConsumers, Refused>> {
+        Box::pin(async move {
+            let Diagnosis { answers, missing } =
+                self.diagnose(DiagnosticsRequest::Backlogs).await?;
+            let mut all: Vec<(NodeId, Backlog)> = Vec::new();
+            for (node, response) in answers {
+                if let DiagnosticsResponse::Backlogs(backlogs) = response {
+                    all.extend(backlogs.into_iter().map(|backlog| (node, backlog)));
+                }
+            }
+
+            let mut backlogs = scope
+                .filter_by_device(&self.router, all, |(_, backlog)| backlog.client.as_str())
+                .await;
+            backlogs.sort_by_key(|(_, backlog)| Reverse(backlog.queued));
+            backlogs.truncate(BACKLOGS_MAX);
+            Ok(SlowConsumers { backlogs, missing })
+        })
+    }
+
+    /// Lists the retained messages of all topics.
+    pub fn retained_page<'a>(
+        &'a self,
+        _scope: FleetScope,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<RetainedPage, RetainedUnavailable>> {
+        Box::pin(self.broker.retained_list(after, limit))
+    }
+
     pub(super) async fn gather_diagnosis(
         &self,
         request: DiagnosticsRequest,

@@ -25,7 +25,7 @@ use crate::{
 };
 
 pub use self::{
-    diagnostics::Diagnosis,
+    diagnostics::{Diagnosis, SlowConsumers},
     model::{Client, Session},
 };
 

@@ -37,6 +37,7 @@ use super::{
     views::ClusterObservation,
 };
 use crate::{
+    access::FleetScope,
     backup::{self, WrappedKey},
     events::LocalMedia,
     history::LocalHistory,
@@ -230,7 +231,7 @@ impl ClusterService {
     }
 
     /// The newest `limit` usage samples of every node.
-    pub fn usage(&self, limit: usize) -> BoxFuture<'_, ClusterUsage> {
+    pub fn usage(&self, _scope: FleetScope, limit: usize) -> BoxFuture<'_, ClusterUsage> {
         Box::pin(self.gather_usage(limit.try_into().unwrap_or(u16::MAX)))
     }
 

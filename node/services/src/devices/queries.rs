@@ -1,14 +1,19 @@
 //! Reads of the registry, limited to the caller's device scope.
 
+use std::collections::BTreeMap;
+
+use futures_util::future::try_join_all;
 use umbel_actors::{
     ClusterTally, ConfigurationProgress, DeviceView, Filter, Page, Quarantined, Refused,
     SortedPage, caller, ports::BoxFuture,
 };
 use umbel_core::{
+    access::Verb,
     changes::history::History,
     ids::{DeviceId, ShardId},
     index::{DeviceMap, MapView, Sort, SortKey},
     shadow::ShadowKind,
+    streams::Latest,
 };
 
 use super::DeviceService;
@@ -25,6 +30,53 @@ impl DeviceService {
             let device = self.get(id).await?;
             Ok(device.filter(|device| scope.contains(device)))
         })
+    }
+
+    /// Returns `None` if the ID is free. Fails with `out_of_scope` if a device outside the scope has it.
+    pub async fn find_for_create<E: From<Refused>>(
+        &self,
+        scope: &Scope,
+        id: &DeviceId,
+        out_of_scope: impl FnOnce() -> E,
+    ) -> Result<Option<DeviceView>, E> {
+        let device = self.get(id).await?;
+        if device
+            .as_ref()
+            .is_some_and(|device| !scope.contains(device))
+        {
+            return Err(out_of_scope());
+        }
+        Ok(device)
+    }
+
+    /// Counts the devices of each site. A count is `None` if it could include devices outside the scope.
+    pub fn count_at_sites<'a>(
+        &'a self,
+        scope: &'a Scope,
+        sites: Vec<String>,
+    ) -> BoxFuture<'a, Result<Vec<Option<u64>>, Refused>> {
+        Box::pin(async move {
+            let counts = self.router.devices_at(sites.clone()).await?;
+            let counts = sites
+                .iter()
+                .zip(counts)
+                .map(|(site, count)| scope.0.covers_site(Verb::Write, site).then_some(count));
+            Ok(counts.collect())
+        })
+    }
+
+    /// Returns the latest values by device and metric. Omits devices outside the scope.
+    pub async fn latest_values(
+        &self,
+        scope: &Scope,
+        ids: Vec<DeviceId>,
+    ) -> Result<BTreeMap<DeviceId, BTreeMap<String, Latest>>, Refused> {
+        let ids = scope
+            .filter_by_device(&self.router, ids, |id| id.as_str())
+            .await;
+        let lookups: Vec<_> = ids.iter().map(|id| self.router.latest(id)).collect();
+        let values = try_join_all(lookups).await?;
+        Ok(ids.into_iter().zip(values).collect())
     }
 
     /// Returns a page ordered by ID.

@@ -5,6 +5,7 @@ pub(crate) mod handover;
 mod ingest;
 mod media;
 pub(crate) mod peers;
+mod queries;
 mod repair;
 
 use bytes::Bytes;

@@ -6,7 +6,7 @@ use umbel_core::{cluster::Release, ids::DeviceId, time::Timestamp};
 use umbel_history::{Query, QueryResult, TimeRange};
 
 use super::{Gaps, HistoryReader, HistoryService, too_large};
-use crate::{Services, error::ServiceError};
+use crate::{Services, access::Scope, error::ServiceError};
 
 /// Large, because the embedded store scans the whole time range for each page.
 const PAGE: u32 = 50_000;
@@ -14,7 +14,12 @@ const HOUR: u64 = 3_600_000;
 
 impl HistoryService {
     /// Returns the IDs that have reported but have no record, in name order. Reads no history.
-    pub async fn unregistered_ids(&self, gaps: &mut Gaps) -> Vec<DeviceId> {
+    pub async fn unregistered_ids(&self, scope: &Scope, gaps: &mut Gaps) -> Vec<DeviceId> {
+        // No device scope includes an ID without a record.
+        if !scope.is_unrestricted() {
+            return Vec::new();
+        }
+
         let shards = Box::pin(self.fleet.unregistered_ids()).await;
         if shards.iter().any(Result::is_err) {
             gaps.missing_nodes.insert(self.cluster.0.nodes.me().0);
@@ -47,8 +52,13 @@ impl StoredDevices {
     pub async fn next(
         &mut self,
         services: &Services,
+        scope: &Scope,
         gaps: &mut Gaps,
     ) -> Result<Option<DeviceId>, ServiceError> {
+        if !scope.is_unrestricted() {
+            return Ok(None);
+        }
+
         while self.buffered.is_empty() && !self.is_at_end {
             let mut reader = HistoryReader::new(services);
             let names = Box::pin(self.read_page(&mut reader)).await?;

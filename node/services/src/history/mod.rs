@@ -10,6 +10,7 @@ mod overlap;
 pub mod presence;
 mod recorder;
 mod restore_gaps;
+mod scope;
 pub(crate) mod service;
 
 use std::{io, path::Path, sync::Arc, time::Duration};
@@ -29,6 +30,7 @@ pub use self::{
     devices::StoredDevices,
     erasure::{ErasureStatus, Erasures},
     restore_gaps::RestoreGap,
+    scope::{ErasureAccess, device_target, targets},
 };
 
 /// Maximum number of concurrent queries. Each occupies a thread and a core. Further queries wait.

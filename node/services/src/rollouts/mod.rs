@@ -3,6 +3,7 @@
 mod alert_gate;
 mod driver;
 mod gates;
+pub mod queries;
 
 use std::{sync::Arc, time::Duration};
 

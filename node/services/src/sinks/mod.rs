@@ -3,6 +3,7 @@
 pub(crate) mod handover;
 pub(crate) mod rpc;
 mod runner;
+mod visibility;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -19,7 +20,10 @@ use crate::{
     cluster::{ClusterService, rpc::WireRequest},
 };
 
-pub use self::runner::{SinkRunner, SinkSettings, check};
+pub use self::{
+    runner::{SinkRunner, SinkSettings, check},
+    visibility::DeadLetterAccess,
+};
 
 /// The result of a scatter-gather.
 #[derive(Debug)]
@@ -70,7 +74,7 @@ impl SinkService {
     }
 
     /// Returns the status of each sink.
-    pub fn statuses(&self) -> BoxFuture<'_, Gathered<BTreeMap<Name, Status>>> {
+    pub(crate) fn statuses(&self) -> BoxFuture<'_, Gathered<BTreeMap<Name, Status>>> {
         let merge = |merged: &mut BTreeMap<Name, Status>, statuses: BTreeMap<Name, Status>| {
             for (name, status) in statuses {
                 merged.entry(name).or_default().add(status);
@@ -109,11 +113,7 @@ impl SinkService {
     }
 
     /// Returns the oldest dead letters of a sink.
-    pub fn dead_letters(
-        &self,
-        sink: Name,
-        limit: usize,
-    ) -> BoxFuture<'_, Gathered<Vec<DeadLetter>>> {
+    fn dead_letters(&self, sink: Name, limit: usize) -> BoxFuture<'_, Gathered<Vec<DeadLetter>>> {
         let merge = move |merged: &mut Vec<DeadLetter>, letters| {
             merged.extend(letters);
             merged.sort_by_key(|letter| letter.at);

@@ -6,6 +6,7 @@ use tokio::time::{Instant, sleep};
 use umbel_actors::{Refused, SiteStore, ports::BoxFuture};
 use umbel_cluster::meta::CatalogError;
 use umbel_core::{
+    access,
     catalog::{Change, ChangeError, Conditions, Kind, Verb},
     sites::{Backlog, CloudEndpoint, Invitation, Link, Role, SyncSchedule, SyncSide},
     time::Timestamp,
@@ -20,6 +21,7 @@ use super::{
     wire::{CloudResponse, SiteRequest, unexpected_response},
 };
 use crate::{
+    access::Scope,
     catalog::{SecretCipher, refused},
     users::Secret,
 };
@@ -279,21 +281,25 @@ impl SiteService {
     /// Returns the status of one link or of all.
     pub fn statuses<'a>(
         &'a self,
+        scope: &'a Scope,
         site: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Vec<LinkStatus>, LinkError>> {
         Box::pin(async move {
-            let links = self.site_store()?.links(site).await?.0;
+            let mut links = self.site_store()?.links(site).await?.0;
+            links.retain(|site, _| Self::check_scope(scope, site).is_ok());
             self.with_backlogs(links, SiteStore::COUNTED_MAX).await
         })
     }
 
     /// Orders a deletion on the other side of each link. A dry run only reports what is pending.
-    pub fn delete_person<'a>(
-        &'a self,
-        deletion: &'a PersonDeletion,
+    pub fn delete_person(
+        &self,
+        scope: &Scope,
+        mut deletion: PersonDeletion,
         is_dry_run: bool,
-    ) -> BoxFuture<'a, Result<PendingDeletion, LinkError>> {
-        Box::pin(self.order_deletion(deletion, is_dry_run))
+    ) -> BoxFuture<'_, Result<PendingDeletion, LinkError>> {
+        deletion.events.devices = scope.narrow_query(deletion.events.devices);
+        Box::pin(async move { self.order_deletion(&deletion, is_dry_run).await })
     }
 
     /// In the cloud: creates a join token and returns it with its expiry time.
@@ -330,10 +336,22 @@ impl SiteService {
     /// finished before the timeout.
     pub fn sync<'a>(
         &'a self,
+        scope: &'a Scope,
         site: &'a str,
         schedule: Option<SyncSchedule>,
     ) -> BoxFuture<'a, Result<bool, LinkError>> {
-        Box::pin(self.request_exchange(site, schedule))
+        Box::pin(async move {
+            Self::check_scope(scope, site)?;
+            self.request_exchange(site, schedule).await
+        })
+    }
+
+    /// Reports a site outside the scope as not linked.
+    pub fn check_scope(scope: &Scope, site: &str) -> Result<(), LinkError> {
+        let is_visible = scope.0.covers_site(access::Verb::Read, site);
+        is_visible
+            .then_some(())
+            .ok_or_else(|| LinkError::NotLinked(site.to_owned()))
     }
 
     /// Removes a link on this side.

@@ -10,6 +10,7 @@
 mod ca;
 mod cloud;
 mod commands;
+mod conflicts;
 mod deletions;
 mod dialer;
 mod download;
@@ -41,6 +42,7 @@ use umbel_actors::{Refused, SiteStore};
 use umbel_core::time::Timestamp;
 
 pub use self::{
+    conflicts::ConflictReader,
     metrics::describe,
     model::{
         JOBS_HEADER, LinkError, LinkStatus, PendingDeletion, PersonDeletion, SiteTokenRequest,

@@ -4,12 +4,12 @@ use axum::{Extension, Json, extract::State};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use umbel_core::{
-    access::{self, AccessScope, Area},
+    access::{self, Area},
     alerts::{Finding, Level, Rule},
     catalog::Kind,
     ids::Name,
 };
-use umbel_services::access::Principal;
+use umbel_services::access::{Principal, Scope};
 use utoipa::ToSchema;
 
 use super::model::AlertRuleSpec;
@@ -106,14 +106,13 @@ pub(crate) async fn preview(
     Extension(principal): Extension<Principal>,
     JsonBody(request): JsonBody<AlertPreviewRequest>,
 ) -> Result<(Extension<audit::Change>, Json<AlertPreview>), Problem> {
-    if principal
-        .permissions
-        .scope(Area::Alerts, access::Verb::Read)
-        != AccessScope::Everything
-    {
-        let detail = "a preview covers the whole fleet: you need permission to read all alerts";
-        return Err(Problem::new(ProblemKind::Forbidden).with_detail(detail));
-    }
+    let detail = "a preview covers the whole fleet: you need permission to read all alerts";
+    let scope = Scope(
+        principal
+            .permissions
+            .scope(Area::Alerts, access::Verb::Read),
+    );
+    let scope = scope.require_fleet(detail)?;
 
     let name = request
         .name
@@ -124,7 +123,7 @@ pub(crate) async fn preview(
         Rule::from_resource(&name, &resource).ok_or_else(|| Problem::new(ProblemKind::Internal))?;
 
     let service = &context.services.alerts;
-    let preview = service.preview(rule).await?;
+    let preview = service.preview(scope, rule).await?;
 
     let mut findings = preview.evaluation.findings;
     findings.sort_by_key(|finding| finding.level != Level::Breached);

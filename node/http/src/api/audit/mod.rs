@@ -14,7 +14,7 @@ use axum::{
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use serde_json::json;
-use umbel_actors::{AuditPage, Refused};
+use umbel_actors::Refused;
 use umbel_core::{
     audit::{AuditId, Filter},
     ids::ShardId,
@@ -22,7 +22,8 @@ use umbel_core::{
 };
 use umbel_services::{
     Services,
-    access::{Permit, Principal},
+    access::{Permit, Principal, Scope},
+    audit::read_page,
     time::Moment,
 };
 
@@ -37,8 +38,6 @@ use crate::{audit::singular, limits::PAGE_MAX, problem::Problem};
 
 /// One JSON document a line.
 const NDJSON: &str = "application/x-ndjson";
-/// Maximum reads per page. A selective filter may scan many entries before it finds a match.
-const READS_PER_PAGE_MAX: usize = 20;
 
 pub(super) fn routes() -> Vec<Route> {
     routes![list]
@@ -102,42 +101,20 @@ pub(super) async fn list(
         return export(&context, &principal, filter, before, export_limit);
     }
 
-    let page = page(&context, &filter, before, limit).await?;
+    let page = read_page(
+        &context.services,
+        &Scope::UNRESTRICTED,
+        &filter,
+        before,
+        limit,
+    )
+    .await?;
     let next = page.next.map(AuditId::text);
     Ok(parameters.page(next.as_deref(), |next| AuditEntries {
         items: page.entries.into_iter().map(AuditEntry::from).collect(),
         next,
         missing_shards: numbers(&page.missing),
     }))
-}
-
-/// Fills a page as far as a bounded number of reads allows.
-pub(super) async fn page(
-    context: &Context,
-    filter: &Filter,
-    before: Option<AuditId>,
-    limit: usize,
-) -> Result<AuditPage, Refused> {
-    let mut page = AuditPage {
-        next: before,
-        ..AuditPage::default()
-    };
-
-    for _ in 0..READS_PER_PAGE_MAX {
-        let remaining = limit - page.entries.len();
-        let batch = context
-            .services
-            .fleet
-            .audit_log(filter.clone(), page.next, remaining);
-        let batch = batch.await?;
-        page.entries.extend(batch.entries);
-        page.missing = batch.missing;
-        page.next = batch.next;
-        if page.next.is_none() || page.entries.len() >= limit || !page.missing.is_empty() {
-            break;
-        }
-    }
-    Ok(page)
 }
 
 pub(super) fn numbers(shards: &[ShardId]) -> Vec<u16> {

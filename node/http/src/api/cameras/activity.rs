@@ -150,7 +150,7 @@ pub(super) async fn list(
             .map(str::to_owned),
         since: time(&parameters, ("from", query.from.as_deref()), now)?,
         until: time(&parameters, ("to", query.to.as_deref()), now)?,
-        devices: super::camera_filter(&scope).query,
+        devices: super::all_cameras().query,
         person: None,
     };
 
@@ -159,10 +159,8 @@ pub(super) async fn list(
         .as_deref()
         .map_or(Ok(LIMIT_DEFAULT), |_| parameters.limit())?;
     let before = parameters.after(|key| key.parse().ok())?;
-    let page = services
-        .fleet
-        .event_store()?
-        .list(filter, before, limit)
+    let page = EventService::from_backend(services)?
+        .list(&scope, filter, before, limit)
         .await?;
 
     let ids: BTreeSet<_> = page.events.iter().map(|event| &event.device).collect();
@@ -318,14 +316,14 @@ pub(super) async fn cleanup(
     let cutoff = Timestamp::from_millis(cutoff);
     let filter = Filter {
         until: Some(cutoff),
-        devices: super::camera_filter(&scope).query,
+        devices: super::all_cameras().query,
         ..Filter::default()
     };
 
     let events = EventService::from_backend(&context.services)?;
     // Also check the arrival time, or a camera whose clock is behind would lose today's recordings.
     let is_old = move |event: &Event| event.received_at < cutoff;
-    let deleted = events.store.delete_where(filter, is_old, dry_run).await?;
+    let deleted = events.delete_where(&scope, filter, is_old, dry_run).await?;
 
     let response = CleanedUp {
         success: true,

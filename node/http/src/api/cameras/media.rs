@@ -87,8 +87,8 @@ async fn find(
     let missing = || Problem::not_found(label, &truncate_for_display(id));
     let id = EventId::parse(id).map_err(|_error| missing())?;
 
-    let store = context.services.fleet.event_store()?;
-    let devices = super::camera_filter(scope).query;
+    let service = EventService::from_backend(&context.services)?;
+    let devices = super::all_cameras().query;
     let query: CameraIdParams = parameters.parse()?;
     let events = if let Some(camera) = query.camera_id.as_deref() {
         let filter = Filter {
@@ -97,9 +97,9 @@ async fn find(
             devices,
             ..Filter::default()
         };
-        store.list(filter, None, 1).await?.events
+        service.list(scope, filter, None, 1).await?.events
     } else {
-        store.find(&id, devices).await?
+        service.find(scope, &id, devices).await?
     };
     events.into_iter().find(has_media).ok_or_else(missing)
 }

@@ -41,11 +41,6 @@ pub(super) fn is_route(path: &str) -> bool {
     rest.is_some_and(|rest| PATHS.iter().any(|prefix| rest.starts_with(prefix)))
 }
 
-/// Returns a filter for the cameras in the scope.
-fn camera_filter(scope: &Scope) -> Filter {
-    scope.narrow(all_cameras())
-}
-
 fn all_cameras() -> Filter {
     Filter {
         query: Some(Query::parse(cameras::QUERY).expect("the camera query is valid")),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use umbel_core::{access::Verb, catalog::Kind, ids::Name};
+use umbel_core::{catalog::Kind, ids::Name};
 use umbel_services::access::Scope;
 
 use super::{super::Context, model::AnyResource};
@@ -30,14 +30,10 @@ pub(super) async fn add(
         return;
     }
     let sites = resources.iter().map(|site| site.name.clone()).collect();
-    let count_request = context.services.fleet.devices_at(sites);
+    let count_request = context.services.devices.count_at_sites(scope, sites);
     if let Ok(Ok(counts)) = tokio::time::timeout(COUNT_TIMEOUT, count_request).await {
         for (site, count) in resources.iter_mut().zip(counts) {
-            // The count would include devices outside the scope.
-            site.device_count = scope
-                .0
-                .covers_site(Verb::Write, &site.name)
-                .then_some(count);
+            site.device_count = count;
         }
     }
 }

@@ -11,7 +11,6 @@ pub(super) mod kinds;
 pub(crate) mod model;
 mod settings;
 pub(super) mod unsaved;
-mod warnings;
 mod write;
 
 use std::sync::Arc;
@@ -29,8 +28,8 @@ use umbel_core::{
     ids::Name,
 };
 use umbel_services::{
-    access::{Scope, visibility},
-    catalog::Refused,
+    access::Scope,
+    catalog::{Refused, queries},
 };
 
 use self::{
@@ -48,9 +47,6 @@ use crate::{
     etag::{self, Preconditions},
     problem::{Kind as Trouble, Problem},
 };
-
-/// Limit for the specs on a page, which could otherwise hold a thousand resources of 64 KiB.
-const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// Lists the routes of all kinds except sessions, which have routes of their own.
 pub(super) fn routes() -> Vec<Route> {
@@ -123,32 +119,14 @@ async fn list(
 ) -> Result<Response, Problem> {
     let limit = parameters.limit()?;
     let after = parameters.after(|key| Name::parse(key).ok())?;
-    let services = &context.services;
-    let hidden = visibility::hidden(services, &scope, kind).await?;
+    let page = queries::list(&context.services, &scope, kind, after.as_ref(), limit).await?;
+    let last = page.next.as_ref().map(Name::as_str);
 
-    let (page, has_more) = read(&context, |catalog| {
-        let mut page: Vec<(Name, Arc<Resource>)> = Vec::new();
-        let mut bytes = 0;
-        let resources = catalog.list(kind, after.as_ref());
-        for (name, resource) in
-            resources.filter(|(name, _)| scope.shows(kind, name) && !hidden.contains(name))
-        {
-            if page.len() == limit || bytes > PAGE_BYTES_MAX {
-                return (page, true);
-            }
-            bytes += resource.spec.len();
-            page.push((name.clone(), Arc::clone(resource)));
-        }
-        (page, false)
-    });
-    let last = page.last().filter(|_| has_more);
-    let last = last.map(|(name, _)| name.as_str());
-
-    let mut items = Vec::with_capacity(page.len());
-    for (name, resource) in &page {
-        let resource = visibility::redacted(services, &scope, kind, Arc::clone(resource)).await;
-        items.push(AnyResource::new(kind, name, &resource));
-    }
+    let mut items: Vec<_> = page
+        .resources
+        .iter()
+        .map(|(name, resource)| AnyResource::new(kind, name, resource))
+        .collect();
     counts::add(&context, &scope, kind, &mut items).await;
     super::sinks::add_status(&context, &scope, kind, &mut items).await;
     configured::mark_overridden(&context, kind, &mut items);
@@ -236,7 +214,7 @@ async fn get(
             |detail| Problem::new(Trouble::NotFound).with_detail(detail),
         )
     })?;
-    let stored = visible(&context, &scope, kind, &name, stored).await?;
+    let stored = queries::visible(&context.services, &scope, kind, &name, stored).await?;
     let stored = stored.ok_or_else(|| unknown(kind, &name))?;
 
     let revision = Some(stored.revision);
@@ -253,7 +231,7 @@ async fn get(
     counts::add(&context, &scope, kind, items).await;
     super::sinks::add_status(&context, &scope, kind, items).await;
     configured::mark_overridden(&context, kind, items);
-    resource.warnings = warnings::find(&context, &scope.0, kind, &name, &stored).await;
+    resource.warnings = queries::warnings(&context.services, &scope.0, kind, &name, &stored).await;
 
     let tag = (header::ETAG, etag::for_version(stored.revision));
     Ok(([tag], Json(resource)).into_response())
@@ -372,9 +350,7 @@ async fn revisions(
     scope: Scope,
     PathParams(ResourcePath { name }): PathParams<ResourcePath>,
 ) -> Result<Json<AnyRevisions>, Problem> {
-    let current = read(&context, |catalog| catalog.get(kind, &name).cloned());
-    let current = current.ok_or_else(|| unknown(kind, &name))?;
-    let current = visible(&context, &scope, kind, &name, current).await?;
+    let current = queries::find(&context.services, &scope, kind, &name).await?;
     let current = current.ok_or_else(|| unknown(kind, &name))?;
 
     let older = context.services.catalog.older(kind, &name);
@@ -385,27 +361,11 @@ async fn revisions(
 
     let mut items = vec![AnyResource::new(kind, &name, &current)];
     for older in older.collect::<Vec<_>>() {
-        let older = visible(&context, &scope, kind, &name, Arc::new(older)).await?;
+        let older =
+            queries::visible(&context.services, &scope, kind, &name, Arc::new(older)).await?;
         items.extend(older.map(|older| AnyResource::new(kind, &name, &older)));
     }
     Ok(Json(AnyRevisions { items }))
-}
-
-/// The part of a resource that the scope shows, if any.
-async fn visible(
-    context: &Context,
-    scope: &Scope,
-    kind: Kind,
-    name: &Name,
-    resource: Arc<Resource>,
-) -> Result<Option<Arc<Resource>>, Problem> {
-    let services = &context.services;
-    if !visibility::is_visible(services, scope, kind, name, &resource).await? {
-        return Ok(None);
-    }
-    Ok(Some(
-        visibility::redacted(services, scope, kind, resource).await,
-    ))
 }
 
 /// Returns the resource at `revision`, even if it has changed since.

@@ -17,14 +17,14 @@ use umbel_core::{
 };
 use umbel_services::{
     access::{Grantor, Principal},
-    catalog::PreparedChange,
+    catalog::{PreparedChange, queries},
     certificates::{Refused, policies},
     devices::{check_group_change, registry_events::change_catalog},
 };
 
 use super::{
     Definition, ResourcePath, conditions, dependents, model::AnyResource, problem, read,
-    resource_at_revision, warnings,
+    resource_at_revision,
 };
 use crate::{
     api::{
@@ -217,7 +217,7 @@ impl ChangeRequest {
 
         let stored = resource_at_revision(context, kind, &name, outcome.revision())?;
         let mut body = AnyResource::new(kind, &name, &stored);
-        body.warnings = warnings::find(context, &scope, kind, &name, &stored).await;
+        body.warnings = queries::warnings(&context.services, &scope, kind, &name, &stored).await;
         body.token = secret.map(|secret| secret.reveal().to_owned());
         let tag = (header::ETAG, etag::for_version(stored.revision));
         Ok((status, [tag], Json(body)).into_response())
@@ -273,7 +273,7 @@ async fn evaluate_dry_run(
     };
 
     let mut body = AnyResource::new(kind, name, &resource);
-    body.warnings = warnings::find(context, scope, kind, name, &resource).await;
+    body.warnings = queries::warnings(&context.services, scope, kind, name, &resource).await;
     if let Some(rollout) = read(context, |catalog| catalog.rollout_of(name, &resource)) {
         body.device_count = count_targets(context, &rollout).await;
     }

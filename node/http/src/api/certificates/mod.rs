@@ -159,12 +159,13 @@ pub(super) async fn expiry(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Json<CertificateEnds>, Problem> {
-    if !scope.is_unrestricted() {
-        let detail = "this count covers the whole fleet, but you have a device scope: list the certificates of your devices instead";
-        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
-    }
+    let detail = "this count covers the whole fleet, but you have a device scope: list the certificates of your devices instead";
+    let scope = scope.require_fleet(detail)?;
 
-    let expiries = context.services.certificates.ends(filter(&parameters)?);
+    let expiries = context
+        .services
+        .certificates
+        .ends(scope, filter(&parameters)?);
     let expiries = expiries.await?.into_iter();
     let months = expiries
         .map(|(month, count)| (month.to_string(), count))
@@ -247,14 +248,10 @@ pub(super) async fn register(
         ..requested.clone()
     };
     let existing = certificates.get(id).await?;
-    let affected: Vec<_> = [requested.clone(), as_named]
-        .into_iter()
-        .chain(existing.clone())
-        .collect();
-    if affected.len() > certificates.filter_by_scope(&scope, affected).await.len() {
-        let detail = "this certificate does not belong to a device in your device scope";
-        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
-    }
+    let related = existing.iter().cloned().chain([as_named]).collect();
+    let registration = certificates
+        .prepare_registration(&scope, requested.clone(), related)
+        .await?;
 
     grantor.check_common_name(&requested.common_name)?;
     // A certificate that names its device authenticates that device without a record.
@@ -268,7 +265,7 @@ pub(super) async fn register(
             .await?;
     }
 
-    let registered = certificates.register(requested).await?;
+    let registered = registration.commit().await?;
     let change = Change::created(&audit_fields(&registered));
     let location = HeaderValue::try_from(format!("/api/v1/certificates/{id}"));
     let location = location.map_err(|_error| Problem::new(Kind::Internal))?;
@@ -374,12 +371,9 @@ async fn set_status(
     status: Status,
 ) -> Result<Response, Problem> {
     let id = path.id()?;
-    // A caller without a device scope may also revoke an unregistered certificate.
-    if !scope.is_unrestricted() {
-        find_in_scope(context, scope, path).await?;
-    }
-
-    let status_change = context.services.certificates.set_status(id, status).await?;
+    let certificates = &context.services.certificates;
+    let status_change = certificates.set_status_in_scope(scope, id, status).await?;
+    let status_change = status_change.ok_or_else(|| Problem::not_found(CERTIFICATE, &path.id))?;
     let status = ("status".into(), Value::Text(status.as_str().into()));
     Ok(status_change_response(
         status_change,

@@ -25,10 +25,10 @@ pub(crate) async fn get(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Json<ClusterUsage>, Problem> {
-    scope.require_unrestricted("message rates")?;
+    let scope = scope.require_unrestricted("message rates")?;
     parameters.reject_repeats()?;
     let limit = parameters
         .one("limit")
         .map_or(Ok(usize::MAX), |_| parameters.limit())?;
-    Ok(Json(context.services.cluster.usage(limit).await))
+    Ok(Json(context.services.cluster.usage(scope, limit).await))
 }

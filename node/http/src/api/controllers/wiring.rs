@@ -1,7 +1,6 @@
 //! `GET /api/v1/devices/{id}/wiring`: a controller's connectors, pins and latest sensor readings.
 
 use axum::{Json, extract::State};
-use futures_util::future::try_join_all;
 use serde::Serialize;
 use umbel_core::{
     controllers::{Datapoint, Group, Mac, MissingKey, Row, Snapshot, Table, sensor_device},
@@ -126,16 +125,12 @@ pub(super) async fn get(
         .iter_mut()
         .flat_map(|connector| &mut connector.pins);
     let sensors: Vec<_> = pins.filter_map(|pin| pin.sensor.as_mut()).collect();
-    let sensors = scope
-        .filter_items(services, sensors, |sensor| sensor.device.as_str())
-        .await;
-    let lookups: Vec<_> = sensors
-        .iter()
-        .map(|sensor| services.fleet.latest(&sensor.device))
-        .collect();
-    let latest = try_join_all(lookups).await?;
-
-    for (sensor, latest) in sensors.into_iter().zip(latest) {
+    let ids = sensors.iter().map(|sensor| sensor.device.clone()).collect();
+    let values = services.devices.latest_values(&scope, ids).await?;
+    for sensor in sensors {
+        let Some(latest) = values.get(&sensor.device) else {
+            continue;
+        };
         for datapoint in &mut sensor.datapoints {
             let entry = latest.get(&datapoint.metric);
             (datapoint.value, datapoint.at) =

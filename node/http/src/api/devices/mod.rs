@@ -31,6 +31,7 @@ use umbel_core::{
 use umbel_services::{
     access::{Grantor, Principal},
     devices::{contention_problem, ensure_listed, is_race},
+    history::ErasureAccess,
 };
 
 use self::{
@@ -341,8 +342,11 @@ pub(super) async fn delete(
             "`retained=true` needs permission to publish for this device (write `clients`)";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
-    if query.history {
-        erasure::authorize(&auth)?;
+    let erasure = query
+        .history
+        .then(|| erasure::authorize(&auth))
+        .transpose()?;
+    if erasure.is_some() {
         context.services.history.erasures.ensure_available().await?;
     }
 
@@ -357,12 +361,12 @@ pub(super) async fn delete(
 
         match context.services.devices.delete(&id, revision).await {
             Ok(()) => {
-                let cleanup = delete_leftovers(&context, &id, &query).await;
+                let cleanup = delete_leftovers(&context, &id, &query, erasure).await;
                 let response = cleanup.map(|_count| StatusCode::NO_CONTENT).into_response();
                 return Ok((Extension(Change::deleted(&before)), response).into_response());
             },
             Err(EditError::NotFound) if with_leftovers => {
-                let count = delete_leftovers(&context, &id, &query).await?;
+                let count = delete_leftovers(&context, &id, &query, erasure).await?;
                 return if count > 0 || with_retained || query.history {
                     Ok(StatusCode::NO_CONTENT.into_response())
                 } else {
@@ -382,6 +386,7 @@ async fn delete_leftovers(
     context: &Context,
     id: &DeviceId,
     query: &DeleteDeviceParams,
+    erasure: Option<ErasureAccess>,
 ) -> Result<usize, Problem> {
     if query.retained {
         let cleared = context
@@ -402,8 +407,8 @@ async fn delete_leftovers(
     };
 
     // The deletions above add entries to the history.
-    if query.history {
-        let erased = Box::pin(context.services.history.erasures.erase(id)).await;
+    if let Some(access) = erasure {
+        let erased = Box::pin(context.services.history.erasures.erase(access, id)).await;
         erased.map_err(|_error| {
             let detail = "the device is deleted, but its history may remain: repeat the request when every shard has a leader";
             Problem::new(Kind::OutcomeUnknown).with_detail(detail)

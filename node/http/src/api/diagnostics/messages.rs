@@ -351,17 +351,15 @@ pub(super) async fn retained(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     // Pages are keyed by topic, so a cursor could reveal a topic outside the scope.
-    if !scope.is_unrestricted() {
-        let detail = "you have a device scope: subscribe to `umbel/devices/ID/#` to get the retained messages of one device";
-        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
-    }
+    let detail = "you have a device scope: subscribe to `umbel/devices/ID/#` to get the retained messages of one device";
+    let scope = scope.require_fleet(detail)?;
 
     parameters.reject_repeats()?;
     let after = parameters.after(|topic| Some(topic.to_owned()))?;
     let page = context
         .services
-        .broker
-        .retained_list(after.as_deref(), parameters.limit()?)
+        .clients
+        .retained_page(scope, after.as_deref(), parameters.limit()?)
         .await;
     let page = page.map_err(|error| Problem::new(Kind::NotOwner).with_detail(error.to_string()))?;
 

@@ -3,12 +3,9 @@
 mod messages;
 mod trace;
 
-use std::cmp::Reverse;
-
 use axum::{Json, extract::State};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Serialize;
-use umbel_mqtt::broker::diagnostics::{BACKLOGS_MAX, DiagnosticsRequest, DiagnosticsResponse};
 use umbel_services::access::Scope;
 use utoipa::ToSchema;
 
@@ -96,31 +93,20 @@ async fn slow_consumers(
     State(context): State<Context>,
     scope: Scope,
 ) -> Result<Json<SlowConsumers>, Problem> {
-    let diagnosis = context
-        .services
-        .clients
-        .diagnose(DiagnosticsRequest::Backlogs)
-        .await?;
-    let mut consumers = Vec::new();
-    for (node, response) in diagnosis.responses {
-        if let DiagnosticsResponse::Backlogs(backlogs) = response {
-            consumers.extend(backlogs.into_iter().map(|backlog| SlowConsumer {
-                client: backlog.client.to_string(),
-                node: node.0,
-                connected: backlog.is_connected,
-                inflight: backlog.inflight,
-                queued: backlog.queued,
-            }));
-        }
-    }
-
-    let mut items = scope
-        .filter_items(&context.services, consumers, |consumer| &consumer.client)
-        .await;
-    items.sort_by_key(|consumer| Reverse(consumer.queued));
-    items.truncate(BACKLOGS_MAX);
+    let consumers = context.services.clients.slow_consumers(&scope).await?;
+    let items = consumers
+        .backlogs
+        .into_iter()
+        .map(|(node, backlog)| SlowConsumer {
+            client: backlog.client.to_string(),
+            node: node.0,
+            connected: backlog.is_connected,
+            inflight: backlog.inflight,
+            queued: backlog.queued,
+        })
+        .collect();
     Ok(Json(SlowConsumers {
         items,
-        missing_nodes: diagnosis.missing.iter().map(|node| node.0).collect(),
+        missing_nodes: consumers.missing.iter().map(|node| node.0).collect(),
     }))
 }

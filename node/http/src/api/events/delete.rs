@@ -13,6 +13,7 @@ use umbel_core::{
 };
 use umbel_services::{
     access::Scope,
+    lists::lists_with_entry,
     sites::{PendingDeletion, PersonDeletion},
 };
 use utoipa::ToSchema;
@@ -70,13 +71,16 @@ struct EventsDeleted {
 /// `enrollments` has the number of entries that the caller removed, and the sites whose lists it may change.
 async fn delete(
     context: &Context,
+    scope: &Scope,
     filter: Filter,
     is_dry_run: bool,
     enrollments: u64,
     enrollment_scope: AccessScope,
 ) -> Result<Response, Problem> {
     let events = events(context)?;
-    let deleted = events.store.delete(filter.clone(), is_dry_run).await?;
+    let deleted = events
+        .delete_where(scope, filter.clone(), |_| true, is_dry_run)
+        .await?;
     let linked = if filter.person.is_some() {
         let deletion = PersonDeletion {
             events: filter,
@@ -85,7 +89,7 @@ async fn delete(
         context
             .services
             .sites
-            .delete_person(&deletion, is_dry_run)
+            .delete_person(scope, deletion, is_dry_run)
             .await?
     } else {
         PendingDeletion::default()
@@ -130,13 +134,21 @@ pub(super) async fn event(
         id: Some(event),
         ..Filter::default()
     };
-    delete(&context, filter, false, 0, AccessScope::Nothing).await
+    // The route has authorized this device.
+    delete(
+        &context,
+        &Scope::UNRESTRICTED,
+        filter,
+        false,
+        0,
+        AccessScope::Nothing,
+    )
+    .await
 }
 
-fn person_filter(person: PersonId, scope: &Scope) -> Filter {
+fn person_filter(person: PersonId) -> Filter {
     Filter {
         person: Some(person),
-        devices: scope.narrow(umbel_actors::Filter::default()).query,
         ..Filter::default()
     }
 }
@@ -163,7 +175,8 @@ pub(super) async fn events_of_person(
     parameters.reject_repeats()?;
     delete(
         &context,
-        person_filter(person, &scope),
+        &scope,
+        person_filter(person),
         parameters.parse::<DryRunParams>()?.dry_run,
         0,
         AccessScope::Nothing,
@@ -194,12 +207,11 @@ pub(super) async fn person(
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     let is_dry_run = parameters.parse::<DryRunParams>()?.dry_run;
-    let enrollment_scope = auth.reach(Area::Enrollments, Verb::Delete)?;
+    let enrollment_scope = Scope(auth.reach(Area::Enrollments, Verb::Delete)?);
 
     let lists = context.services.fleet.lists();
     let lists = lists.ok_or(umbel_actors::Refused::Unavailable)?;
-    let mut enrolled_lists = lists.lists_with_entry(person.as_str()).await?;
-    enrolled_lists.retain(|list| enrollment_scope.covers_site(Verb::Write, &list.site));
+    let enrolled_lists = lists_with_entry(&lists, &enrollment_scope, person.as_str()).await?;
     for list in enrolled_lists.iter().filter(|_| !is_dry_run) {
         // A removal cannot exceed a limit of the list.
         drop(
@@ -211,10 +223,11 @@ pub(super) async fn person(
 
     delete(
         &context,
-        person_filter(person, &scope),
+        &scope,
+        person_filter(person),
         is_dry_run,
         enrolled_lists.len() as u64,
-        enrollment_scope,
+        enrollment_scope.0,
     )
     .await
 }

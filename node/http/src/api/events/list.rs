@@ -109,12 +109,13 @@ fn page(parameters: &Parameters, events: Vec<Event>, next: Option<impl ToString>
 
 async fn latest(
     context: &Context,
+    scope: &Scope,
     parameters: &Parameters,
     filter: Filter,
 ) -> Result<Response, Problem> {
     let before = parameters.after(|key| key.parse().ok())?;
     let limit = parameters.limit()?;
-    let result = events(context)?.store.list(filter, before, limit).await?;
+    let result = events(context)?.list(scope, filter, before, limit).await?;
     Ok(page(parameters, result.events, result.next))
 }
 
@@ -137,10 +138,10 @@ pub(super) async fn of_fleet(
 ) -> Result<Response, Problem> {
     let devices = parse_device_filter(&parameters, &context.services.catalog)?;
     let filter = Filter {
-        devices: scope.narrow(devices).query,
+        devices: devices.query,
         ..parse_event_filter(&parameters, context.services.clock.wall())?
     };
-    latest(&context, &parameters, filter).await
+    latest(&context, &scope, &parameters, filter).await
 }
 
 /// List the events of a device.
@@ -173,7 +174,14 @@ pub(super) async fn of_device(
     device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     if !is_by_arrival {
         let device = Some(id);
-        return latest(&context, &parameters, Filter { device, ..filter }).await;
+        // The route has authorized this device.
+        return latest(
+            &context,
+            &Scope::UNRESTRICTED,
+            &parameters,
+            Filter { device, ..filter },
+        )
+        .await;
     }
 
     let after = parameters.after(|key| key.parse().ok())?.unwrap_or(0);

@@ -144,8 +144,9 @@ pub(super) async fn metrics(
     State(context): State<Context>,
     scope: Scope,
 ) -> Result<Response, Problem> {
-    scope.require_unrestricted("metrics")?;
-    Ok(metrics_response((context.services.health.metrics)()))
+    Ok(metrics_response(
+        context.services.health.render_metrics(&scope)?,
+    ))
 }
 
 /// Builds a response in the Prometheus text format.

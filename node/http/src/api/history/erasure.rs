@@ -2,11 +2,11 @@
 
 use axum::{Extension, Json, extract::State, http::StatusCode};
 use serde::Serialize;
-use umbel_core::{
-    access::{AccessScope, Area, Verb},
-    ids::DeviceId,
+use umbel_core::ids::DeviceId;
+use umbel_services::{
+    history::{ErasureAccess, ErasureStatus},
+    time::Moment,
 };
-use umbel_services::{history::ErasureStatus, time::Moment};
 use utoipa::ToSchema;
 
 use super::targets::Subject;
@@ -64,9 +64,9 @@ pub(super) async fn erase(
     Extension(auth): Extension<AuthContext>,
     PathParams(DevicePath { id }): PathParams<DevicePath>,
 ) -> Result<(StatusCode, Json<HistoryErasure>), Problem> {
-    authorize(&auth)?;
+    let access = authorize(&auth)?;
 
-    let status = Box::pin(context.services.history.erasures.erase(&id)).await?;
+    let status = Box::pin(context.services.history.erasures.erase(access, &id)).await?;
     Ok((StatusCode::ACCEPTED, Json(HistoryErasure::new(id, status))))
 }
 
@@ -104,7 +104,7 @@ pub(super) async fn status(
 }
 
 /// Rejects a caller with a device scope, because the ID can have history from outside that scope.
-pub(in crate::api) fn authorize(auth: &AuthContext) -> Result<(), Problem> {
+pub(in crate::api) fn authorize(auth: &AuthContext) -> Result<ErasureAccess, Problem> {
     let forbidden = |detail: &str| Err(Problem::new(Kind::Forbidden).with_detail(detail));
     // Unlike an erasure, a deletion is open to other machines on a listener without TLS.
     if auth.is_remote {
@@ -113,12 +113,5 @@ pub(in crate::api) fn authorize(auth: &AuthContext) -> Result<(), Problem> {
         );
     }
 
-    for area in [Area::Devices, Area::Shadows] {
-        if auth.principal.permissions.scope(area, Verb::Delete) != AccessScope::Everything {
-            return forbidden(
-                "erasing history needs permission to delete all devices and all shadows, because it includes earlier devices with this ID",
-            );
-        }
-    }
-    Ok(())
+    Ok(ErasureAccess::new(&auth.principal)?)
 }

@@ -16,10 +16,10 @@ use umbel_history::{Target, TimeRange};
 use umbel_services::{
     Services,
     access::Scope,
-    history::{Gaps, StoredDevices},
+    history::{Gaps, StoredDevices, targets},
 };
 
-use super::targets::{DevicePager, targets};
+use super::targets::DevicePager;
 use crate::{api::input::Parameters, limits::PAGE_MAX, problem::Problem};
 
 /// Extends a device filter.
@@ -125,13 +125,13 @@ impl TargetPager {
         let query = self.registry.filter().query.as_ref();
         match &mut self.source {
             Some(Source::LatestValues) => {
-                self.unregistered = services.history.unregistered_ids(gaps).await.into();
+                self.unregistered = services.history.unregistered_ids(scope, gaps).await.into();
                 self.unregistered.retain(|id| is_selected(query, id));
                 self.source = None;
             },
             Some(Source::History(scan)) => {
                 while self.unregistered.is_empty()
-                    && let Some(id) = scan.stored.next(services, gaps).await?
+                    && let Some(id) = scan.stored.next(services, scope, gaps).await?
                 {
                     if is_selected(query, &id) && !scan.is_registered(services, scope, &id).await? {
                         self.count += 1;

@@ -11,13 +11,17 @@ use umbel_core::{device::Presence, ids::DeviceId, time::Timestamp};
 use umbel_history::{
     Devices, FirstChange, KeyRange, Outage, PresenceSnapshot, Query, QueryResult, TimeRange,
 };
-use umbel_services::{access::Scope, devices, history::HistoryReader};
+use umbel_services::{
+    access::Scope,
+    devices,
+    history::{HistoryReader, targets},
+};
 
 use super::{
     input::{self, StepParams, TimeRangeParams},
     model::{OutagePoint, Outages, PastDevice, PastDevices, PastState},
     steps::Run,
-    targets::{DevicePager, Subject, targets},
+    targets::{DevicePager, Subject},
     time_range::{DAY, SECOND},
 };
 use crate::{

@@ -8,7 +8,7 @@ use axum::{
 use umbel_history::{Bucket, Query, QueryResult, Target, TimeRange};
 use umbel_services::{
     access::Scope,
-    history::{Gaps, HistoryReader},
+    history::{Gaps, HistoryReader, targets},
 };
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
     input::{self, Cursor, SAMPLES_MAX, StepParams, TimeRangeParams},
     model::{Metric, Metrics, Point, Series},
     steps::Run,
-    targets::{DevicePager, Subject, check_count, targets},
+    targets::{DevicePager, Subject, check_count},
     time_range::{DAY, HOUR, SECOND},
 };
 use crate::{

@@ -1,14 +1,14 @@
-//! Selects the devices of a history query, and the earliest time that the caller may read.
-//!
-//! History is keyed by device ID and outlives the device. A device scope is evaluated against the
-//! current device, so it excludes the data of an earlier device with that ID. The same holds for a
-//! device's own certificate.
+//! Selects the devices of a history query.
 
 use axum::{extract::FromRequestParts, http::request::Parts};
 use umbel_actors::{DeviceView, Filter};
-use umbel_core::{ids::DeviceId, time::Timestamp};
+use umbel_core::ids::DeviceId;
 use umbel_history::Target;
-use umbel_services::{Services, access::Scope, history::Gaps};
+use umbel_services::{
+    Services,
+    access::Scope,
+    history::{Gaps, device_target},
+};
 
 use crate::{
     api::{
@@ -48,18 +48,8 @@ impl Subject {
         scope: &Scope,
         is_own_device: bool,
     ) -> Result<Self, Problem> {
-        let since = if scope.is_unrestricted() && !is_own_device {
-            Timestamp::default()
-        } else {
-            let view = services.devices.find(scope, &id).await?;
-            let view = view.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
-            view.record.created_at
-        };
-        let device = id.as_str().to_owned();
-        Ok(Self {
-            id,
-            target: Target { device, since },
-        })
+        let target = device_target(services, scope, &id, is_own_device).await?;
+        Ok(Self { id, target })
     }
 
     /// Fails with 404 if the ID has neither a device nor history.
@@ -136,18 +126,6 @@ impl DevicePager {
         }
         Ok(None)
     }
-}
-
-pub(super) fn targets(devices: &[DeviceView], scope: &Scope) -> Vec<Target> {
-    let targets = devices.iter().map(|device| Target {
-        device: device.id.as_str().to_owned(),
-        since: if scope.is_unrestricted() {
-            Timestamp::default()
-        } else {
-            device.record.created_at
-        },
-    });
-    targets.collect()
 }
 
 pub(super) fn check_count(count: u64) -> Result<(), Problem> {

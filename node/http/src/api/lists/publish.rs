@@ -10,10 +10,10 @@ use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::Value;
 use umbel_core::lists::ListId;
-use umbel_services::access::Scope;
+use umbel_services::{access::Scope, lists::lists_with_entry};
 use utoipa::ToSchema;
 
-use super::{ListNameParams, check_site_scope, list_name, lists, status};
+use super::{ListNameParams, list_name, lists, status};
 use crate::{
     api::{
         Context,
@@ -88,8 +88,8 @@ pub(super) async fn publish(
     super::validate_id("#/employee_id", &employee_id)?;
     let lists = lists(&context)?;
     let name = list_name(&parameters)?;
-    let mut list_ids = lists.lists_with_entry(&employee_id).await?;
-    list_ids.retain(|list| list.name == name && check_site_scope(&scope, &list.site).is_ok());
+    let mut list_ids = lists_with_entry(&lists, &scope, &employee_id).await?;
+    list_ids.retain(|list| list.name == name);
     if list_ids.is_empty() {
         return Err(Problem::not_found("enrollment", &employee_id));
     }

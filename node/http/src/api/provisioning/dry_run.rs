@@ -244,14 +244,13 @@ async fn preview_device(
     resolved: ResolvedTemplate,
 ) -> Result<(TemplateTestDevice, Option<ProvisioningRejection>), Problem> {
     let thing = resolved.thing;
-    let current = context.services.devices.get(&thing.name).await?;
-    if current
-        .as_ref()
-        .is_some_and(|device| !scope.contains(device))
-    {
-        let detail = "the resulting device is outside your device scope";
-        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
-    }
+    let detail = "the resulting device is outside your device scope";
+    let forbidden = || Problem::new(Kind::Forbidden).with_detail(detail);
+    let current = context
+        .services
+        .devices
+        .find_for_create(scope, &thing.name, forbidden)
+        .await?;
 
     let device = (&thing.name, current.as_ref());
     let attributes = EnrollmentAttributes::from(&thing);

@@ -2,7 +2,7 @@
 
 use axum::{extract::State, response::Response};
 use umbel_core::audit::{AuditId, Filter};
-use umbel_services::{access::Scope, certificates::EnrolmentMethod};
+use umbel_services::{access::Scope, audit::read_page, certificates::EnrolmentMethod};
 
 use super::model::{ProvisioningEntry, ProvisioningLog};
 use crate::{
@@ -45,13 +45,10 @@ pub(crate) async fn list(
     };
     let before = parameters.after(AuditId::parse)?;
     let limit = parameters.limit()?;
-    let page = audit::page(&context, &filter, before, limit).await?;
+    let page = read_page(&context.services, &scope, &filter, before, limit).await?;
 
-    let entries = scope.filter_items(&context.services, page.entries, |entry| {
-        entry.device.as_deref().unwrap_or_default()
-    });
-    let items = entries
-        .await
+    let items = page
+        .entries
         .into_iter()
         .map(ProvisioningEntry::from)
         .collect();

@@ -21,7 +21,10 @@ use umbel_core::{
     },
     time::{Timestamp, parse_span},
 };
-use umbel_services::access::Principal;
+use umbel_services::{
+    access::{Principal, Scope},
+    rollouts::queries::ExecutionReader,
+};
 
 use super::model::{Execution, Executions, NewCommand};
 use crate::{
@@ -287,29 +290,25 @@ pub(crate) async fn page(
         .map(Status::parse)
         .collect();
 
+    let statuses = statuses.ok_or_else(|| {
+        let detail = format!(
+            "the status must be one of {}",
+            Status::ALL.map(Status::as_str).join(", ")
+        );
+        Problem::invalid("query:status", "malformed", detail)
+    })?;
+
+    let reader = ExecutionReader::new(&Scope(device_scope))?;
     let listing = Listing {
         of: scope,
-        statuses: statuses.ok_or_else(|| {
-            let detail = format!(
-                "the status must be one of {}",
-                Status::ALL.map(Status::as_str).join(", ")
-            );
-            Problem::invalid("query:status", "malformed", detail)
-        })?,
+        statuses,
         command: None,
-        among: match device_scope {
-            AccessScope::Everything => None,
-            AccessScope::Devices(devices) => Some(devices),
-            AccessScope::Nothing => {
-                return Err(Problem::new(Kind::Forbidden)
-                    .with_detail("this request needs permission to read devices"));
-            },
-        },
+        among: None,
         after: parameters.after(|key| Some(key.to_owned()))?,
         limit: parameters.limit()?,
     };
 
-    let page = context.services.fleet.executions()?.list(listing).await?;
+    let page = reader.list(&context.services, listing).await?;
     let items = page.executions.into_iter().map(Into::into).collect();
     Ok(parameters.page(page.next.as_deref(), |next| Executions { items, next }))
 }

@@ -9,7 +9,10 @@ use umbel_core::{
     ids::{ClientId, Name},
     rollouts::{Cancel, Rollout, RolloutControl, RolloutOperation},
 };
-use umbel_services::access::{Principal, Scope, visibility::is_visible};
+use umbel_services::{
+    access::{Principal, Scope, visibility::is_visible},
+    rollouts::queries,
+};
 
 use self::{
     executions::StatusFilterParams,
@@ -69,14 +72,9 @@ async fn status(
     PathParams(ResourcePath { name }): PathParams<ResourcePath>,
 ) -> Result<Json<RolloutStatus>, Problem> {
     let rollout = find_visible(&context, &scope, &name).await?;
-    let mut observed = None;
-    if let (AccessScope::Everything, Ok(executions)) = (
-        readable_devices(&principal),
-        context.services.fleet.executions(),
-    ) {
-        let progress = executions.progress(&[&rollout]).await.unwrap_or_default();
-        observed = progress.first().map(|progress| progress.observed);
-    }
+    let devices = Scope(readable_devices(&principal));
+    let progress = queries::progress(&context.services, &devices, &[&rollout]).await;
+    let observed = progress.first().map(|progress| progress.observed);
 
     Ok(Json(RolloutStatus::new(
         &rollout,

@@ -5,12 +5,11 @@ use std::{cmp::Reverse, sync::Arc};
 use axum::{Extension, Json, extract::State};
 use parking_lot::Mutex;
 use serde::Serialize;
-use umbel_core::{
-    access::AccessScope,
-    catalog::Kind,
-    rollouts::{Rollout, Rollouts},
+use umbel_core::rollouts::{Rollout, Rollouts};
+use umbel_services::{
+    access::{Principal, Scope},
+    rollouts::queries,
 };
-use umbel_services::access::{Principal, Scope, visibility};
 use utoipa::ToSchema;
 
 use super::{model::RolloutStatus, readable_devices};
@@ -70,21 +69,13 @@ pub(super) async fn statuses(
     let with_ended = query.ended;
     let limit = page_size(query.limit.as_deref())?;
 
-    let mut rollouts = current(&context);
-    let hidden = visibility::hidden(&context.services, &scope, Kind::Rollout).await?;
-    rollouts.retain(|rollout| !hidden.contains(&rollout.name));
+    let mut rollouts = queries::visible(&context.services, &scope, current(&context)).await?;
     rollouts.retain(|rollout| with_ended || !rollout.status.state.has_ended());
     rollouts.sort_by_key(|rollout| (rollout.status.state.has_ended(), Reverse(rollout.revision)));
     let page: Vec<&Rollout> = rollouts.iter().take(limit).map(Arc::as_ref).collect();
 
-    let mut progress = Vec::new();
-    if let (AccessScope::Everything, Ok(executions)) = (
-        readable_devices(&principal),
-        context.services.fleet.executions(),
-    ) && !page.is_empty()
-    {
-        progress = executions.progress(&page).await.unwrap_or_default();
-    }
+    let devices = Scope(readable_devices(&principal));
+    let progress = queries::progress(&context.services, &devices, &page).await;
 
     let now = context.services.clock.shared();
     let items = page.iter().enumerate().map(|(index, rollout)| {

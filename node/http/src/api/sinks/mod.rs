@@ -5,14 +5,13 @@ pub(super) mod model;
 use axum::{Extension, Json, extract::State};
 use serde_json::{Map, Value, json};
 use umbel_core::{
-    access::{AccessScope, Area, Verb},
     catalog::{Catalog, Kind},
     ids::Name,
     sinks::{self, Status},
 };
 use umbel_services::{
     access::{Principal, Scope},
-    sinks::{Gathered, SinkService},
+    sinks::{DeadLetterAccess, Gathered, SinkService},
 };
 
 use self::model::{DeadLetterCount, DeadLetters, SinkStatus};
@@ -30,8 +29,6 @@ use crate::{
     problem::{Kind as Trouble, Problem},
 };
 
-const HIDDEN_REASON: &str = "the reason and the payload need permission to read events";
-
 pub(super) fn routes() -> Vec<Route> {
     routes![list, delete, retry, test, test_unsaved]
 }
@@ -43,16 +40,17 @@ pub(super) async fn add_status(
     kind: Kind,
     resources: &mut [AnyResource],
 ) {
-    // The counts and errors are about all devices.
-    let needs_status = kind == Kind::Sink && scope.is_unrestricted() && !resources.is_empty();
-    if !needs_status {
+    if kind != Kind::Sink || resources.is_empty() {
         return;
     }
 
-    let Gathered {
+    let Some(Gathered {
         merged: mut statuses,
         missing,
-    } = context.services.sinks.statuses().await;
+    }) = context.services.sinks.visible_statuses(scope).await
+    else {
+        return;
+    };
     let catalog = read(context, Catalog::clone);
     for resource in resources {
         let name = Name::parse(&resource.name).ok();
@@ -193,26 +191,13 @@ async fn list(
     PathParams(ResourcePath { name }): PathParams<ResourcePath>,
     parameters: Parameters,
 ) -> Result<Json<DeadLetters>, Problem> {
-    let can_read_all =
-        |area| principal.permissions.scope(area, Verb::Read) == AccessScope::Everything;
-    if ![Area::Devices, Area::Shadows, Area::Clients]
-        .into_iter()
-        .all(can_read_all)
-    {
-        let detail = "dead letters can concern any device: you need permission to read all devices, shadows and clients";
-        return Err(Problem::new(Trouble::Forbidden).with_detail(detail));
-    }
+    let access = DeadLetterAccess::new(&principal)?;
 
     let query: Limit = parameters.parse()?;
     let limit = page_size(query.limit.as_deref())?;
-    let mut letters = sinks(&context, &name)?.dead_letters(name, limit).await;
-    if !can_read_all(Area::Events) {
-        // Any record can hold a device event, and a server's error can quote the record.
-        for letter in &mut letters.merged {
-            letter.payload.clear();
-            HIDDEN_REASON.clone_into(&mut letter.reason);
-        }
-    }
+    let letters = sinks(&context, &name)?
+        .visible_dead_letters(access, name, limit)
+        .await;
 
     Ok(Json(DeadLetters {
         items: letters.merged.into_iter().map(Into::into).collect(),

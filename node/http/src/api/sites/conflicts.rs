@@ -4,13 +4,12 @@ use axum::{Extension, extract::State, response::Response};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use umbel_core::{
-    access::{Area, Verb},
-    catalog,
     ids::DeviceId,
     sites::{Conflict, ConflictingWrite, SyncItem},
 };
 use umbel_services::{
     access::{Principal, Scope},
+    sites::ConflictReader,
     time::Moment,
 };
 use utoipa::ToSchema;
@@ -22,7 +21,7 @@ use crate::{
         input::{Paging, Parameters, PathParams, SitePath},
         openapi::problems::ResourceErrors,
     },
-    problem::{Kind, Problem},
+    problem::Problem,
 };
 
 /// Conflict filters.
@@ -119,19 +118,6 @@ impl From<Conflict> for SiteConflict {
     }
 }
 
-/// Returns the permission area needed to read an item.
-fn area(item: &SyncItem) -> Area {
-    match item {
-        SyncItem::Device(_) | SyncItem::Presence(_) => Area::Devices,
-        SyncItem::Shadow(..) => Area::Shadows,
-        SyncItem::Certificate(..) | SyncItem::Ban(_) => Area::Certificates,
-        SyncItem::Entry(..) => Area::Enrollments,
-        SyncItem::Resource(kind, _) => {
-            catalog::Kind::parse(kind).map_or(Area::Cluster, Area::Catalog)
-        },
-    }
-}
-
 /// List the sync conflicts of a site.
 ///
 /// Shows which writes were discarded, and why, when both sides changed the same data. Conflicts remain after the link is deleted.
@@ -152,11 +138,7 @@ pub(super) async fn list(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    // As for a write, the scope must cover every possible device of the site.
-    if !scope.0.covers_site(Verb::Write, &name) {
-        let detail = "to access the conflicts of a site, your device scope must include all devices of that site";
-        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
-    }
+    let reader = ConflictReader::new(&scope, &principal, &name)?;
 
     let query: ConflictFilterParams = parameters.parse()?;
     let device = query.device.as_deref().map(DeviceId::parse).transpose();
@@ -165,21 +147,9 @@ pub(super) async fn list(
     let after = parameters.after(|key| Some(key.to_owned()))?;
     let limit = parameters.limit()?;
 
-    let page = site_links(&context)?
-        .store()?
-        .conflicts(&name, device, after, limit)
+    let page = reader
+        .page(site_links(&context)?, device, after, limit)
         .await?;
-    let is_visible = |conflict: &Conflict| {
-        principal
-            .permissions
-            .scope(area(&conflict.item), Verb::Read)
-            .covers_site(Verb::Write, &name)
-    };
-    let items = page
-        .conflicts
-        .into_values()
-        .filter(is_visible)
-        .map(Into::into)
-        .collect();
+    let items = page.conflicts.into_values().map(Into::into).collect();
     Ok(parameters.page(page.next.as_deref(), |next| SiteConflicts { items, next }))
 }

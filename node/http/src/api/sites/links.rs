@@ -11,14 +11,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use umbel_core::{
-    access::Verb,
     json,
     sites::{Role, SyncSchedule},
     time::Timestamp,
 };
 use umbel_services::{
     access::{Principal, Scope},
-    sites::{LinkError, LinkStatus, SiteTokenRequest},
+    sites::{LinkError, LinkStatus, SiteService, SiteTokenRequest},
     time::Moment,
     users::Secret,
 };
@@ -179,21 +178,21 @@ fn seconds(pointer: &str, seconds: u64, max: u64) -> Result<Duration, Problem> {
     Err(Problem::invalid(pointer, "out-of-range", detail))
 }
 
-async fn status(context: &Context, site: &str) -> Result<LinkStatus, Problem> {
-    let status = site_links(context)?.statuses(Some(site)).await?.pop();
+async fn status(context: &Context, scope: &Scope, site: &str) -> Result<LinkStatus, Problem> {
+    let status = site_links(context)?
+        .statuses(scope, Some(site))
+        .await?
+        .pop();
     Ok(status.ok_or_else(|| LinkError::NotLinked(site.to_owned()))?)
 }
 
-async fn link_response(context: &Context, site: &str) -> Result<Json<SiteLink>, Problem> {
-    let status = status(context, site).await?;
+async fn link_response(
+    context: &Context,
+    scope: &Scope,
+    site: &str,
+) -> Result<Json<SiteLink>, Problem> {
+    let status = status(context, scope, site).await?;
     Ok(Json(SiteLink::new(status, context.services.clock.shared())))
-}
-
-fn check_site_scope(scope: &Scope, site: &str) -> Result<(), LinkError> {
-    let is_visible = scope.0.covers_site(Verb::Read, site);
-    is_visible
-        .then_some(())
-        .ok_or_else(|| LinkError::NotLinked(site.to_owned()))
 }
 
 /// List site links.
@@ -212,14 +211,14 @@ pub(super) async fn list(
     scope: Scope,
 ) -> Result<Json<SiteLinks>, Problem> {
     let statuses = match site_links(&context) {
-        Ok(links) => links.statuses(None).await?,
+        Ok(links) => links.statuses(&scope, None).await?,
         Err(_unsupported) => Vec::new(),
     };
-    let statuses = statuses
-        .into_iter()
-        .filter(|status| check_site_scope(&scope, &status.site).is_ok());
     let now = context.services.clock.shared();
-    let items = statuses.map(|status| SiteLink::new(status, now)).collect();
+    let items = statuses
+        .into_iter()
+        .map(|status| SiteLink::new(status, now))
+        .collect();
     Ok(Json(SiteLinks { items }))
 }
 
@@ -251,7 +250,7 @@ pub(super) async fn join(
         .join(Secret::new(request.token), request.urls, schedule)
         .await?;
 
-    let link = link_response(&context, &site).await?;
+    let link = link_response(&context, &Scope::UNRESTRICTED, &site).await?;
     let change = Change::created(&body::to_fields(&link.0));
     Ok((StatusCode::CREATED, Extension(change), link))
 }
@@ -271,8 +270,9 @@ pub(super) async fn get(
     scope: Scope,
     PathParams(SitePath { name }): PathParams<SitePath>,
 ) -> Result<Json<SiteLink>, Problem> {
-    check_site_scope(&scope, &name)?;
-    link_response(&context, &name).await
+    // Checked early, so that 404 takes precedence over the release check.
+    SiteService::check_scope(&scope, &name)?;
+    link_response(&context, &scope, &name).await
 }
 
 /// Change how often a site syncs.
@@ -297,10 +297,20 @@ pub(super) async fn set(
 ) -> Result<(Extension<Change>, Json<SiteLink>), Problem> {
     let patch = body::object(&headers, &patch, body::MERGE_PATCH)?;
     let request: SitePace = body::deserialize_json(Value::from(json::Json::Object(patch)))?;
-    let schedule = request.apply_to(status(&context, &name).await?.link.pace)?;
-    site_links(&context)?.sync(&name, Some(schedule)).await?;
+    let schedule = request.apply_to(
+        status(&context, &Scope::UNRESTRICTED, &name)
+            .await?
+            .link
+            .pace,
+    )?;
+    site_links(&context)?
+        .sync(&Scope::UNRESTRICTED, &name, Some(schedule))
+        .await?;
     let change = Change::created(&body::to_fields(&request));
-    Ok((Extension(change), link_response(&context, &name).await?))
+    Ok((
+        Extension(change),
+        link_response(&context, &Scope::UNRESTRICTED, &name).await?,
+    ))
 }
 
 /// Delete a site link on this side.
@@ -387,12 +397,13 @@ pub(super) async fn sync(
     scope: Scope,
     PathParams(SitePath { name }): PathParams<SitePath>,
 ) -> Result<(StatusCode, Json<SiteLink>), Problem> {
-    check_site_scope(&scope, &name)?;
-    let is_finished = site_links(&context)?.sync(&name, None).await?;
+    // Checked early, so that 404 takes precedence over the release check.
+    SiteService::check_scope(&scope, &name)?;
+    let is_finished = site_links(&context)?.sync(&scope, &name, None).await?;
     let status = if is_finished {
         StatusCode::OK
     } else {
         StatusCode::ACCEPTED
     };
-    Ok((status, link_response(&context, &name).await?))
+    Ok((status, link_response(&context, &scope, &name).await?))
 }

@@ -213,7 +213,7 @@ pub(crate) async fn decode_frame(
     stream: &Stream,
     message: &Message,
 ) -> Result<Result<Decoded, String>, Problem> {
-    Scope(principal.permissions.scope(Area::Devices, Verb::Read))
+    let scope = Scope(principal.permissions.scope(Area::Devices, Verb::Read))
         .require_unrestricted("the controller tables")?;
     let Some(topic) = SensorTopic::parse(&message.topic) else {
         let example = "tele/f2-02005e1000a1/sensor-mode/J1/sensor-1";
@@ -223,10 +223,8 @@ pub(crate) async fn decode_frame(
     };
 
     let store = controllers::store(context)?;
-    let frame = store.read_with(|snapshot| {
-        umbel_core::controllers::decode(snapshot, stream, topic, message).map_err(|key| vec![key])
-    });
-    Ok(Ok(frame.await?.decoded))
+    let decoded = umbel_services::streams::decode_frame(&store, scope, stream, topic, message);
+    Ok(Ok(decoded.await?))
 }
 
 fn decode(stream: &Stream, message: &Message) -> Result<Decoded, String> {

@@ -3,10 +3,7 @@
 
 use axum::{Extension, Json, extract::State};
 use serde::Serialize;
-use umbel_core::{
-    access::{AccessScope, Area, Verb},
-    streams::{F2_SENSORS, Failure, HEARTBEATS, TELEMETRY},
-};
+use umbel_core::streams::{F2_SENSORS, Failure, HEARTBEATS, TELEMETRY};
 use umbel_services::{access::Scope, time::Moment};
 use utoipa::ToSchema;
 
@@ -109,14 +106,12 @@ pub(super) async fn list(
     Extension(auth): Extension<AuthContext>,
     scope: Scope,
 ) -> Result<Json<StreamStatuses>, Problem> {
-    let mut statuses = umbel_services::streams::statuses(&context.services.fleet, &scope).await?;
+    let mut statuses =
+        umbel_services::streams::statuses(&context.services.fleet, &scope, &auth.principal).await?;
     let streams = context
         .services
         .catalog
         .read(umbel_core::catalog::Catalog::streams);
-    let can_read_messages = [Area::Devices, Area::Shadows, Area::Clients, Area::Events]
-        .into_iter()
-        .all(|area| auth.principal.permissions.scope(area, Verb::Read) == AccessScope::Everything);
 
     let items = streams.into_iter().map(|stream| {
         let status = statuses.streams.remove(&*stream.name).unwrap_or_default();
@@ -129,10 +124,7 @@ pub(super) async fn list(
             failures: status.failures,
             dropped: status.dropped,
             last_message_at: status.last_message_at.map(Into::into),
-            last_failure: status
-                .last_failure
-                .filter(|_| can_read_messages)
-                .map(Into::into),
+            last_failure: status.last_failure.map(Into::into),
         }
     });
 

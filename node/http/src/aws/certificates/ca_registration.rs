@@ -1,7 +1,6 @@
 //! `RegisterCACertificate`: imports an external CA whose devices must be registered.
 
 use axum::{
-    Extension,
     http::{HeaderValue, header},
     response::Response,
 };
@@ -13,9 +12,9 @@ use umbel_core::{catalog::Verb as Becomes, ids::Name};
 use umbel_pki::{
     CertificateIdentity, certificate_id, has_signed, subject, validate_ca_certificate,
 };
-use umbel_services::{access::Scope, json::merge_objects};
+use umbel_services::json::merge_objects;
 
-use super::cas::{RegistrationConfig, authorize_unscoped, is_known, registration_code};
+use super::cas::{CaAccess, RegistrationConfig, is_known, registration_code};
 use crate::aws::{
     call::Call,
     catalog::AUTHORITIES,
@@ -46,11 +45,10 @@ struct RegisterCaCertificateRequest {
 /// `RegisterCACertificate`. The certificate ID becomes the catalog name.
 async fn register(
     call: Call,
-    Extension(scope): Extension<Scope>,
     parameters: Parameters,
+    _access: CaAccess,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    authorize_unscoped(&scope)?;
     let request: RegisterCaCertificateRequest = parse_body(&body)?;
     let tags = store::validate_tags(&request.tags)?;
     let pem = request.ca_certificate;

@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use axum::{
     Extension,
+    extract::FromRequestParts,
+    http::request::Parts,
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
@@ -118,25 +120,22 @@ impl RegistrationConfig {
 }
 
 /// `GetRegistrationCode`.
-async fn code(call: Call, Extension(scope): Extension<Scope>) -> Result<Response, AwsError> {
-    authorize_unscoped(&scope)?;
+async fn code(call: Call, _access: CaAccess) -> Result<Response, AwsError> {
     let code = registration_code(&call).await?;
     Ok(json_response(json!({ "registrationCode": code })))
 }
 
 /// `DeleteRegistrationCode`. A no-op, because the cluster's code is fixed.
-async fn keep_code(Extension(scope): Extension<Scope>) -> Result<Response, AwsError> {
-    authorize_unscoped(&scope)?;
+async fn keep_code(_access: CaAccess) -> Result<Response, AwsError> {
     Ok((Extension(audit::Change::Nothing), json_response(json!({}))).into_response())
 }
 
 /// `DescribeCACertificate`.
 async fn describe(
     call: Call,
-    Extension(scope): Extension<Scope>,
     Segment(id): Segment,
+    _access: CaAccess,
 ) -> Result<Response, AwsError> {
-    authorize_unscoped(&scope)?;
     let ca = find_ca(&call, &id)?;
     let spec: Value = serde_json::from_str(&ca.resource.spec).unwrap_or_default();
     let is_sni_only = spec.get("sni_only") == Some(&Value::Bool(true));
@@ -171,12 +170,7 @@ async fn describe(
 }
 
 /// `ListCACertificates`.
-async fn list(
-    call: Call,
-    Extension(scope): Extension<Scope>,
-    parameters: Parameters,
-) -> Result<Response, AwsError> {
-    authorize_unscoped(&scope)?;
+async fn list(call: Call, parameters: Parameters, _access: CaAccess) -> Result<Response, AwsError> {
     let paging = MarkerPaging::read(&parameters)?;
     let template_filter = parameters.get("templateName");
 
@@ -223,12 +217,11 @@ struct UpdateCaCertificateRequest {
 /// `UpdateCACertificate`. Registered certificates keep working.
 async fn update(
     call: Call,
-    Extension(scope): Extension<Scope>,
     Segment(id): Segment,
     parameters: Parameters,
+    _access: CaAccess,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    authorize_unscoped(&scope)?;
     let ca = find_ca(&call, &id)?;
     let update: UpdateCaCertificateRequest = parse_body(&body)?;
 
@@ -265,12 +258,7 @@ async fn update(
 }
 
 /// `DeleteCACertificate`. This invalidates all certificates of the CA, so none may be active.
-async fn delete(
-    call: Call,
-    Extension(scope): Extension<Scope>,
-    Segment(id): Segment,
-) -> Result<Response, AwsError> {
-    authorize_unscoped(&scope)?;
+async fn delete(call: Call, Segment(id): Segment, _access: CaAccess) -> Result<Response, AwsError> {
     let ca = find_ca(&call, &id)?;
     ensure_registration_required(&ca)?;
 
@@ -334,15 +322,6 @@ pub(crate) async fn registration_code(call: &Call) -> Result<String, AwsError> {
     code.map_err(|error| AwsError::new(Exception::ServiceUnavailable, error.to_string()))
 }
 
-/// Requires permission on CAs without a device scope.
-pub(crate) fn authorize_unscoped(scope: &Scope) -> Result<(), AwsError> {
-    if scope.is_unrestricted() {
-        return Ok(());
-    }
-    let message = "a CA can sign for any device: use credentials without a device scope";
-    Err(AwsError::new(Exception::Forbidden, message))
-}
-
 fn all(call: &Call) -> Vec<CatalogCa> {
     let resources = AUTHORITIES.all(call);
     let parse = |(name, resource): (Name, Arc<Resource>)| {
@@ -379,4 +358,23 @@ fn id_of(id: &str) -> Result<CertificateId, AwsError> {
     parsed.map_err(|error: umbel_core::certificates::CertificateIdError| {
         AwsError::invalid(error.to_string())
     })
+}
+
+/// Extractor that rejects a caller with a device scope.
+pub(super) struct CaAccess;
+
+impl<S: Send + Sync> FromRequestParts<S> for CaAccess {
+    type Rejection = AwsError;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, AwsError> {
+        if parts
+            .extensions
+            .get::<Scope>()
+            .is_some_and(Scope::is_unrestricted)
+        {
+            return Ok(Self);
+        }
+        let message = "a CA can sign for any device: use credentials without a device scope";
+        Err(AwsError::new(Exception::Forbidden, message))
+    }
 }

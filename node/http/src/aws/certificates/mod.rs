@@ -35,7 +35,7 @@ use super::{
     call::Call,
     error::{AwsError, Exception},
     input::{Parameters, Segment},
-    pagination::{self, MarkerPaging, marker},
+    pagination::{MarkerPaging, marker},
     provisioning::map_signing_error,
     routes::{Route, routes},
     wire::{json_response, parse_body},
@@ -189,10 +189,13 @@ async fn register(
         None => Status::Inactive,
     };
     let id = parsed.id;
-    if !is_in_scope(&call, &scope, &parsed).await {
-        let message = "this certificate does not belong to a device in your device scope";
-        return Err(AwsError::new(Exception::Forbidden, message));
-    }
+    let certificate = Certificate {
+        status,
+        ..parsed.clone()
+    };
+    let registration = certificates
+        .prepare_registration(&scope, certificate, Vec::new())
+        .await?;
     call.grantor().check_common_name(&parsed.common_name)?;
 
     let name = id.to_string();
@@ -202,8 +205,7 @@ async fn register(
         return Err(AwsError::exists(message, name, arn));
     }
 
-    let certificate = Certificate { status, ..parsed };
-    let stored = certificates.register(certificate).await.map_err(refused)?;
+    let stored = registration.commit().await.map_err(refused)?;
     let change = Change::created(&audit_fields(&stored));
     let response = json_response(json!({ "certificateArn": arn, "certificateId": name }));
     Ok((Extension(change), response).into_response())
@@ -341,14 +343,14 @@ pub(super) async fn page(
         let request = AgePageRequest {
             is_ascending,
             after,
-            limit: u16::try_from(limit + 1).unwrap_or(u16::MAX),
+            limit: u16::try_from(limit).unwrap_or(u16::MAX),
         };
-        let items = certificates
-            .by_age(filter, request)
+        let page = certificates
+            .by_age(scope, filter, request)
             .await
             .map_err(refused)?;
-        let (items, next) = pagination::page(items, limit, |last| marker(last.made_at, &last.id));
-        Ok((certificates.filter_by_scope(scope, items).await, next))
+        let next = page.next.map(|(made_at, id)| marker(made_at, &id));
+        Ok((page.certificates, next))
     } else {
         let page = certificates.list(scope, filter, after.map(|(_, id)| id), limit);
         let page = page.await.map_err(refused)?;
@@ -371,15 +373,6 @@ pub(super) async fn find_certificate(
             })?;
     let certificates = call.services.certificates.find(scope, id).await;
     certificates.map_err(refused)?.ok_or_else(unknown)
-}
-
-pub(super) async fn is_in_scope(call: &Call, scope: &Scope, certificate: &Certificate) -> bool {
-    !call
-        .services
-        .certificates
-        .filter_by_scope(scope, vec![certificate.clone()])
-        .await
-        .is_empty()
 }
 
 fn parse_settable_status(text: &str) -> Result<Status, AwsError> {

@@ -10,7 +10,7 @@ use super::{find_template, map_signing_error, parse_template_name};
 use crate::aws::{
     call::Call,
     catalog::TEMPLATES,
-    error::{AwsError, Exception},
+    error::AwsError,
     input::Segment,
     routes::{Route, routes},
     wire::json_response,
@@ -30,11 +30,8 @@ async fn create(
     Extension(scope): Extension<Scope>,
     Segment(name): Segment,
 ) -> Result<Response, AwsError> {
-    if !scope.is_unrestricted() {
-        let message =
-            "a claim can provision any new device: use credentials without a device scope";
-        return Err(AwsError::new(Exception::Forbidden, message));
-    }
+    let message = "a claim can provision any new device: use credentials without a device scope";
+    let scope = scope.require_fleet(message)?;
 
     let name = parse_template_name(&name)?;
     find_template(&call, &name)?;
@@ -46,7 +43,7 @@ async fn create(
     }
 
     let issuer = &call.services.issuer;
-    let claim = issuer.claim(&name).map_err(map_signing_error)?;
+    let claim = issuer.claim(scope, &name).map_err(map_signing_error)?;
     Ok(json_response(json!({
         "certificateId": claim.id.to_string(),
         "certificatePem": claim.pem,

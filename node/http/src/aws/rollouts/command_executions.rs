@@ -21,7 +21,7 @@ use umbel_core::{
     },
     time::Timestamp,
 };
-use umbel_services::{devices::arn, json::merge_objects};
+use umbel_services::{devices::arn, json::merge_objects, rollouts::queries::ExecutionReader};
 
 use super::{
     command_parameters::TypedValue,
@@ -285,17 +285,13 @@ async fn by_age(
     mut listing: Listing,
     predicate: impl Fn(&Execution) -> bool,
 ) -> Result<(Vec<Execution>, Option<String>), AwsError> {
+    let reader = ExecutionReader::new(&call.authorize(Verb::Read, Area::Devices)?)?;
     let key = |execution: &Execution| format!("{} {}", execution.name, execution.key.device);
     let mut executions = Vec::new();
     let mut next = None;
 
     loop {
-        let batch = call
-            .services
-            .fleet
-            .executions()?
-            .list(listing.clone())
-            .await?;
+        let batch = reader.list(&call.services, listing.clone()).await?;
         executions.extend(batch.executions.into_iter().filter(&predicate));
         let (page, page_marker) = paging.page(executions, key, |execution| execution.queued_at);
         executions = page;

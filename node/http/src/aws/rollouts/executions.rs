@@ -2,10 +2,11 @@
 
 use umbel_actors::rollouts::{ExecutionScope, Listing};
 use umbel_core::{
-    access::{AccessScope, Area, Verb},
+    access::{Area, Verb},
     ids::{ClientId, DeviceId},
     rollouts::execution::{Execution, Request, Status},
 };
+use umbel_services::rollouts::queries::ExecutionReader;
 
 use crate::{
     aws::{call::Call, error::AwsError, input::Parameters, pagination::limit, things::find_thing},
@@ -71,15 +72,13 @@ pub(super) fn listing(
         return Err(AwsError::invalid("status is not a valid execution status"));
     }
 
-    let device_scope = match call.authorize(Verb::Read, Area::Devices)?.0 {
-        AccessScope::Devices(devices) => Some(devices),
-        AccessScope::Nothing | AccessScope::Everything => None,
-    };
+    // Checked early, so that 403 takes precedence over invalid filters.
+    call.authorize(Verb::Read, Area::Devices)?;
     Ok(Listing {
         of: scope,
         statuses,
         command: None,
-        among: device_scope,
+        among: None,
         after: None,
         limit: usize::MAX,
     })
@@ -92,6 +91,7 @@ pub(super) async fn page(
     listing: Listing,
     predicate: impl Fn(&Execution) -> bool,
 ) -> Result<(Vec<Execution>, Option<String>), AwsError> {
+    let reader = ExecutionReader::new(&call.authorize(Verb::Read, Area::Devices)?)?;
     let limit = limit(parameters, "maxResults")?;
     let mut after = parameters.next_token()?;
     let mut executions = Vec::new();
@@ -102,7 +102,7 @@ pub(super) async fn page(
             limit: limit - executions.len(),
             ..listing.clone()
         };
-        let page = call.services.fleet.executions()?.list(rest).await?;
+        let page = reader.list(&call.services, rest).await?;
         executions.extend(
             page.executions
                 .into_iter()

@@ -19,6 +19,7 @@ use umbel_core::{
 use umbel_services::{
     access::{Scope, visibility},
     json::merge_objects,
+    rollouts::queries,
 };
 
 use super::{
@@ -187,10 +188,7 @@ impl Job {
 
         let mut job =
             Self::from_resource(call, &name, &resource).ok_or_else(|| JOBS.unknown(id))?;
-        let devices = &mut job.rollout.definition.targets.devices;
-        let in_scope =
-            scope.filter_items(services, Vec::from_iter(devices.clone()), |id| id.as_str());
-        *devices = in_scope.await.into_iter().collect();
+        queries::redact_targets(services, &scope, &mut job.rollout).await;
         Ok(job)
     }
 
@@ -436,7 +434,7 @@ async fn list(
     Extension(scope): Extension<Scope>,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let hidden = visibility::hidden(&call.services, &scope, JOBS.kind).await?;
+    let resources = queries::resources(&call.services, &scope).await?;
     let paging = MarkerPaging::by_age(&parameters, None)?;
     let status = one_of("status", parameters.get("status"), &STATUSES)?;
     let selection = one_of(
@@ -455,10 +453,9 @@ async fn list(
             .iter()
             .any(|group_name| GROUPS.id(group_name) == id)
     };
-    let matching = JOBS.all(&call).into_iter().filter_map(|(name, resource)| {
+    let matching = resources.into_iter().filter_map(|(name, resource)| {
         let job = Job::from_resource(&call, &name, &resource)?;
-        let is_match = !hidden.contains(&name)
-            && status.is_none_or(|status| status == job.status())
+        let is_match = status.is_none_or(|status| status == job.status())
             && selection.is_none_or(|selection| selection == job.selection())
             && parameters.get("namespaceId") == job.text("/action/job/namespace")
             && group.as_ref().is_none_or(|id| targets_group(&job, id));

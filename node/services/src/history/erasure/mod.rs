@@ -38,6 +38,7 @@ pub(crate) use self::{
 use crate::{
     cluster::ClusterService,
     error::{Kind, ServiceError},
+    history::ErasureAccess,
 };
 
 /// Every node holds the log in memory.
@@ -104,7 +105,11 @@ impl Erasures {
 
     /// Makes a device's history, latest values and shadow history unreadable. The device need not
     /// exist. After an error, the caller must retry.
-    pub async fn erase(&self, device: &DeviceId) -> Result<ErasureStatus, ServiceError> {
+    pub async fn erase(
+        &self,
+        _access: ErasureAccess,
+        device: &DeviceId,
+    ) -> Result<ErasureStatus, ServiceError> {
         self.ensure_available().await?;
         let cutoff = self.cluster.0.clock.shared() + CLOCK_MARGIN;
         // A report that follows the response must arrive after the cutoff on every node.

@@ -1,0 +1,110 @@
+//! Reads of the catalog, limited to the caller's device scope.
+
+use std::sync::Arc;
+
+use umbel_actors::Refused;
+use umbel_core::{
+    access::AccessScope,
+    alerts::Rule,
+    catalog::{Catalog, Kind, Resource},
+    ids::Name,
+};
+
+use crate::{
+    Services,
+    access::{Scope, visibility},
+};
+
+/// Limit for the specs on a page, which could otherwise hold a thousand resources of 64 KiB.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+
+/// Resources in name order.
+#[derive(Default)]
+pub struct ResourcePage {
+    pub resources: Vec<(Name, Arc<Resource>)>,
+    /// Pagination cursor.
+    pub next: Option<Name>,
+}
+
+pub async fn list(
+    services: &Services,
+    scope: &Scope,
+    kind: Kind,
+    after: Option<&Name>,
+    limit: usize,
+) -> Result<ResourcePage, Refused> {
+    let hidden = visibility::hidden(services, scope, kind).await?;
+    let mut page = ResourcePage::default();
+    services.catalog.read(|catalog| {
+        let mut bytes = 0;
+        let resources = catalog.list(kind, after);
+        for (name, resource) in
+            resources.filter(|(name, _)| scope.shows(kind, name) && !hidden.contains(name))
+        {
+            if page.resources.len() == limit || bytes > PAGE_BYTES_MAX {
+                page.next = page.resources.last().map(|(name, _)| name.clone());
+                break;
+            }
+            bytes += resource.spec.len();
+            page.resources.push((name.clone(), Arc::clone(resource)));
+        }
+    });
+
+    for (_, resource) in &mut page.resources {
+        *resource = visibility::redacted(services, scope, kind, Arc::clone(resource)).await;
+    }
+    Ok(page)
+}
+
+/// Returns `None` for a hidden resource, as for one that does not exist.
+pub async fn find(
+    services: &Services,
+    scope: &Scope,
+    kind: Kind,
+    name: &Name,
+) -> Result<Option<Arc<Resource>>, Refused> {
+    let stored = services
+        .catalog
+        .read(|catalog| catalog.get(kind, name).cloned());
+    let Some(stored) = stored else {
+        return Ok(None);
+    };
+    visible(services, scope, kind, name, stored).await
+}
+
+/// Returns the part of a revision that the scope shows, if any.
+pub async fn visible(
+    services: &Services,
+    scope: &Scope,
+    kind: Kind,
+    name: &Name,
+    resource: Arc<Resource>,
+) -> Result<Option<Arc<Resource>>, Refused> {
+    if !visibility::is_visible(services, scope, kind, name, &resource).await? {
+        return Ok(None);
+    }
+    Ok(Some(
+        visibility::redacted(services, scope, kind, resource).await,
+    ))
+}
+
+/// Returns `None` if there is no warning, or if the check cannot be completed.
+pub async fn warnings(
+    services: &Services,
+    scope: &AccessScope,
+    kind: Kind,
+    name: &Name,
+    resource: &Resource,
+) -> Option<Vec<String>> {
+    // The metric check reveals data of the whole fleet.
+    let warning = if kind == Kind::AlertRule && *scope == AccessScope::Everything {
+        let rule = Rule::from_resource(name, resource)?;
+        services.alerts.metric_warning(rule).await
+    } else {
+        services
+            .catalog
+            .read(Catalog::clone)
+            .warning(kind, name, resource)
+    };
+    warning.map(|text| vec![text])
+}
