@@ -33,10 +33,10 @@ impl ClientService {
         scope: &'a Scope,
     ) -> BoxFuture<'a, Result<SlowConsumers, Refused>> {
         Box::pin(async move {
-            let Diagnosis { answers, missing } =
+            let Diagnosis { responses, missing } =
                 self.diagnose(DiagnosticsRequest::Backlogs).await?;
             let mut all: Vec<(NodeId, Backlog)> = Vec::new();
-            for (node, response) in answers {
+            for (node, response) in responses {
                 if let DiagnosticsResponse::Backlogs(backlogs) = response {
                     all.extend(backlogs.into_iter().map(|backlog| (node, backlog)));
                 }
