@@ -204,11 +204,11 @@ pub enum AuthError {
     #[error("not authorized to connect")]
     NotAuthorized,
     /// The client is identified but not authorized.
-    #[error("{}", .0.why)]
+    #[error("{}", .0.reason)]
     Denied(Box<Denied>),
     /// Provisioning is pending. No CONNACK is sent, because rejected clients give up and this one
     /// must retry.
-    #[error("{}", .0.why)]
+    #[error("{}", .0.reason)]
     Pending(Box<Denied>),
     /// The client ID is invalid.
     #[error(
