@@ -1639,6 +1639,126 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/device-import-preview": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Preview a device import.
+         * @description Validates every row, and compares it with the registry. Nothing is changed.
+         */
+        post: operations["previewDeviceImport"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/device-imports": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List your device imports. */
+        get: operations["listDeviceImports"];
+        put?: never;
+        /**
+         * Import devices from a CSV file.
+         * @description Creates or updates one device for each row, in the background. A bad row affects no other row. The import is idempotent unless
+         *     `certificates` is `all`. The limits are 250,000 rows, 32 MiB, and one running import for each caller.
+         */
+        post: operations["startDeviceImport"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/device-imports/{import_id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Get the progress of a device import. */
+        get: operations["getDeviceImport"];
+        put?: never;
+        post?: never;
+        /**
+         * Delete the report and the private keys of a device import.
+         * @description Its devices are kept, and its certificates stay valid.
+         */
+        delete: operations["deleteDeviceImport"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/device-imports/{import_id}/cancel": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Cancel a device import.
+         * @description The import stops after its current batch. Imported devices are kept.
+         */
+        post: operations["cancelDeviceImport"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/device-imports/{import_id}/certificates": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Download the certificates and private keys of a device import.
+         * @description Umbel stores the keys encrypted. Delete the import after you have saved them.
+         */
+        get: operations["listDeviceImportCertificates"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/device-imports/{import_id}/failures": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List the failed rows of a device import. */
+        get: operations["listDeviceImportFailures"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/devices": {
         parameters: {
             query?: never;
@@ -1760,7 +1880,7 @@ export interface paths {
         put?: never;
         /**
          * Issue a certificate for an existing device.
-         * @description The certificate is valid for one year. Earlier certificates of the device stay valid. The catalog must have a CA with its key.
+         * @description Earlier certificates of the device stay valid. The catalog must have a CA with its key.
          */
         post: operations["issueDeviceCertificate"];
         delete?: never;
@@ -2101,7 +2221,7 @@ export interface paths {
          * Erase the history of a device.
          * @description Erases its samples, timeline, latest values and shadow history. They are unreadable at once, and Umbel purges the samples and
          *     the timeline from storage within 48 hours. The ID can be unregistered or deleted. The caller needs permission to delete
-         *     all devices and all shadows. Sinks and backups keep their copies.
+         *     all devices and all shadows. The audit log keeps its entries without the shadow values. Sinks and backups keep their copies.
          */
         delete: operations["eraseDeviceHistory"];
         options?: never;
@@ -3750,6 +3870,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/sink-tests": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Test the connection of an unsaved sink.
+         * @description Validates the sink and tests it like a stored one. Nothing is stored.
+         */
+        post: operations["testUnsavedSink"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/sinks": {
         parameters: {
             query?: never;
@@ -4799,6 +4939,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         AlertRuleResources: {
@@ -5099,6 +5241,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         ArtifactResources: {
@@ -5206,11 +5350,11 @@ export interface components {
         AuditEntry: {
             /** @description The client address. */
             address?: string | null;
-            /** @description The changed values after the request. */
+            /** @description The changed values after the request. `{"erased":true}` replaces shadow values after an erasure of the device's history. */
             after?: {
                 [key: string]: unknown;
             } | null;
-            /** @description The time of the request, by the clock of the node that received it. */
+            /** @description The time of the request. */
             at: components["schemas"]["Moment"];
             /** @description The changed values before the request. */
             before?: {
@@ -5314,6 +5458,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         AuthorityResources: {
@@ -5474,6 +5620,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         AuthorizerResources: {
@@ -5776,6 +5924,8 @@ export interface components {
         CertificateRequest: {
             /** @description A CSR (PKCS #10, PEM). Without a CSR, Umbel generates the key. */
             csr?: string | null;
+            /** @description The validity of the certificate, such as `90d` or `10y`. Default: `provisioning.certificate_validity`. */
+            valid_for?: string | null;
         };
         /** @description A page of certificates. */
         Certificates: {
@@ -6074,6 +6224,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         ChannelResources: {
@@ -6505,6 +6657,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         CommandResources: {
@@ -6632,6 +6786,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         ConfigurationResources: {
@@ -7041,6 +7197,106 @@ export interface components {
             items: components["schemas"]["DeviceEvent"][];
             /** @description The cursor of the next page, if more events might exist. */
             next?: string | null;
+        };
+        /** @description An import of devices from a CSV file. */
+        DeviceImport: {
+            /** @description The rows processed so far. After an interruption, up to 128 more may have been applied. */
+            counts: components["schemas"]["DeviceImportCounts"];
+            /** @description The time at which the report and the private keys expire. */
+            expires_at: components["schemas"]["Moment"];
+            /** @description The import ID. */
+            id: string;
+            /** @description The cause of an interruption. */
+            reason?: string | null;
+            /** @description The time of the upload. */
+            started_at: components["schemas"]["Moment"];
+            /** @description The current state. */
+            state: components["schemas"]["DeviceImportState"];
+            /** @description Number of rows in the file. */
+            total: number;
+            /** @description The time of the last progress report. */
+            updated_at: components["schemas"]["Moment"];
+        };
+        /** @description A certificate that an import issued. */
+        DeviceImportCertificate: {
+            /** @description The certificate, as PEM. */
+            certificate: string;
+            /** @description The device ID. */
+            device: string;
+            /** @description The end of the certificate's validity. */
+            expires_at: components["schemas"]["Moment"];
+            /** @description The certificate ID. */
+            id: string;
+            /** @description The private key, as PEM. Omitted if the row had a CSR. */
+            private_key?: string | null;
+        };
+        /** @description A page of certificates with their private keys. */
+        DeviceImportCertificates: {
+            /** @description The CA certificates that the devices should trust, as PEM. */
+            ca: string;
+            /** @description The certificates, in file order. */
+            items: components["schemas"]["DeviceImportCertificate"][];
+            /** @description The cursor of the next page. Omitted on the last page. */
+            next?: string | null;
+            /** @description Number of certificates left out of this page, because the caller may no longer change their devices. */
+            withheld: number;
+        };
+        /** @description Row counts by result. */
+        DeviceImportCounts: {
+            /** @description Number of new certificates. */
+            certificates: number;
+            /** @description Number of new devices. */
+            created: number;
+            /** @description Number of invalid or rejected rows. */
+            failed: number;
+            /** @description Number of devices that already match their row. */
+            unchanged: number;
+            /** @description Number of changed devices. */
+            updated: number;
+        };
+        /** @description A page of failed rows. */
+        DeviceImportFailures: {
+            /** @description The rows, in file order. */
+            items: components["schemas"]["DeviceImportRow"][];
+            /** @description The cursor of the next page. Omitted on the last page. */
+            next?: string | null;
+        };
+        /** @description The effect that an import would have now. */
+        DeviceImportPreview: {
+            /** @description The expected results. */
+            counts: components["schemas"]["DeviceImportCounts"];
+            /** @description Assumptions about the encoding and the columns. */
+            notes: string[];
+            /** @description The first 1,000 failed rows, and the first 100 updated and created ones, in file order. */
+            rows: components["schemas"]["DeviceImportRow"][];
+            /** @description Number of rows in the file. */
+            total: number;
+        };
+        /** @description The result of one row. */
+        DeviceImportRow: {
+            /** @description The cause of a failure. For other rows, the new values as JSON text. */
+            detail: string;
+            /** @description The device ID as written. Empty if the row is unreadable. */
+            id: string;
+            /** @description The line on which the row starts, from 1. */
+            line: number;
+            /** @description The effect of the row. */
+            status: components["schemas"]["DeviceImportRowStatus"];
+        };
+        /**
+         * @description The effect of a row on its device.
+         * @enum {string}
+         */
+        DeviceImportRowStatus: "created" | "updated" | "unchanged" | "failed";
+        /**
+         * @description The state of an import. A `completed` import has processed every row, but rows may have failed.
+         * @enum {string}
+         */
+        DeviceImportState: "running" | "canceling" | "completed" | "canceled" | "interrupted";
+        /** @description The caller's imports of the last seven days. */
+        DeviceImports: {
+            /** @description At most ten imports, newest first. */
+            items: components["schemas"]["DeviceImport"][];
         };
         /** @description The location of a device within its site. */
         DeviceLocation: {
@@ -7596,16 +7852,32 @@ export interface components {
         };
         /** @description A position in degrees (WGS 84). North and east are positive. */
         Gps: {
-            /** Format: double */
+            /**
+             * Latitude
+             * Format: double
+             * @description In degrees, from -90 to 90.
+             */
             lat: number;
-            /** Format: double */
+            /**
+             * Longitude
+             * Format: double
+             * @description In degrees, from -180 to 180.
+             */
             lng: number;
         };
         /** @description A position in degrees (WGS 84). North and east are positive. */
         GpsPatch: {
-            /** Format: double */
+            /**
+             * Latitude
+             * Format: double
+             * @description In degrees, from -90 to 90.
+             */
             lat?: number;
-            /** Format: double */
+            /**
+             * Longitude
+             * Format: double
+             * @description In degrees, from -180 to 180.
+             */
             lng?: number;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
             unset_marker?: boolean | null;
@@ -7659,6 +7931,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         GroupResources: {
@@ -7690,7 +7964,7 @@ export interface components {
             /** @description Policies for the devices of this group and its subgroups, in addition to the policies of their certificates. */
             policies?: string[];
             /**
-             * @description A query in the AWS fleet indexing syntax. It makes the group dynamic, so devices cannot be assigned to it.
+             * @description A device query, such as `type:camera site:hq`. It makes the group dynamic, so devices cannot be assigned to it.
              * @example type:camera AND site:hq
              */
             query?: string;
@@ -7715,7 +7989,7 @@ export interface components {
             /** @description Policies for the devices of this group and its subgroups, in addition to the policies of their certificates. */
             policies?: string[] | null;
             /**
-             * @description A query in the AWS fleet indexing syntax. It makes the group dynamic, so devices cannot be assigned to it.
+             * @description A device query, such as `type:camera site:hq`. It makes the group dynamic, so devices cannot be assigned to it.
              * @example type:camera AND site:hq
              */
             query?: string | null;
@@ -8510,6 +8784,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         PolicyResources: {
@@ -8629,7 +8905,7 @@ export interface components {
             payload?: unknown;
             /**
              * Format: int32
-             * @description The quality of service.
+             * @description 0 delivers at most once, 1 at least once, and 2 exactly once. Default: 1.
              */
             qos?: number;
             /** @description Whether to queue the command while the device is offline. */
@@ -8660,7 +8936,7 @@ export interface components {
             payload?: unknown;
             /**
              * Format: int32
-             * @description The quality of service.
+             * @description 0 delivers at most once, 1 at least once, and 2 exactly once. Default: 1.
              */
             qos?: number | null;
             /** @description Whether to queue the command while the device is offline. */
@@ -8864,6 +9140,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         ProfileResources: {
@@ -9312,6 +9590,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         RoleResources: {
@@ -9540,6 +9820,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         RolloutResources: {
@@ -9832,7 +10114,7 @@ export interface components {
             base64?: boolean;
             /**
              * Format: int32
-             * @description The quality of service. Default: 0.
+             * @description 0 delivers at most once, and 1 at least once. Default: 0.
              */
             qos?: number;
             /**
@@ -9860,7 +10142,7 @@ export interface components {
             base64?: boolean | null;
             /**
              * Format: int32
-             * @description The quality of service. Default: 0.
+             * @description 0 delivers at most once, and 1 at least once. Default: 0.
              */
             qos?: number | null;
             /**
@@ -9936,6 +10218,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         RuleResources: {
@@ -10120,6 +10404,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         SettingResources: {
@@ -10459,6 +10745,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         SilenceResources: {
@@ -10612,6 +10900,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         SinkResources: {
@@ -10980,6 +11270,8 @@ export interface components {
              * @description The size of those records in bytes.
              */
             waiting_bytes: number;
+            /** @description Set if the sink has no input. `state` describes only its connection. */
+            warning?: string | null;
         };
         /** @description The result of a connection test. */
         SinkTest: {
@@ -10992,6 +11284,12 @@ export interface components {
             node: number;
             /** @description Whether the test succeeded. */
             ok: boolean;
+        };
+        /** @description A sink to test. */
+        SinkTestRequest: {
+            /** @description The stored sink whose secrets apply, as in a PUT. */
+            name?: string | null;
+            spec: components["schemas"]["SinkSpec"];
         };
         /** @description A sync conflict: an acknowledged write that was discarded, and the write that won. */
         SiteConflict: {
@@ -11132,6 +11430,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         SiteResources: {
@@ -11446,6 +11746,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         StreamResources: {
@@ -11768,6 +12070,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         TemplateResources: {
@@ -11990,6 +12294,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         TokenResources: {
@@ -12186,6 +12492,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         TypeResources: {
@@ -12354,6 +12662,8 @@ export interface components {
             status?: null | components["schemas"]["SinkStatus"];
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
+            /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
+            warnings?: string[] | null;
         };
         /** @description A page of resources. */
         UserResources: {
@@ -16360,6 +16670,226 @@ export interface operations {
             };
         };
     };
+    previewDeviceImport: {
+        parameters: {
+            query?: {
+                /** @description Issue certificates: `missing` for the devices that have no valid one, or `all`. Default: `none`. */
+                certificates?: string;
+                /** @description The validity of the certificates, such as `90d` or `10y`. Default: `provisioning.certificate_validity`. */
+                valid_for?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** @description The CSV file. `text/csv` is also accepted */
+        requestBody: {
+            content: {
+                "application/octet-stream": components["schemas"]["FileContent"];
+            };
+        };
+        responses: {
+            /** @description The expected result */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeviceImportPreview"];
+                };
+            };
+        };
+    };
+    listDeviceImports: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The imports */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeviceImports"];
+                };
+            };
+        };
+    };
+    startDeviceImport: {
+        parameters: {
+            query?: {
+                /** @description Issue certificates: `missing` for the devices that have no valid one, or `all`. Default: `none`. */
+                certificates?: string;
+                /** @description The validity of the certificates, such as `90d` or `10y`. Default: `provisioning.certificate_validity`. */
+                valid_for?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** @description The CSV file. `text/csv` is also accepted */
+        requestBody: {
+            content: {
+                "application/octet-stream": components["schemas"]["FileContent"];
+            };
+        };
+        responses: {
+            /** @description The import has started */
+            202: {
+                headers: {
+                    /** @description The URL path */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeviceImport"];
+                };
+            };
+        };
+    };
+    getDeviceImport: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The import ID.
+                 * @example 5f0c2a9e7b1d4c38
+                 */
+                import_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The import */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeviceImport"];
+                };
+            };
+        };
+    };
+    deleteDeviceImport: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The import ID.
+                 * @example 5f0c2a9e7b1d4c38
+                 */
+                import_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The import was deleted */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    cancelDeviceImport: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The import ID.
+                 * @example 5f0c2a9e7b1d4c38
+                 */
+                import_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["EmptyRequest"];
+            };
+        };
+        responses: {
+            /** @description The import */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeviceImport"];
+                };
+            };
+        };
+    };
+    listDeviceImportCertificates: {
+        parameters: {
+            query?: {
+                /** @description The `next` value of the previous page, unchanged. */
+                cursor?: string;
+            };
+            header?: never;
+            path: {
+                /**
+                 * @description The import ID.
+                 * @example 5f0c2a9e7b1d4c38
+                 */
+                import_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A page of certificates */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeviceImportCertificates"];
+                };
+            };
+        };
+    };
+    listDeviceImportFailures: {
+        parameters: {
+            query?: {
+                /** @description The `next` value of the previous page, unchanged. */
+                cursor?: string;
+            };
+            header?: never;
+            path: {
+                /**
+                 * @description The import ID.
+                 * @example 5f0c2a9e7b1d4c38
+                 */
+                import_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A page of rows */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeviceImportFailures"];
+                };
+            };
+        };
+    };
     listDevices: {
         parameters: {
             query?: {
@@ -16536,7 +17066,13 @@ export interface operations {
     };
     registerDevice: {
         parameters: {
-            query?: never;
+            query?: {
+                /**
+                 * @description The validity of the certificate, such as `90d` or `10y`. Default: `provisioning.certificate_validity`, which only a user or
+                 *     a token can exceed.
+                 */
+                valid_for?: string;
+            };
             header?: never;
             path?: never;
             cookie?: never;
@@ -21760,6 +22296,30 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["SilenceRevisions"];
+                };
+            };
+        };
+    };
+    testUnsavedSink: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["SinkTestRequest"];
+            };
+        };
+        responses: {
+            /** @description The result */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SinkTest"];
                 };
             };
         };
