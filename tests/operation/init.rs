@@ -1,10 +1,15 @@
 //! `umbel init` in a directory of its own. The package test covers the installed service.
 
-use std::{fs, net::SocketAddr, path::PathBuf, process::Command};
+use std::{
+    fs,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use umbel_tests::{Https, Outcome, mosquitto, outcome, program, umbel};
+use umbel_tests::{Https, Outcome, Session, outcome, program, umbel};
 
 const SHIPPED: &str = include_str!("../../node/deploy/umbel.toml");
 
@@ -49,14 +54,14 @@ impl Installation {
         succeeds(outcome(command.args(arguments), ""))
     }
 
-    fn publish_as(&self, device: &str, credentials: PathBuf) {
+    fn publish_as(&self, device: &str, credentials: &Path) {
         let topic = format!("umbel/devices/{device}/telemetry");
-        let arguments = ["-i", device, "-q", "1", "-t", &topic, "-m", "{}"];
-        let mut command = mosquitto("mosquitto_pub", self.address("\"mqtts\""), &arguments);
-        command
-            .args("--cafile ca.pem --cert device.pem --key device.key".split(' '))
-            .current_dir(credentials);
-        succeeds(outcome(&mut command, ""));
+        let [ca, certificate, key] =
+            ["ca.pem", "device.pem", "device.key"].map(|name| credentials.join(name));
+        let mut session = Session::new(device).with_certificate(&ca, &certificate, &key);
+
+        assert_eq!(session.try_open(self.address("\"mqtts\"")), Some(0));
+        assert_eq!(session.publish(&topic, "{}"), 0);
     }
 }
 
@@ -87,8 +92,8 @@ fn devices_connect_and_the_administrator_logs_in_after_init() {
     let (_, code) = output.split_once("/login#code=").unwrap();
     let login = json!({ "code": code.lines().next() });
     let api = Https::new(node.address("[api]"), &node.path("ca.pem"), None);
-    assert_eq!(api.call("GET", "/api/v1/devices", &Value::Null).status, 401);
-    api.ok("POST", "/api/v1/login/link", &login);
+    assert_eq!(api.call("GET", "devices", &Value::Null).status, 401);
+    api.ok("POST", "login/link", &login);
     assert!(
         !node
             .read("umbel.log")
@@ -96,7 +101,7 @@ fn devices_connect_and_the_administrator_logs_in_after_init() {
     );
 
     node.ctl(&["device", "create", "door-7"]);
-    node.publish_as("door-7", node.path("door-7"));
+    node.publish_as("door-7", &node.path("door-7"));
 
     // A repeat also stores the CA on a node that has users but cannot sign.
     node.ctl(&["resource", "delete", "authority", "default", "--force"]);
@@ -107,7 +112,7 @@ fn devices_connect_and_the_administrator_logs_in_after_init() {
 
     fs::write(node.path("fleet.csv"), "id\ndoor-8\n").unwrap();
     node.ctl(&["device", "import", "fleet.csv", "--certificates"]);
-    node.publish_as("door-8", node.path("devices/door-8"));
+    node.publish_as("door-8", &node.path("devices/door-8"));
 }
 
 #[test]
@@ -168,5 +173,5 @@ fn a_joined_node_accepts_the_devices_of_the_first_node() {
     assert_eq!(second.read("data/log/segment"), "standalone");
     assert!(second.path("data/joined/log").exists());
     assert!(!second.path("ca.key").exists());
-    second.publish_as("door-7", first.path("door-7"));
+    second.publish_as("door-7", &first.path("door-7"));
 }
