@@ -38,7 +38,7 @@ impl Version {
 /// All versions of a template.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Versions {
-    versions: Vec<Version>,
+    entries: Vec<Version>,
     default_number: u64,
     next_number: u64,
 }
@@ -57,7 +57,7 @@ impl Versions {
     /// Creates the initial version of a new template.
     pub fn first(document: &str, now: Timestamp) -> Self {
         Self {
-            versions: vec![Version {
+            entries: vec![Version {
                 number: 1,
                 created_at: Some(now),
                 document: Json::Text(document.into()),
@@ -86,7 +86,7 @@ impl Versions {
             };
             return Ok(Self {
                 default_number: version.number,
-                versions: vec![version],
+                entries: vec![version],
                 next_number,
             });
         }
@@ -127,7 +127,7 @@ impl Versions {
             return Err(spec.error("next_version", detail));
         }
         Ok(Self {
-            versions,
+            entries: versions,
             default_number,
             next_number,
         })
@@ -135,7 +135,7 @@ impl Versions {
 
     /// Returns the versions in ascending order.
     pub fn all(&self) -> &[Version] {
-        &self.versions
+        &self.entries
     }
 
     /// Returns the number of the version used for provisioning.
@@ -144,21 +144,18 @@ impl Versions {
     }
 
     pub fn get(&self, number: u64) -> Result<&Version, VersionError> {
-        let version = self
-            .versions
-            .iter()
-            .find(|version| version.number == number);
+        let version = self.entries.iter().find(|version| version.number == number);
         version.ok_or(VersionError::Unknown(number))
     }
 
     /// Adds an inactive version and returns its number.
     pub fn add(&mut self, document: &str, now: Timestamp) -> Result<u64, VersionError> {
-        if self.versions.len() >= VERSIONS_MAX {
+        if self.entries.len() >= VERSIONS_MAX {
             return Err(VersionError::Full);
         }
         let number = self.next_number;
         self.next_number = number.saturating_add(1);
-        self.versions.push(Version {
+        self.entries.push(Version {
             number,
             created_at: Some(now),
             document: Json::Text(document.into()),
@@ -176,7 +173,7 @@ impl Versions {
         if number == self.default_number {
             return Err(VersionError::IsDefault(number));
         }
-        self.versions.retain(|version| version.number != number);
+        self.entries.retain(|version| version.number != number);
         Ok(())
     }
 
@@ -196,7 +193,7 @@ impl Versions {
 
         spec.insert(
             "versions",
-            Json::Array(self.versions.iter().map(entry).collect()),
+            Json::Array(self.entries.iter().map(entry).collect()),
         );
         spec.insert("next_version", self.next_number.into());
         if let Ok(default_version) = self.get(self.default_number) {

@@ -30,7 +30,7 @@ const ERROR_COUNTS: [Count; 9] = [
 ];
 
 pub(super) struct Terminal {
-    is_terminal: bool,
+    is_interactive: bool,
     devices: u32,
     duration: Duration,
     /// Lines on the screen.
@@ -43,7 +43,7 @@ pub(super) struct Terminal {
 impl Terminal {
     pub(super) fn new(shape: &Shape) -> Self {
         Self {
-            is_terminal: stderr().is_terminal(),
+            is_interactive: stderr().is_terminal(),
             devices: shape.devices,
             duration: shape.duration.duration(),
             lines_drawn: 0,
@@ -54,7 +54,7 @@ impl Terminal {
 
     /// Redraws the view. `measured` is the elapsed measurement time.
     pub(super) fn show(&mut self, second: &SecondStats, measured: Duration) {
-        if !self.is_terminal {
+        if !self.is_interactive {
             return;
         }
         let text = self.text(second, measured);

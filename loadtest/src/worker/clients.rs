@@ -62,7 +62,7 @@ pub(super) struct Clients {
     /// Shared scratch buffers: outgoing packets, incoming bytes and due clients.
     pub(super) out: Vec<u8>,
     pub(super) inbound: Vec<u8>,
-    pub(super) due_clients: Vec<u32>,
+    pub(super) due_indexes: Vec<u32>,
 }
 
 pub(super) struct Client {
@@ -180,7 +180,7 @@ impl Clients {
             limiter: ConnectLimiter::new(connecting_max),
             out: Vec::new(),
             inbound: Vec::new(),
-            due_clients: Vec::new(),
+            due_indexes: Vec::new(),
             names,
             assignment,
         })

@@ -19,12 +19,12 @@ impl Clients {
     /// Processes due timers. Returns `true` if a backlog remains.
     pub(super) fn run_timers(&mut self, now: Micros) -> bool {
         let until = now.min(self.wheel.done() + CATCH_UP_MAX);
-        let mut clients = std::mem::take(&mut self.due_clients);
+        let mut clients = std::mem::take(&mut self.due_indexes);
         self.wheel.advance(until, &mut clients);
         for client in clients.drain(..) {
             self.on_timer(client);
         }
-        self.due_clients = clients;
+        self.due_indexes = clients;
 
         for _ in 0..BACKLOG_BATCH {
             let Some(client) = self.backlog.pop_front() else {

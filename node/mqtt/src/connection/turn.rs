@@ -123,7 +123,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         // events. The client is not at fault if its socket is waiting for the server.
         match ready!(self.timer.poll(cx, now, self.last_input, stalled_since)) {
             Expired::KeepAlive if self.stream.is_socket_ready(PollFlags::IN) => {
-                self.last_input = now
+                self.last_input = now;
             },
             Expired::WriteStall if self.stream.is_socket_ready(PollFlags::OUT) => {
                 self.stalled_since = Some(now);

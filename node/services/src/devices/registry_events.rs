@@ -30,7 +30,7 @@ use crate::{
 const REGION: &str = "us-east-1";
 
 struct Event {
-    event_type: EventType,
+    category: EventType,
     /// The topic between `$aws/events` and the operation.
     subject: String,
     operation: &'static str,
@@ -48,7 +48,7 @@ const DEVICE_EVENTS: [(EventType, u8); 3] = [
 pub(super) fn enabled_device_events(catalog: &Catalog) -> u8 {
     let enabled = DEVICE_EVENTS
         .iter()
-        .filter(|(event_type, _)| catalog.publishes(*event_type));
+        .filter(|(category, _)| catalog.publishes(*category));
     enabled.map(|(_, bit)| bit).sum()
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn device_messages(
     let is_enabled = |event: &Event| {
         DEVICE_EVENTS
             .iter()
-            .any(|(event_type, bit)| *event_type == event.event_type && types & bit != 0)
+            .any(|(category, bit)| *category == event.category && types & bit != 0)
     };
     let events = thing_events(device.as_str(), before, after).into_iter();
     events
@@ -123,7 +123,7 @@ pub async fn change_catalog(services: &Services, change: Change) -> Result<Outco
 
     events.retain(|event| {
         services.devices.publishes_events
-            && catalog.read(|snapshot| snapshot.publishes(event.event_type))
+            && catalog.read(|snapshot| snapshot.publishes(event.category))
     });
     for event in events {
         let devices = &services.devices;
@@ -158,7 +158,7 @@ fn thing_events(
         _ => Some("created"),
     };
     let thing_event = operation.map(|operation| Event {
-        event_type: EventType::Thing,
+        category: EventType::Thing,
         subject: format!("thing/{name}"),
         operation,
         details: json!({
@@ -179,7 +179,7 @@ fn thing_events(
             .collect()
     });
     let types = diff_sets(&types).map(|(kind, operation)| Event {
-        event_type: EventType::ThingTypeAssociation,
+        category: EventType::ThingTypeAssociation,
         subject: format!("thingTypeAssociation/thing/{name}/thingType/{kind}"),
         operation,
         details: json!({ "thingId": thing_id, "thingName": name, "thingTypeName": kind }),
@@ -191,7 +191,7 @@ fn thing_events(
             .unwrap_or_default()
     });
     let groups = diff_sets(&groups).map(|(group, operation)| Event {
-        event_type: EventType::ThingGroupMembership,
+        category: EventType::ThingGroupMembership,
         subject: format!("thingGroupMembership/thingGroup/{group}/thing/{name}"),
         operation,
         details: json!({
@@ -211,7 +211,7 @@ fn type_event(name: &Name, resource: &Resource, operation: &'static str) -> Even
     let is_deprecated = DeviceType::from_resource(resource).is_deprecated;
 
     Event {
-        event_type: EventType::ThingType,
+        category: EventType::ThingType,
         subject: format!("thingType/{name}"),
         operation,
         details: json!({
@@ -237,7 +237,7 @@ fn group_event(
     });
 
     Event {
-        event_type: EventType::ThingGroup,
+        category: EventType::ThingGroup,
         subject: format!("thingGroup/{name}"),
         operation,
         details: json!({
@@ -256,7 +256,7 @@ fn group_event(
 
 fn hierarchy_event(child: &Name, parent: &Name, operation: &'static str) -> Event {
     Event {
-        event_type: EventType::ThingGroupHierarchy,
+        category: EventType::ThingGroupHierarchy,
         subject: format!("thingGroupHierarchy/thingGroup/{parent}/childThingGroup/{child}"),
         operation,
         details: json!({
@@ -272,7 +272,7 @@ impl Event {
     fn into_message(self, now: Timestamp) -> Message {
         let topic = format!("$aws/events/{}/{}", self.subject, self.operation);
         let head = json!({
-            "eventType": format!("{}_EVENT", self.event_type.as_str().to_uppercase()),
+            "eventType": format!("{}_EVENT", self.category.as_str().to_uppercase()),
             "eventId": id(&format!("{topic} {} {}", now.millis(), self.details)),
             "timestamp": now.millis(),
             "operation": self.operation.to_uppercase(),
