@@ -44,7 +44,7 @@ pub struct Config {
     /// change. A longer time only hides disconnected clients.
     pub resync_timeout: Duration,
     /// Processing deadline of a forwarded connect. Queuing may add a third, for a total of
-    /// [`crate::Timing::deadline`], after which the gateway gives up.
+    /// [`crate::Timing::request_timeout`], after which the gateway gives up.
     pub connect_timeout: Duration,
     /// Applies to the timeouts and latency targets that are not fields of this struct.
     pub timeout_scale: TimeoutScale,

@@ -24,7 +24,8 @@ pub(crate) struct NodeHandle {
 }
 
 impl NodeHandle {
-    /// Creates the handle for node `n`. `place` holds its endpoints, or `None` while it is down.
+    /// Creates the handle for node `n`. `endpoints` holds its endpoints, or `None` while it is
+    /// down.
     pub(crate) fn new(
         n: usize,
         endpoints: watch::Receiver<Option<Endpoints>>,

@@ -39,7 +39,7 @@ pub(crate) fn device(n: u16, devices: u16) -> String {
 const REQUESTS_MAX: usize = 1_024;
 
 /// Connects an MQTT client without reconnects or resends, so that every outcome is recorded. With a
-/// persistent session (`clean` is false), the caller must acknowledge messages.
+/// persistent session (`clean_session` is false), the caller must acknowledge messages.
 pub(crate) async fn connect(
     id: &str,
     endpoints: Endpoints,
@@ -65,7 +65,7 @@ pub(crate) async fn connect(
     Ok((client, events))
 }
 
-/// Skips packets until one satisfies `is_due`.
+/// Skips packets until one satisfies `is_expected`.
 pub(crate) async fn await_packet(
     events: &mut EventLoop,
     name: &'static str,

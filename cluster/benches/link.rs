@@ -104,7 +104,7 @@ async fn run(seconds: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Sends requests from `askers` tasks, each with one request in flight.
+/// Sends requests from `concurrency` tasks, each with one request in flight.
 async fn bench_requests(
     node: &Arc<TcpTransport>,
     concurrency: u32,

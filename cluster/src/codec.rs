@@ -176,7 +176,7 @@ pub(crate) fn decode_meta<T: Decode<()>>(
     decode(label, META_FORMAT, bytes)
 }
 
-/// `expected` is a capacity hint that avoids reallocations.
+/// `capacity` is a capacity hint that avoids reallocations.
 fn encode(format: u8, capacity: usize, value: impl Encode) -> Result<Vec<u8>, EncodeError> {
     let mut bytes = Vec::with_capacity(capacity);
     bytes.push(format);

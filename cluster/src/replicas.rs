@@ -20,7 +20,7 @@ impl LocalReplicas {
         self.0.load().get(&shard).cloned()
     }
 
-    /// Calls `then` with a replica. Cheaper than [`LocalReplicas::get`].
+    /// Calls `f` with a replica. Cheaper than [`LocalReplicas::get`].
     pub(crate) fn with<T>(&self, shard: ShardId, f: impl FnOnce(&Arc<Shard>) -> T) -> Option<T> {
         self.0.load().get(&shard).map(f)
     }

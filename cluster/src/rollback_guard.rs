@@ -106,7 +106,8 @@ impl RollbackGuard {
         is_verified
     }
 
-    /// Starts probation if `met`, the last boot of this node that a peer saw, reveals a rollback.
+    /// Starts probation if `last_seen_boot`, the last boot of this node that a peer saw, reveals a
+    /// rollback.
     async fn handle_rollback(&self, last_seen_boot: Option<Boot>) -> bool {
         let _rollback_guard = self.rollback_lock.lock().await;
         let boot_count = match identity::load_boot_count(self.log.as_ref()) {

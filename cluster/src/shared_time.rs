@@ -38,7 +38,7 @@ pub struct SharedTime {
     peer_samples: Mutex<BTreeMap<NodeId, VecDeque<i64>>>,
 }
 
-/// Maps the monotonic clock to cluster time, starting at `from`.
+/// Maps the monotonic clock to cluster time, starting at `base_instant`.
 #[derive(Clone, Copy, Debug)]
 struct TimeMapping {
     base_instant: BootInstant,

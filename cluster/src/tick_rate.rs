@@ -29,7 +29,7 @@ impl PollRate {
         self.0.send_replace(Instant::now() + FAST_POLL_PERIOD);
     }
 
-    /// Creates a timer with the fast interval `alert` and the slow interval `calm`.
+    /// Creates a timer with the fast interval `fast` and the slow interval `idle`.
     pub(crate) fn interval(&self, fast: Duration, idle: Duration) -> AdaptiveInterval {
         AdaptiveInterval {
             boost_until: self.0.subscribe(),

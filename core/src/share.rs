@@ -97,7 +97,7 @@ impl<P> Default for MemberSearch<P> {
 }
 
 impl<P: Copy> MemberSearch<P> {
-    /// Starts a round of offers. The random `draw` picks the first location, so that each connected
+    /// Starts a round of offers. The random `seed` picks the first location, so that each connected
     /// member is equally likely.
     pub fn begin(&mut self, placements: &[MemberPlacement<P>], seed: u64) {
         self.candidates.clear();

@@ -24,7 +24,7 @@ impl<T> Monitor<T> {
         result
     }
 
-    /// Waits until `look` returns `Some`. `Duration::MAX` means no timeout.
+    /// Waits until `check` returns `Some`. `Duration::MAX` means no timeout.
     pub(crate) fn wait<R>(
         &self,
         timeout: Duration,

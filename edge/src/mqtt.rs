@@ -184,7 +184,7 @@ impl MqttConnection {
         self.request_on(topic, body, response_topic)
     }
 
-    /// Sends a request. `answers` builds the response topics from `accepted` and `rejected`.
+    /// Sends a request. `response_topic` builds the response topics from `accepted` and `rejected`.
     pub(crate) fn request_on(
         &self,
         topic: &str,

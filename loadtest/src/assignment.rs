@@ -89,7 +89,7 @@ pub(crate) enum Cue {
 /// Selection offset for the devices that go silent.
 const SILENCE_OFFSET: f64 = 0.25;
 
-/// Returns whether the `nth` device goes silent, in a fleet without other special roles.
+/// Returns whether device `index` goes silent, in a fleet without other special roles.
 pub(crate) fn falls_silent(index: u32, share: f64) -> bool {
     is_in_share(index, share, SILENCE_OFFSET)
 }

@@ -187,7 +187,7 @@ fn request() -> Result<String> {
     Ok(csr.pem()?)
 }
 
-/// Enrolls devices with a concurrency of `at_once`, and returns the latencies.
+/// Enrolls devices with a concurrency of `concurrency`, and returns the latencies.
 async fn enroll_all(
     client: &Arc<EnrollmentClient>,
     devices: usize,

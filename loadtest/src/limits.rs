@@ -82,8 +82,8 @@ pub(crate) fn divide(shape: &Shape, server: &Server) -> Result<WorkerPlan> {
     machine.divide(shape.devices.into(), server)
 }
 
-/// Checks the limits for nodes that will be started locally. `all` is the total number of
-/// connections, and `most` is the maximum in one process, whether client or node.
+/// Checks the limits for nodes that will be started locally. `total` is the total number of
+/// connections, and `per_process` is the maximum in one process, whether client or node.
 pub(crate) fn check(total: usize, per_process: usize) -> Result<()> {
     let files = raise_files()?;
     ensure!(

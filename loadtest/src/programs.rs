@@ -12,7 +12,7 @@ const SERVERS: [&str; 2] = ["/usr/sbin", "/usr/local/sbin"];
 /// Output directory of `cargo install --root target/peers`, relative to this executable.
 const PEERS: &str = "../peers/bin";
 
-/// Returns `named`, or by default the program `name` next to this executable.
+/// Returns `override_path`, or by default the program `name` next to this executable.
 pub(crate) fn sibling_program(name: &str, override_path: Option<&Path>) -> Result<PathBuf> {
     if let Some(path) = override_path {
         return Ok(path.to_owned());
@@ -26,7 +26,8 @@ pub(crate) fn sibling_program(name: &str, override_path: Option<&Path>) -> Resul
     Ok(path)
 }
 
-/// Returns `named`, or searches for the program `name`. Returns `None` if it is not installed.
+/// Returns `override_path`, or searches for the program `name`. Returns `None` if it is not
+/// installed.
 pub(crate) fn find_installed(name: &str, override_path: Option<&Path>) -> Result<Option<PathBuf>> {
     if let Some(path) = override_path {
         let exists = path.exists();

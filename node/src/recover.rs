@@ -18,8 +18,8 @@ use crate::{backup::versions, clock::SystemClock, compose::OfflineStore, config:
 /// Timeout for checking whether another node still runs.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Creates the new cluster and returns the report for the user. `are_lost` confirms that the other
-/// nodes will never run again.
+/// Creates the new cluster and returns the report for the user. `others_are_lost` confirms that the
+/// other nodes will never run again.
 pub(crate) async fn recover(config: &Config, others_are_lost: bool) -> Result<String> {
     let folder = &config.node.data_dir;
     let old_identity = ClusterIdentity::load(folder)?;

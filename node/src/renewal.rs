@@ -46,8 +46,8 @@ fn renewal_path(data_dir: &Path, certificate: &CertificateDer<'_>) -> PathBuf {
     data_dir.join(FOLDER).join(format!("{id}.pem"))
 }
 
-/// Starts the task that renews certificates after two thirds of their lifetime. `heard` signals
-/// catalog changes, because the signing CA may appear later.
+/// Starts the task that renews certificates after two thirds of their lifetime. `catalog_changes`
+/// signals catalog changes, because the signing CA may appear later.
 pub(crate) fn start(
     signers: &Arc<Signers>,
     listeners: TlsListeners,

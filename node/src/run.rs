@@ -353,8 +353,8 @@ async fn dev_node(args: DevArgs) -> ExitCode {
 /// Set if a start was interrupted. Its tasks run until the process exits.
 static WAS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-/// Starts a node, announces its addresses and drains it on shutdown. The value that `ready` returns
-/// is dropped before the drain.
+/// Starts a node, announces its addresses and drains it on shutdown. The value that `on_ready`
+/// returns is dropped before the drain.
 async fn serve<T>(
     config: &Config,
     path: Option<&Path>,

@@ -119,10 +119,10 @@ pub trait GroupLog: Send + Sync + 'static {
     /// Blocks only when the queue of the whole node is full.
     fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, callback: WriteCallback);
 
-    /// Removes the entries from index `since` on, itself included.
+    /// Removes the entries from index `from_index` on, itself included.
     fn truncate(&self, group: GroupId, from_index: u64, callback: WriteCallback);
 
-    /// Atomically removes the entries up to and including `upto` and sets [`Meta::Purged`].
+    /// Atomically removes the entries up to and including `last_index` and sets [`Meta::Purged`].
     fn purge(&self, group: GroupId, last_index: u64, purged: Bytes, callback: WriteCallback);
 
     /// The value last set.

@@ -123,7 +123,7 @@ impl Source {
         read_mark(&mut BufReader::new(SourceCursor(self, 0)), self.shard)
     }
 
-    /// Reads `most` bytes at `offset`, or fewer at the end of the snapshot.
+    /// Reads `limit` bytes at `offset`, or fewer at the end of the snapshot.
     pub fn read_at(&self, offset: u64, limit: usize) -> io::Result<Vec<u8>> {
         let remaining = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
         let mut bytes = vec![0; limit.min(remaining)];
@@ -228,7 +228,7 @@ impl<W: io::Write> Writer<W> {
     }
 }
 
-/// Reads and verifies a snapshot, passing each row to `each`. The rows are valid only if this
+/// Reads and verifies a snapshot, passing each row to `visit`. The rows are valid only if this
 /// returns `Ok`.
 pub(crate) fn read(
     input: &mut dyn Read,
@@ -271,8 +271,8 @@ pub(crate) fn read(
     }
 }
 
-/// Reads and verifies a standalone snapshot, such as one from a backup, passing each row to `each`.
-/// The rows are valid only if this returns `Ok`.
+/// Reads and verifies a standalone snapshot, such as one from a backup, passing each row to
+/// `visit`. The rows are valid only if this returns `Ok`.
 pub fn read_rows(
     input: &mut dyn Read,
     shard: ShardId,
@@ -287,7 +287,7 @@ pub fn read_rows(
     })
 }
 
-/// Builds a snapshot that contains only `tables`. Reads `whole` twice.
+/// Builds a snapshot that contains only `tables`. Reads `source` twice.
 pub fn extract_tables(source: &Snapshot, tables: &[Table]) -> Result<Vec<u8>, StateError> {
     let shard = source.shard;
     let io_error = |error: io::Error| StateError::Io(error.to_string());

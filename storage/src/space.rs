@@ -172,7 +172,7 @@ pub fn is_disk_unwritable(error: &io::Error) -> bool {
 }
 
 impl DiskSpace {
-    /// Creates a monitor that calls `probe` at most once per `every`.
+    /// Creates a monitor that calls `probe` at most once per `probe_interval`.
     pub fn new(probe: Probe, reserve_bytes: u64, probe_interval: Duration) -> Self {
         Self {
             probe,

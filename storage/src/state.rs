@@ -135,8 +135,8 @@ pub trait State: Send + Sync + 'static {
     /// `apply` on the shard meanwhile. Slow: reads the whole shard.
     fn snapshot(&self, shard: ShardId) -> Result<Snapshot, StateError>;
 
-    /// Like [`State::snapshot`], but the caller may apply again as soon as `pinned` was called. The snapshot holds the rows of
-    /// that moment.
+    /// Like [`State::snapshot`], but the caller may apply again as soon as `on_pinned` was called.
+    /// The snapshot holds the rows of that moment.
     fn snapshot_online(
         &self,
         shard: ShardId,

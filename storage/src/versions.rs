@@ -20,7 +20,7 @@ const SKIPPED_PER_SECOND: u64 = 10;
 /// that range.
 pub const SKIPPED_MAX: u64 = 1_000_000_000;
 
-/// Returns how many versions to skip if the lost nodes may have kept running for `unknown`.
+/// Returns how many versions to skip if the lost nodes may have kept running for `elapsed`.
 pub fn versions_to_skip(elapsed: Duration) -> u64 {
     let by_age = elapsed.as_secs().saturating_mul(SKIPPED_PER_SECOND);
     by_age.saturating_add(SKIPPED_MIN).min(SKIPPED_MAX)

@@ -60,7 +60,7 @@ fn assert_not_stale(node: &Member, device: &str, version: u64) {
     }
 }
 
-/// Two nodes acknowledge writes. One is killed, and `spoil` damages the other's disk. The damaged
+/// Two nodes acknowledge writes. One is killed, and `corrupt` damages the other's disk. The damaged
 /// node and the node that missed the writes are then a majority, but must not form a quorum.
 fn check_stale_majority(corrupt: impl FnOnce(&Path, &Path)) {
     let mut cluster = Cluster::start();

@@ -277,7 +277,7 @@ impl Cluster {
         self.nodes[n].launcher.namespace().unwrap()
     }
 
-    /// Makes node `deaf` drop packets from node `to`. The other direction is unaffected.
+    /// Makes node `receiver` drop packets from node `sender`. The other direction is unaffected.
     pub fn block_one_way(&self, receiver: usize, sender: usize) {
         self.namespace(receiver)
             .drop_packets_from(self.namespace(sender))

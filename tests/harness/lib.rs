@@ -59,7 +59,8 @@ pub use umbel_testbed::{
 /// Ends a wait that hangs. It exceeds the timeouts of the product, so that a retry can succeed.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Polls `state` until it returns a value. `why` describes the condition in the timeout message.
+/// Polls `poll` until it returns a value. `description` describes the condition in the timeout
+/// message.
 pub fn eventually<T>(description: impl Display, mut poll: impl FnMut() -> Option<T>) -> T {
     umbel_testbed::until(TEST_TIMEOUT, description, || Ok(poll())).unwrap()
 }

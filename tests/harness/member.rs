@@ -26,7 +26,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// Creates a node without starting it. `more` is appended to its configuration.
+    /// Creates a node without starting it. `extra_config` is appended to its configuration.
     pub(crate) fn new(
         folder: &Path,
         config: &ClusterNode<'_>,
@@ -157,7 +157,7 @@ impl Member {
         self.running().signal(Signal::KILL).unwrap();
     }
 
-    /// Delays every log sync by `by` until the returned guard is dropped. Needs root and strace.
+    /// Delays every log sync by `delay` until the returned guard is dropped. Needs root and strace.
     pub fn slow_disk(&self, delay: Duration) -> SlowDisk {
         SlowDisk::attach(self.pid(), delay).unwrap()
     }

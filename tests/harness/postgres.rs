@@ -124,7 +124,7 @@ impl Postgres {
         .unwrap()
     }
 
-    /// Returns a sink spec for this server, extended with the fields of `more`.
+    /// Returns a sink spec for this server, extended with the fields of `extra_fields`.
     pub fn sink(&self, extra_fields: &Value) -> Value {
         let mut spec = json!({
             "type": "postgres", "url": format!("postgres://umbel@127.0.0.1:{}/fleet", self.port),

@@ -222,7 +222,7 @@ impl State {
         }
     }
 
-    /// Resizes the window after a request that started at `since`.
+    /// Resizes the window after a request that started at `started_at`.
     fn adapt(&mut self, started_at: Instant, is_refused: bool) {
         let latency = started_at.elapsed();
         if is_refused || latency >= self.limits.latency_threshold {

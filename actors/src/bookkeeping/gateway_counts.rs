@@ -42,7 +42,7 @@ impl GatewayCounts {
             .unwrap_or_default()
     }
 
-    /// The digest of an incarnation's clients, excluding `without`, which is evaluated under the
+    /// The digest of an incarnation's clients, excluding `excluded`, which is evaluated under the
     /// lock.
     pub(crate) fn digest(
         &self,
@@ -59,8 +59,8 @@ impl GatewayCounts {
         clients.digest - excluded.map(|(_, digest)| digest).sum()
     }
 
-    /// Runs `change` and moves the client to its new `head`. Holds the lock throughout, because
-    /// recovery may clear the same slot.
+    /// Runs `change` and moves the client to its new `read_entry`. Holds the lock throughout,
+    /// because recovery may clear the same slot.
     pub(crate) fn update<T>(
         &self,
         read_entry: impl Fn() -> ClientEntry,

@@ -43,7 +43,7 @@ impl LeaseLapse {
         self.0.lock().long_lapse_ended_at
     }
 
-    /// Returns `true` during a lapse, and for `within` after a long one.
+    /// Returns `true` during a lapse, and for `window` after a long one.
     pub(crate) fn is_recent(&self, now: Tick, window: Duration) -> bool {
         let state = self.0.lock();
         state.lapsed_at.is_some()

@@ -37,7 +37,7 @@ pub(crate) enum Directive {
     Quarantine,
 }
 
-/// The failures of one device that still count. Bounded by the policy's `strikes_max`.
+/// The failures of one device that still count. Bounded by the policy's `failures_max`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RecentFailures(VecDeque<Tick>);
 

@@ -38,7 +38,7 @@ impl FleetRouter {
         self.0.call(GetCertificate { id: *id }).await
     }
 
-    /// Stores a certificate record if the current one satisfies `expect`. Idempotent.
+    /// Stores a certificate record if the current one satisfies `precondition`. Idempotent.
     pub async fn put_certificate(
         &self,
         certificate: Certificate,

@@ -378,7 +378,7 @@ pub(super) fn by_age(
     Ok(page)
 }
 
-/// Passes all matching certificates to `see` in batches.
+/// Passes all matching certificates to `visit` in batches.
 fn scan(
     shards: &[Arc<Shard>],
     filter: &Filter,

@@ -316,7 +316,7 @@ impl Delivery {
         Ok(end > offset)
     }
 
-    /// Reads this consumer's messages from the next records that end at or before `limit`.
+    /// Reads this consumer's messages from the next records that end at or before `end_max`.
     fn read(&self, start: u64, end_max: u64) -> Result<Batch, Refused> {
         let identity = self.shard.tail(self.term)?.identity;
         let mut scanner = Scanner::new(self.shard.rows(), start);

@@ -86,7 +86,7 @@ impl LocalFleet {
         self.progress(shards, ConfigurationProgress::STUCK_MAX)
     }
 
-    /// Returns the counts, and up to `named` IDs of devices that cannot be configured.
+    /// Returns the counts, and up to `stuck_max` IDs of devices that cannot be configured.
     fn progress(
         &self,
         shards: &[ShardId],
@@ -380,7 +380,7 @@ impl Distributor {
             + Duration::from_secs(1) / rate;
     }
 
-    /// Handles completed updates, and waits until at most `left` are in flight.
+    /// Handles completed updates, and waits until at most `limit` are in flight.
     async fn drain_to(&mut self, limit: usize) {
         loop {
             let result = if self.in_flight.len() > limit {

@@ -270,7 +270,7 @@ impl EventStore {
         self.call(shard, EventOperation::Held(files)).await
     }
 
-    /// Returns a batch of the files at `place` that await deletion, by shard. Shards without an
+    /// Returns a batch of the files at `location` that await deletion, by shard. Shards without an
     /// owner are left for a later call.
     pub async fn garbage(
         &self,

@@ -88,7 +88,7 @@ impl ShardLimiter {
     }
 }
 
-/// Divides `all` permits among the shards, with at least `min` each.
+/// Divides `total` permits among the shards, with at least `min` each.
 pub(super) fn permits_per_shard(total: usize, shards: usize, min: usize) -> u16 {
     let permits = (total / shards.max(1)).max(min);
     u16::try_from(permits).unwrap_or(u16::MAX)

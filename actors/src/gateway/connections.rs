@@ -242,7 +242,7 @@ impl Gateway {
     }
 
     /// Returns the abandoned connects that are due for review. Each is reviewed at once, and again
-    /// after `sure_after`, because its command may be in flight until then.
+    /// after `abandon_expiry`, because its command may be in flight until then.
     pub(crate) fn due_for_review(
         &self,
         shard: ShardId,
@@ -260,8 +260,8 @@ impl Gateway {
         due.map(|(client, _)| client.clone()).take(limit).collect()
     }
 
-    /// Records that an owner has reviewed an abandoned connect. `asked` is when the request was
-    /// sent.
+    /// Records that an owner has reviewed an abandoned connect. `requested_at` is when the request
+    /// was sent.
     pub(super) fn mark_reviewed(
         &self,
         shard: ShardId,

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Timeout of a connection query, which is only a table lookup. A connect waits for the query and
-/// has twice this timeout ([`crate::router::Timing::deadline`]).
+/// has twice this timeout ([`crate::router::Timing::request_timeout`]).
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Gateways for Inner {

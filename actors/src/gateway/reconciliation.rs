@@ -168,8 +168,8 @@ enum TaskOutcome {
 struct Reconciler {
     inner: Arc<Inner>,
     tasks: JoinSet<TaskOutcome>,
-    /// Shards with a running reconciliation. `telling` and `reviewing` are the same for disconnects
-    /// and reviews.
+    /// Shards with a running reconciliation. `reporting` and `reviewing` are the same for
+    /// disconnects and reviews.
     reconciling: BTreeSet<ShardId>,
     reporting: BTreeSet<ShardId>,
     reviewing: BTreeSet<ShardId>,

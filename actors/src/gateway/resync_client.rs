@@ -30,7 +30,7 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Sends this node's connections for a shard and closes those that the owner reports as obsolete.
 /// Returns `true` if the owner accepted everything.
 ///
-/// `is_thorough` always sends the full list, because a summary may not reveal the mismatch.
+/// `is_full` always sends the full list, because a summary may not reveal the mismatch.
 pub(crate) async fn reconcile_shard(
     inner: &Arc<Inner>,
     shard: ShardId,

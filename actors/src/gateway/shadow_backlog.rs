@@ -36,7 +36,7 @@ struct Episode {
     interval: Interval,
 }
 
-/// Clients that have entered and left the queue since `began`.
+/// Clients that have entered and left the queue since `started_at`.
 struct Interval {
     started_at: Instant,
     arrivals: usize,

@@ -50,7 +50,7 @@ impl KvStore {
         self.0.0.call(request).await
     }
 
-    /// Compare-and-swap: stores `value` with the expiry time `until` if the current value is
+    /// Compare-and-swap: stores `value` with the expiry time `expires_at` if the current value is
     /// `expected`. Returns the resulting value.
     pub async fn swap(
         &self,

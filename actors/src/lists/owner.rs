@@ -150,7 +150,7 @@ impl ListContext<'_> {
         self.commit(contents, (entries, sync_writes), changed).await
     }
 
-    /// `tracked` holds the site sync writes to commit with the change.
+    /// `sync_writes` holds the site sync writes to commit with the change.
     pub(super) async fn commit(
         &mut self,
         contents: BTreeMap<String, Option<Content>>,

@@ -201,7 +201,7 @@ impl FleetRouter {
     }
 
     /// Assigns the profile to a device that has none. A device of another type is assigned only if
-    /// `is_sure` is set. Returns `false` if the device does not exist.
+    /// `is_certain` is set. Returns `false` if the device does not exist.
     pub async fn assign_profile(
         &self,
         profile: &Profile,

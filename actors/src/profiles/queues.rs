@@ -71,8 +71,8 @@ impl JobQueues {
         Ok(is_new)
     }
 
-    /// Releases the `done` bytes of the previous job and returns the device's next job. On `None`
-    /// the task must exit.
+    /// Releases the `finished_bytes` of the previous job and returns the device's next job. On
+    /// `None` the task must exit.
     fn next(&self, device: &DeviceId, finished_bytes: usize) -> Option<(Job, ResultSender)> {
         let mut state = self.0.lock();
         state.bytes -= finished_bytes;

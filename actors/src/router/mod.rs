@@ -75,8 +75,8 @@ pub struct Timing {
     pub reconcile_interval: Duration,
     /// Retry interval of failed notifications to owners.
     pub retry_interval: Duration,
-    /// Time after which an abandoned command can no longer be in flight. Three times `deadline`,
-    /// because the last attempt may have waited in queues.
+    /// Time after which an abandoned command can no longer be in flight. Three times
+    /// `request_timeout`, because the last attempt may have waited in queues.
     pub abandon_expiry: Duration,
 }
 

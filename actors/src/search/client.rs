@@ -193,8 +193,8 @@ impl FleetRouter {
         Ok(Some(SortedPage { devices, next }))
     }
 
-    /// Counts the devices that match the filter, optionally grouped by the field `by`, and lists
-    /// the unavailable shards. Fails if [`Field::parse_grouping`] rejects the field name.
+    /// Counts the devices that match the filter, optionally grouped by the field `group_by`, and
+    /// lists the unavailable shards. Fails if [`Field::parse_grouping`] rejects the field name.
     pub async fn tally(
         &self,
         filter: Filter,

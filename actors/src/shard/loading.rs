@@ -84,7 +84,7 @@ impl Loader<'_> {
         self.0.state.lock().awaiting_will.insert(client.clone());
     }
 
-    /// Starts to serve the clients up to `cursor`, and those in `ahead`.
+    /// Starts to serve the clients up to `cursor`, and those in `loaded_ahead`.
     pub(crate) fn advance(&self, cursor: Option<ClientId>, loaded_ahead: BTreeSet<ClientId>) {
         let mut state = self.0.state.lock();
         state.cursor = cursor;

@@ -1,6 +1,6 @@
 //! One shard on this node: its slot table and the dispatch of commands to device actors.
 //!
-//! Lock order: `table`, then `gate`, then one of `registry`, `troubles`, `alarms` or `index`, then
+//! Lock order: `table`, then `gate`, then one of `registry`, `failures`, `alarms` or `index`, then
 //! `latest`.
 
 pub(crate) mod common;

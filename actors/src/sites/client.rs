@@ -86,7 +86,7 @@ impl SiteStore {
         Err(Refused::Overloaded)
     }
 
-    /// Returns the backlog of `site`, or of every site, counting at most `most` entries per shard.
+    /// Returns the backlog of `site`, or of every site, counting at most `limit` entries per shard.
     pub async fn backlogs(
         &self,
         site: Option<&str>,
@@ -107,7 +107,7 @@ impl SiteStore {
         Ok(backlogs)
     }
 
-    /// Returns the backlog of one site, counting at most `most` entries per shard.
+    /// Returns the backlog of one site, counting at most `limit` entries per shard.
     pub async fn backlog(&self, site: &str, limit: u32) -> Result<Backlog, Refused> {
         let mut backlogs = self.backlogs(Some(site), limit).await?;
         Ok(backlogs.remove(site).unwrap_or_default())
@@ -263,7 +263,7 @@ impl SiteStore {
         self.0.0.call(request).await.map(drop)
     }
 
-    /// Propagates a certificate change. `is_followed` is `true` if the device's shard tracks
+    /// Propagates a certificate change. `has_linked_sites` is `true` if the device's shard tracks
     /// changes for site sync.
     pub(crate) async fn certificate_changed(
         &self,

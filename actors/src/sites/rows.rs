@@ -75,7 +75,7 @@ pub(crate) fn get<T: DeserializeOwned>(
     value.map(|value| decode(rows, &value)).transpose()
 }
 
-/// Visits the rows under a prefix, starting after `after`, while `wants_more` returns true. Strips
+/// Visits the rows under a prefix, starting after `after`, while `visit` returns true. Strips
 /// the prefix from the keys.
 pub(crate) fn scan_while(
     rows: Rows<'_>,
@@ -257,7 +257,7 @@ impl<'a> SiteWrites<'a> {
         self.store_with(stored, Some(&entry))
     }
 
-    /// Stores a replica, and queues it for the peer if `is_news` is set.
+    /// Stores a replica, and queues it for the peer if `must_send` is set.
     pub(crate) fn store(&mut self, stored: StoredReplica, must_send: bool) -> Result<(), Refused> {
         let entry = must_send.then(|| OutboxEntry::Item(stored.item.clone()));
         self.store_with(stored, entry.as_ref())

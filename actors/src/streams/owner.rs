@@ -128,8 +128,8 @@ impl LocalFleet {
         ingested
     }
 
-    /// Updates the latest values, and adds the reports for history to `kept`. For a retry, only
-    /// returns the receipt of the first attempt.
+    /// Updates the latest values, and adds the reports for history to `for_history`. For a retry,
+    /// only returns the receipt of the first attempt.
     fn ingest_batch(
         &self,
         shard: &Shard,

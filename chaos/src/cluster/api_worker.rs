@@ -97,7 +97,7 @@ impl HttpWorker {
     }
 }
 
-/// Retries until the request succeeds. Fails after `within`.
+/// Retries until the request succeeds. Fails after `timeout`.
 pub(super) async fn until_served(
     history: &Arc<History>,
     device: &str,
@@ -138,7 +138,7 @@ impl ResponseProbe {
         }
     }
 
-    /// Repeatedly sends one update per device and node, for the duration `lasts`.
+    /// Repeatedly sends one update per device and node, for `duration`.
     pub(super) async fn run(
         &mut self,
         nodes: &NodeHandles,

@@ -89,7 +89,7 @@ impl SteadyDevices {
         Ok(this)
     }
 
-    /// Runs `once` in a loop, because connections end when their node is killed.
+    /// Runs `session` in a loop, because connections end when their node is killed.
     fn spawn<W, F>(&mut self, node: &NodeHandle, ready: watch::Sender<bool>, id: String, session: W)
     where
         W: Fn(Recorder, Endpoints, Arc<watch::Sender<bool>>) -> F + Send + 'static,

@@ -138,7 +138,7 @@ impl FaultInjector {
         }
     }
 
-    /// Waits until every shard has an owner, or with `to_stay` its preferred owner.
+    /// Waits until every shard has an owner, or with `must_be_preferred` its preferred owner.
     async fn wait_for_owners(&self, must_be_preferred: bool) -> Result<Vec<Shard>> {
         let started_at = Instant::now();
         loop {
@@ -302,7 +302,7 @@ impl FaultInjector {
         self.network()?.heal()
     }
 
-    /// Drops packets from `to` to `deaf`. The reverse direction is unaffected.
+    /// Drops packets from `sender` to `receiver`. The reverse direction is unaffected.
     fn block_one_way(&self, receiver: usize, sender: usize) -> Result<()> {
         let nodes = self.network()?.nodes();
         let (receiver, sender) = nodes

@@ -43,7 +43,7 @@ impl Plan<'_> {
         self.faults.iter().any(predicate)
     }
 
-    /// Prepares node `n`. `links` holds the cluster addresses of all nodes.
+    /// Prepares node `n`. `addresses` holds the cluster addresses of all nodes.
     pub(super) fn prepare_node(
         &self,
         n: usize,

@@ -59,7 +59,7 @@ pub(super) async fn cut_power(nodes: &mut Nodes, duration: Duration) -> Result<(
     Ok(())
 }
 
-/// Keeps the disks of `victims` full until `meanwhile` completes. Restarts no node.
+/// Keeps the disks of `victims` full until `while_full` completes. Restarts no node.
 pub(super) async fn fill_disks(
     nodes: &Nodes,
     victims: &[usize],

@@ -48,7 +48,7 @@ impl Shared {
 }
 
 impl Observations {
-    /// Checks a paused or finished rollout in which `released` of `all` devices are released.
+    /// Checks a paused or finished rollout in which `released` of `total` devices are released.
     fn check(
         &self,
         name: &str,

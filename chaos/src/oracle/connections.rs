@@ -81,7 +81,7 @@ fn has_will_of_rival(events: &Events, connection: &DeviceConnection) -> bool {
         .any(|at| *at > connection.opened)
 }
 
-/// `next` is the time of the device's next connection.
+/// `next_connect` is the time of the device's next connection.
 fn check_ending(
     events: &Events,
     connection: &DeviceConnection,

@@ -31,7 +31,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Encrypts with `current`. Decrypts with `current` and the first three of `also`.
+    /// Encrypts with `current`. Decrypts with `current` and the first three of `others`.
     pub fn new(current: Key, mut others: Vec<Key>) -> Self {
         others.truncate(KEYS_MAX - 1);
         Self { current, others }

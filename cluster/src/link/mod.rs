@@ -104,7 +104,7 @@ pub trait Transport: Send + Sync + 'static {
     fn serve(&self, service: Service, handler: Arc<dyn Handler>);
     /// Sends an RPC. The request is queued in call order before this returns.
     ///
-    /// The transport applies [`Self::timeout_scale`] to `within`, except for [`Service::Fleet`],
+    /// The transport applies [`Self::timeout_scale`] to `timeout`, except for [`Service::Fleet`],
     /// whose callers pass the remainder of a scaled deadline.
     fn request(
         &self,

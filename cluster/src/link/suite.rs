@@ -152,7 +152,7 @@ pub(super) fn quick() -> Timing {
     }
 }
 
-/// Waits until the node's view of `peer` satisfies `like`.
+/// Waits until the node's view of `peer` satisfies `predicate`.
 pub(super) async fn wait_for_peer(
     node: &impl Transport,
     peer: NodeId,

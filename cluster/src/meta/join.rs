@@ -139,7 +139,7 @@ pub enum JoinError {
 
 /// Joins through one of the seeds and saves the new identity.
 ///
-/// `ask` sends bytes to a seed whose certificate matches the fingerprint. The key is stored first,
+/// `send` sends bytes to a seed whose certificate matches the fingerprint. The key is stored first,
 /// so a retry with the same token gets the same node ID after a lost response or a crash.
 pub async fn join<F, A>(
     data_dir: &Path,

@@ -69,7 +69,7 @@ impl DecisionGuard<'_> {
         })
     }
 
-    /// Returns `answer` only if this node still leads in the same term, which validates the reads
+    /// Returns `response` only if this node still leads in the same term, which validates the reads
     /// behind it.
     pub(super) fn if_still_leader(&self, response: MetaResponse) -> MetaResponse {
         self.ensure_term()

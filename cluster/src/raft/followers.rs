@@ -56,7 +56,7 @@ pub(crate) struct Heartbeat {
 }
 
 impl Followers {
-    /// `first` staggers the groups, so that their openraft heartbeats do not coincide.
+    /// `phase` staggers the groups, so that their openraft heartbeats do not coincide.
     pub(crate) fn new(defers_commits: bool, phase: u64) -> Self {
         let heartbeats =
             u32::try_from(phase % u64::from(OPENRAFT_HEARTBEAT_PERIOD)).unwrap_or_default();

@@ -147,7 +147,7 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// Verifies the stored data, replays committed entries and starts the group. `begin` applies
+    /// Verifies the stored data, replays committed entries and starts the group. `mode` applies
     /// only to a new group.
     ///
     /// The future is boxed so that the spawned tasks are compiled once, in this crate.

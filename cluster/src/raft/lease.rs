@@ -43,7 +43,7 @@ struct Inner {
 }
 
 impl Lease {
-    /// `length` is the followers' election timeout minus the drift margin.
+    /// `duration` is the followers' election timeout minus the drift margin.
     pub(crate) fn new(node: u64, duration: Duration) -> Self {
         Self {
             node,
@@ -53,7 +53,7 @@ impl Lease {
         }
     }
 
-    /// Records that `node` acknowledged a request sent at `sent`.
+    /// Records that `node` acknowledged a request sent at `sent_at`.
     pub(crate) fn record_ack(&self, leader: LeaderId<u64>, node: u64, sent_at: BootInstant) {
         let mut inner = self.inner.lock();
         if leader < inner.leader {

@@ -87,8 +87,8 @@ impl DeviceRule {
             .map_or(Ok(()), |devices| check("devices", devices))
     }
 
-    /// Evaluates the merged counts. `missing` is the number of unavailable shards. A clear group
-    /// gets a finding only if it is in `open`.
+    /// Evaluates the merged counts. `missing_shards` is the number of unavailable shards. A clear
+    /// group gets a finding only if it is in `open_groups`.
     pub fn evaluate(
         &self,
         mut groups: GroupCounts,

@@ -258,7 +258,7 @@ impl Alert {
     }
 }
 
-/// Computes the next notification state. `is_taken` means that the channel accepts the alert's
+/// Computes the next notification state. `accepts_rule` means that the channel accepts the alert's
 /// rule.
 fn next_notice(
     current: Option<NotificationState>,

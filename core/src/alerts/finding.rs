@@ -162,8 +162,8 @@ impl Finding {
         )
     }
 
-    /// Evaluates a stream whose last message arrived at `last`. Nodes lose that time on restart.
-    /// Without it, only the `watched` time counts as silence.
+    /// Evaluates a stream whose last message arrived at `last_message_at`. Nodes lose that time on
+    /// restart. Without it, only the `watched_for` time counts as silence.
     pub fn for_stream(
         name: &str,
         silent_for: Duration,
@@ -326,7 +326,7 @@ impl Finding {
         self
     }
 
-    /// Reports unhealthy nodes, each described in `troubles`, and shards without an owner.
+    /// Reports unhealthy nodes, each described in `problems`, and shards without an owner.
     pub fn for_nodes(problems: &[String], nodes: usize, unowned_shards: usize) -> Self {
         let mut parts: Vec<_> = match unowned_shards {
             0 => Vec::new(),
@@ -388,7 +388,7 @@ impl Finding {
 }
 
 impl Certificate {
-    /// Returns whether expiry locks the device out `within` this time. Devices renew after two
+    /// Returns whether expiry locks the device out `window` this time. Devices renew after two
     /// thirds of the lifetime, so a certificate is never overdue before that.
     pub fn is_overdue(&self, window: Duration, now: Timestamp) -> bool {
         let is_in_use = self.status == Status::Active && self.device.is_some();

@@ -187,8 +187,8 @@ impl Bound {
 }
 
 impl Probe {
-    /// Counts a device by its record, if the index is not enough. `by_value` evaluates its latest value, given whether it was ever
-    /// online.
+    /// Counts a device by its record, if the index is not enough. `metric_verdict` evaluates its
+    /// latest value, given whether it was ever online.
     pub fn count(
         &self,
         device: &QueryableDevice<'_>,

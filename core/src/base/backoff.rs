@@ -29,7 +29,7 @@ pub enum Jitter {
 }
 
 impl Backoff {
-    /// Returns the delay after `attempt` earlier failures (0 for the first). `draw` is a random
+    /// Returns the delay after `attempt` earlier failures (0 for the first). `random` is a random
     /// value.
     pub fn delay(&self, attempt: u32, random: u64) -> Duration {
         let factor = 1_u32.checked_shl(attempt).unwrap_or(u32::MAX);
@@ -42,7 +42,7 @@ impl Backoff {
     }
 }
 
-/// Scales `span` by `draw / 2^64`.
+/// Scales `duration` by `random / 2^64`.
 fn scale_duration(duration: Duration, random: u64) -> Duration {
     let nanos = (duration.as_nanos() >> 32).saturating_mul(u128::from(random >> 32))
         + (((duration.as_nanos() & 0xffff_ffff) * u128::from(random >> 32)) >> 32);

@@ -92,8 +92,8 @@ impl<K> TimerWheel<K> {
         }
     }
 
-    /// Advances the wheel to `now`. For each entry whose slot fires, `deadline` returns the key's
-    /// real deadline, or `None` if the entry is stale. Due keys are passed to `expired`.
+    /// Advances the wheel to `now`. For each entry whose slot fires, `deadline_of` returns the
+    /// key's real deadline, or `None` if the entry is stale. Due keys are passed to `on_expired`.
     pub fn advance(
         &mut self,
         now: Tick,

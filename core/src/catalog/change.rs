@@ -306,7 +306,7 @@ fn revise_policy(
     Ok(new_spec)
 }
 
-/// Decides to store `wanted`, unless it is unchanged or exceeds a limit.
+/// Decides to store `new_spec`, unless it is unchanged or exceeds a limit.
 fn decide_store(
     catalog: &Catalog,
     change: &Change,

@@ -133,8 +133,8 @@ impl Revocations {
         self.devices.len()
     }
 
-    /// Returns the updates to store for `order`, or none if it changes nothing. Expired updates are
-    /// pruned oldest first, and replaying the rest must give the same state. A reinstatement
+    /// Returns the updates to store for `update`, or none if it changes nothing. Expired updates
+    /// are pruned oldest first, and replaying the rest must give the same state. A reinstatement
     /// therefore lives as long as the revocation that it undoes.
     pub fn updates_to_store(&self, update: RevocationUpdate) -> Vec<RevocationUpdate> {
         match update {

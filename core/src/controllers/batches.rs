@@ -12,9 +12,9 @@ impl Import {
     /// Maximum rows per request.
     pub const ROWS_MAX: usize = 20_000;
 
-    /// Returns JSON documents of about `rows` rows each. A controller is never split, and each
-    /// batch includes the rows of this import that it references. Fails on errors that no single
-    /// batch would reveal.
+    /// Returns JSON documents of about `batch_size` rows each. A controller is never split, and
+    /// each batch includes the rows of this import that it references. Fails on errors that no
+    /// single batch would reveal.
     pub fn batches(&self, batch_size: usize) -> Result<impl Iterator<Item = Value>, ImportError> {
         self.check_addresses()?;
         let mut batches = vec![BTreeSet::new()];

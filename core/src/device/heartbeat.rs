@@ -147,7 +147,7 @@ impl<'a> RecordUpdate<'a> {
         self.publish_event(event);
     }
 
-    /// Handles a heartbeat timeout. `seen` is the time of the last heartbeat.
+    /// Handles a heartbeat timeout. `last_seen` is the time of the last heartbeat.
     pub(super) fn on_heartbeat_timeout(&mut self, last_seen: Option<Timestamp>) {
         if !self.record.is_online_by_heartbeat() {
             return;

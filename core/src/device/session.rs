@@ -189,7 +189,7 @@ impl RecordUpdate<'_> {
         self.publish_event(event);
     }
 
-    /// Ends a connection at `closed`: publishes the event and the will, and schedules session
+    /// Ends a connection at `closed_at`: publishes the event and the will, and schedules session
     /// expiry.
     pub(super) fn end_connection(
         &mut self,
@@ -283,8 +283,8 @@ impl RecordUpdate<'_> {
             .filter(|session| session.epoch == epoch)
     }
 
-    /// Schedules a timer for `wait` after `began`, but at most `wait` from now. The wall clock may
-    /// have been set back, or the cluster may have been down during the wait.
+    /// Schedules a timer for `delay` after `start`, but at most `delay` from now. The wall clock
+    /// may have been set back, or the cluster may have been down during the wait.
     pub(super) fn schedule(&mut self, start: Timestamp, delay: Duration, timer: Timer) {
         let remaining = (start + delay).since(self.now).min(delay);
         self.after_reply(Effect::Schedule {

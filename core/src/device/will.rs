@@ -79,7 +79,7 @@ impl RecordUpdate<'_> {
         }
     }
 
-    /// Sends the will of a connection that ended at `closed`, or waits until it is due.
+    /// Sends the will of a connection that ended at `closed_at`, or waits until it is due.
     pub(super) fn schedule_will(
         &mut self,
         epoch: SessionEpoch,

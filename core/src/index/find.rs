@@ -16,8 +16,8 @@ pub(super) struct ValueFilter<'a> {
 /// Looks up the latest value of a device's metric.
 pub type Metrics<'a> = &'a dyn Fn(&DeviceId, &str) -> Option<f64>;
 
-/// Two disjoint sets: definite matches (`sure`), and devices whose records must be checked
-/// (`open`).
+/// Two disjoint sets: definite matches (`definite`), and devices whose records must be checked
+/// (`undecided`).
 #[derive(Clone, Debug, Default)]
 pub(super) struct MatchSets {
     pub(super) definite: BitSet,
@@ -90,7 +90,7 @@ impl Index {
         }
     }
 
-    /// Returns the devices for which a subquery evaluates to `holds`. An unknown result matches
+    /// Returns the devices for which a subquery evaluates to `expected`. An unknown result matches
     /// neither `true` nor `false`.
     pub(super) fn evaluate(&self, node: &Node, expected: bool, metrics: Metrics<'_>) -> MatchSets {
         // One pass over the devices, instead of one for each ID.

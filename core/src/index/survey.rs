@@ -17,7 +17,7 @@ struct VerdictSets {
     affected: BitSet,
     by_cluster: BitSet,
     uncertain: BitSet,
-    /// A subset of `unsure`.
+    /// A subset of `uncertain`.
     no_data: BitSet,
     uncounted: BitSet,
     /// The affected and unsure devices that belong to an open alert.
@@ -46,8 +46,8 @@ impl VerdictSets {
 
 impl Index {
     /// Counts the devices into `groups`, and returns those that need their record; see
-    /// [`Probe::count`]. `by_value` evaluates a device's latest value, given whether it was ever
-    /// online in this cluster.
+    /// [`Probe::count`]. `metric_verdict` evaluates a device's latest value, given whether it was
+    /// ever online in this cluster.
     pub fn evaluate_probe(
         &self,
         probe: &Probe,

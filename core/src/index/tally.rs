@@ -57,7 +57,7 @@ impl Tally {
         ranked
     }
 
-    /// Keeps only the `most` most frequent values.
+    /// Keeps only the `limit` most frequent values.
     pub fn truncate(&mut self, limit: usize) {
         let mut bytes = 0;
         let ranked = self.ranked().into_iter().enumerate();

@@ -130,7 +130,7 @@ impl Values {
         });
     }
 
-    /// Adds the devices with a matching value to `found`.
+    /// Adds the devices with a matching value to `matches`.
     pub(super) fn collect_matches(
         &self,
         field: &Field,

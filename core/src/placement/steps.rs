@@ -211,7 +211,7 @@ pub fn moving(map: &ClusterMap, observed: &Observed) -> usize {
     pass.moving
 }
 
-/// Returns whether every group has an observed leader and none satisfies `counts_on`.
+/// Returns whether every group has an observed leader and none satisfies `predicate`.
 fn no_group_matches(
     map: &ClusterMap,
     observed: &Observed,

@@ -172,7 +172,7 @@ pub(super) fn residuals_after<'t>(tokens: &'t [Token], prefix: &str) -> Vec<&'t 
 }
 
 impl Pattern {
-    /// `rank` returns the index of a variable in the policy.
+    /// `slot_of` returns the index of a variable in the policy.
     pub(super) fn new(tokens: &[Token], mut slot_of: impl FnMut(&Arc<str>) -> u16) -> Self {
         let mut parts = Vec::new();
         let mut literal = String::new();

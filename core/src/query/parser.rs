@@ -74,8 +74,8 @@ impl<'a> QueryParser<'a> {
         is_match
     }
 
-    /// Parses up to the end or a closing parenthesis. Within the field `of`, only values are
-    /// allowed.
+    /// Parses up to the end or a closing parenthesis. Within the field `outer_field`, only values
+    /// are allowed.
     fn query(&mut self, depth: usize, outer_field: Option<&Field>) -> Result<Node, QueryError> {
         if depth > self.limits.depth {
             let cause = format!(
@@ -179,8 +179,8 @@ impl<'a> QueryParser<'a> {
         Ok(Node::Term((field, predicate).into()))
     }
 
-    /// Rejects a misspelled version in the tokens since `from`. It would be compared as a number or
-    /// a string and select the wrong devices.
+    /// Rejects a misspelled version in the tokens since `start`. It would be compared as a number
+    /// or a string and select the wrong devices.
     fn check_versions(&self, field: &Field, start: usize) -> Result<(), QueryError> {
         for (column, token) in self.tokens.get(start..self.position).unwrap_or_default() {
             let (Token::Word(word) | Token::Phrase(word)) = token else {

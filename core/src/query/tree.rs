@@ -116,7 +116,7 @@ fn join_flat(
     join(flat.into())
 }
 
-/// Returns `decisive` if any operand has that value, its negation if all have the negation, and
+/// Returns `stop_at` if any operand has that value, its negation if all have the negation, and
 /// otherwise `None`.
 fn short_circuit(parts: &[Node], values: &dyn FieldValues, stop_at: bool) -> Option<bool> {
     let mut result = Some(!stop_at);

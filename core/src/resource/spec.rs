@@ -202,7 +202,7 @@ impl<'a> Spec<'a> {
         parsed.transpose()
     }
 
-    /// Reads an optional keyword and returns its value in `known`.
+    /// Reads an optional keyword and returns its value in `choices`.
     pub(crate) fn choice<T: Copy>(
         &self,
         field: &str,
@@ -266,7 +266,7 @@ impl<'a> Spec<'a> {
             .collect()
     }
 
-    /// Validates a nonempty list of distinct keywords from `known`.
+    /// Validates a nonempty list of distinct keywords from `allowed`.
     pub(crate) fn check_keywords(&self, field: &str, allowed: &[&str]) -> Result<(), InvalidField> {
         let items = self.list(field, allowed.len())?;
         if items.is_empty() {

@@ -58,7 +58,7 @@ pub(crate) fn payload(spec: &Spec<'_>) -> Result<Option<(Bytes, String)>, Invali
 }
 
 impl Catalog {
-    /// Builds a command. The payload is `given`, else that of the stored command, else
+    /// Builds a command. The payload is `explicit`, else that of the stored command, else
     /// `{"command": NAME}`.
     pub fn command(&self, name: &Name, explicit: Option<&Json>) -> Command {
         let stored = || {

@@ -163,7 +163,7 @@ pub(super) fn invalid(field: &str, expected: &str) -> Rejection {
     Code::InvalidRequest.with_message(format!("{field} must be {expected}"))
 }
 
-/// Parses a status that devices may report. `more` allows additional ones.
+/// Parses a status that devices may report. `extra` allows additional ones.
 pub(super) fn status(body: &Body, extra: &[Status]) -> Result<Status, Rejection> {
     let common = [
         Status::InProgress,

@@ -62,7 +62,8 @@ pub(super) fn kept_field(
     )
 }
 
-/// The part of `back` for the fields that still have the value of `patch`. Without `back`, these fields are deleted.
+/// The part of `full_undo` for the fields that still have the value of `patch`. Without
+/// `full_undo`, these fields are deleted.
 pub(super) fn partial_undo(
     current: &JsonObject,
     patch: &JsonObject,

@@ -158,7 +158,7 @@ impl Gate {
             .then(|| format!("{share} with `{query}` are offline, and the limit is {max}%"))
     }
 
-    /// Completes [`Step::CheckGate`]. `objection` is the failure of an external check, if any.
+    /// Completes [`Step::CheckGate`]. `failure` is the failure of an external check, if any.
     pub fn conclude(&self, rollout: &Rollout, failure: Option<&str>) -> RolloutControl {
         match failure {
             Some(reason) => pause_at_gate(rollout, reason),
@@ -231,7 +231,7 @@ fn format_devices(count: u64) -> String {
     }
 }
 
-/// Distributes `more` releases over the shards, and returns their new totals.
+/// Distributes `count` releases over the shards, and returns their new totals.
 ///
 /// Each release goes to the shard with the fewest, so every driver follows the same sequence. A
 /// duplicate request, or a late one from a dead driver, never exceeds the stage.

@@ -60,7 +60,7 @@ impl Rate {
 pub struct ReleaseLimiter(Option<TokenBucket<Duration>>);
 
 impl ReleaseLimiter {
-    /// Returns how many of the `wanted` devices may be released now.
+    /// Returns how many of the `requested` devices may be released now.
     pub fn take(&mut self, requested: u32, per_minute: f64, now: Tick) -> u32 {
         const BURST: Duration = Duration::from_secs(1);
         // A tick has whole milliseconds, and a device may cost less.

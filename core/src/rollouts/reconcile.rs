@@ -166,7 +166,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Releases waiting devices until this shard has released `up_to`, or the batch is full.
+    /// Releases waiting devices until this shard has released `limit`, or the batch is full.
     pub fn release(&mut self, id: u64, limit: u64) -> Result<(), RowReadError> {
         self.release_some(id, limit, false)
     }

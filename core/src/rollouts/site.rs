@@ -136,7 +136,8 @@ impl SiteCommand {
 
     /// The report that skips this command, if a user of the site has sent a later one. As in a shadow, the later write wins.
     ///
-    /// `asked_at` is when the site asked for the command. Ages are compared, because the two clocks may differ.
+    /// `requested_at` is when the site asked for the command. Ages are compared, because the two
+    /// clocks may differ.
     pub fn superseded(
         &self,
         same_name: &[Execution],

@@ -18,7 +18,7 @@ const DEPTH_MAX: usize = 32;
 type Read<T> = Option<(T, usize)>;
 
 impl<'a> Value<'a> {
-    /// The result may omit top-level fields that are not `wanted`.
+    /// The result may omit top-level fields that are not in `wanted_fields`.
     pub(super) fn parse(bytes: &'a [u8], wanted_fields: WantedFields) -> Option<Self> {
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
         let reader = Reader(str::from_utf8(bytes).ok()?);
@@ -92,7 +92,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Reads the items between the bracket at `at` and the bracket `end`.
+    /// Reads the items between the bracket at `offset` and the bracket `end`.
     #[inline(always)]
     fn list(
         self,

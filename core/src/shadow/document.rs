@@ -121,8 +121,8 @@ pub struct Shadow {
 }
 
 impl Shadow {
-    /// A nonexistent shadow whose first version will exceed `counts_from`. After a restore, devices
-    /// may have seen versions up to that one.
+    /// A nonexistent shadow whose first version will exceed `version_floor`. After a restore,
+    /// devices may have seen versions up to that one.
     pub fn with_version_floor(version_floor: u64) -> Self {
         Self {
             version_floor,

@@ -20,7 +20,7 @@ use crate::json::{Json, JsonObject};
 pub struct Patch<'a>(&'a JsonObject);
 
 impl<'a> Patch<'a> {
-    /// Validates a patch. Allows at most `depth` levels of objects and arrays below the section
+    /// Validates a patch. Allows at most `depth_max` levels of objects and arrays below the section
     /// root.
     pub fn check(fields: &'a JsonObject, depth_max: usize) -> Result<Self, ShadowError> {
         for (_, value) in fields.iter() {
@@ -56,7 +56,7 @@ fn check(
     }
 }
 
-/// Returns the patched section. Values in the patch get the timestamp `at`, in seconds.
+/// Returns the patched section. Values in the patch get the timestamp `timestamp`, in seconds.
 pub fn merge(section: Option<&Object>, patch: Patch<'_>, timestamp: u64) -> Object {
     merge_members(section, patch.0, timestamp)
 }

@@ -62,8 +62,8 @@ pub fn handle(
     }
 }
 
-/// Handles the retry of a request that was already applied as `version` at `at` but whose response
-/// was lost.
+/// Handles the retry of a request that was already applied as `version` at `applied_at` but whose
+/// response was lost.
 ///
 /// The original messages may have been lost too, so this republishes `delta` and `documents` for
 /// the `current` shadow, followed by the response. `previous` is null because the state before the

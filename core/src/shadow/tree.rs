@@ -35,7 +35,7 @@ pub enum Scalar {
 }
 
 impl Object {
-    /// `members` must be sorted by key and have no duplicates.
+    /// `fields` must be sorted by key and have no duplicates.
     pub(super) fn from_sorted(fields: Vec<Member>) -> Self {
         debug_assert!(fields.is_sorted_by(|(left, _), (right, _)| left < right));
         Self(fields.into())

@@ -120,7 +120,7 @@ pub(crate) fn read(spec: &Spec<'_>) -> Result<Sink, InvalidField> {
     })
 }
 
-/// Parses a string or a list of strings with `read`.
+/// Parses a string or a list of strings with `parse`.
 fn parse_one_or_many<T>(
     spec: &Spec<'_>,
     field: &str,

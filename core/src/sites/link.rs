@@ -237,7 +237,7 @@ impl Link {
         !is_waiting && self.left_at.is_none()
     }
 
-    /// Whether `shown` is the digest of the joined site's secret.
+    /// Whether `secret` is the digest of the joined site's secret.
     pub fn verify_secret(&self, secret: &Digest) -> bool {
         let Role::Cloud { credential, .. } = &self.role else {
             return false;

@@ -82,7 +82,7 @@ pub enum SyncItem {
 }
 
 impl SyncItem {
-    /// Whether `end` may change the item.
+    /// Whether `side` may change the item.
     pub fn is_writable_by(&self, side: SyncSide) -> bool {
         match self {
             Self::Presence(_) => side == SyncSide::Site,

@@ -122,7 +122,7 @@ impl Branch {
         child.insert(rest, value)
     }
 
-    /// Returns the value and appends each scalar's timestamp, in seconds, to `stamps`.
+    /// Returns the value and appends each scalar's timestamp, in seconds, to `timestamps`.
     fn finish(self, timestamps: &mut Vec<u64>) -> Json {
         match self {
             Self::Value(value, second) => {
@@ -159,7 +159,7 @@ fn count_scalars(value: &Json) -> usize {
 }
 
 /// Builds a document from fields, or returns `None` if they are invalid. A value that equals the
-/// one in the current content `now` keeps the later timestamp.
+/// one in the current content `current` keeps the later timestamp.
 pub fn decode_document(content: &Content, current: &Content) -> Option<StoredDocument> {
     let mut root = Branch::Object(BTreeMap::new());
     for (path, field) in content {

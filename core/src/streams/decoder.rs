@@ -54,7 +54,7 @@ pub struct Sample<'a> {
 pub(super) type OnSample<'f> = &'f mut dyn FnMut(Sample<'_>);
 
 impl Decoder {
-    /// Decodes a payload received at `now`, passes each sample to `take` and returns the first
+    /// Decodes a payload received at `now`, passes each sample to `on_sample` and returns the first
     /// error. `metric` is the name for a plain number.
     pub fn decode(
         &self,

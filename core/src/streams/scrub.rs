@@ -23,8 +23,8 @@ pub struct ScrubProgress {
 }
 
 impl ErasureLog {
-    /// Returns the position that a scrub can reach, if one is due. `trimmed` is the time up to which
-    /// the change logs should be deleted. A position is also a time, because the number of an
+    /// Returns the position that a scrub can reach, if one is due. `trimmed_at` is the time up to
+    /// which the change logs should be deleted. A position is also a time, because the number of an
     /// erasure is at least its cutoff in milliseconds.
     pub fn due_scrub(&self, trimmed_at: Timestamp, interval: Duration) -> Option<u64> {
         let progress = self.progress();

@@ -40,7 +40,7 @@ impl<K: Ord, V> Group<K, V> {
     }
 
     /// Picks a member uniformly among the preferred ones (for example, those connected), or among
-    /// all if none is preferred. Deterministic for a given group and random `draw`.
+    /// all if none is preferred. Deterministic for a given group and random `seed`.
     pub fn pick(&self, seed: u64, mut prefer: impl FnMut(&K, &V) -> bool) -> Option<(&K, &V)> {
         for probe in 0..PROBES {
             let (key, value) = self.member_for_draw(mix(seed, probe))?;

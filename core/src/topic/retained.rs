@@ -193,7 +193,7 @@ fn next_seek(pattern: &str, topic: &str, key: &mut String) -> SeekTarget {
     seek_past_prefix(topic, offset, key)
 }
 
-/// Handles a mismatch with `wanted` at the level that starts at byte `at`.
+/// Handles a mismatch with `level` at the level that starts at byte `offset`.
 fn seek_to_level(topic: &str, offset: usize, level: &str, key: &mut String) -> SeekTarget {
     key.push_str(topic.get(..offset).unwrap_or_default());
     key.push_str(level);
@@ -211,8 +211,8 @@ fn seek_to_level(topic: &str, offset: usize, level: &str, key: &mut String) -> S
     seek_past_prefix(topic, offset, key)
 }
 
-/// Skips the remaining topics that share the first `at` bytes of `topic`. That prefix ends with a
-/// slash.
+/// Skips the remaining topics that share the first `offset` bytes of `topic`. That prefix ends with
+/// a slash.
 fn seek_past_prefix(topic: &str, offset: usize, key: &mut String) -> SeekTarget {
     let Some(end) = offset.checked_sub(1) else {
         return SeekTarget::End;

@@ -100,9 +100,9 @@ impl<K: Ord, V> Trie<K, V> {
         Some(value)
     }
 
-    /// Removes the subscriptions for which `keep` returns `false` from the next `nodes` nodes. Returns
-    /// `true` at the end of a pass. A pass can skip nodes that move while it runs, so repeat it until
-    /// nothing is left to remove.
+    /// Removes the subscriptions for which `keep` returns `false` from the next `budget` nodes.
+    /// Returns `true` at the end of a pass. A pass can skip nodes that move while it runs, so
+    /// repeat it until nothing is left to remove.
     pub fn sweep(
         &mut self,
         cursor: &mut SweepCursor,
@@ -193,8 +193,8 @@ impl<K: Ord, V> Node<K, V> {
         }
     }
 
-    /// Truncates the tail to `at` bytes and moves the remainder into a child. `at` must be a level
-    /// boundary.
+    /// Truncates the tail to `offset` bytes and moves the remainder into a child. `offset` must be
+    /// a level boundary.
     fn split(&mut self, offset: usize) {
         let Some((tail, rest)) = self.tail.split_at_checked(offset) else {
             return;

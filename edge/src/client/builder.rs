@@ -184,8 +184,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the retry backoff. The interval doubles from `first` to `longest`, and each delay is a random 25% to 100% of it.
-    /// Default: one second and two minutes.
+    /// Sets the retry backoff. The interval doubles from `initial` to `max`, and each delay is a
+    /// random 25% to 100% of it. Default: one second and two minutes.
     pub fn backoff(mut self, initial: Duration, max: Duration) -> Self {
         self.settings.backoff = Backoff::new(initial.min(YEAR), max.min(YEAR));
         self

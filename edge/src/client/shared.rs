@@ -112,7 +112,8 @@ impl Shared {
         })
     }
 
-    /// Waits until `is_over` returns true or the time runs out. Returns false if the client stops.
+    /// Waits until `condition` returns true or the time runs out. Returns false if the client
+    /// stops.
     pub(super) fn wait_until(
         &self,
         timeout: Duration,

@@ -61,7 +61,8 @@ impl Moment {
         if was_wrong { corrected } else { self.at }
     }
 
-    /// Estimates the age for display. It is never used to drop items. A wall clock age above `credible` is ignored.
+    /// Estimates the age for display. It is never used to drop items. A wall clock age above
+    /// `credible_age` is ignored.
     pub(super) fn age(self, now: Self, credible_age: i64) -> i64 {
         if self.boot == now.boot {
             return now.uptime - self.uptime;
@@ -240,7 +241,7 @@ impl Row {
         Ok(row)
     }
 
-    /// Returns the first row of a `SELECT` that ends with the clauses in `rest`.
+    /// Returns the first row of a `SELECT` that ends with the clauses in `clause`.
     pub(super) fn first(db: &Connection, clause: &str) -> rusqlite::Result<Option<Self>> {
         let mut query =
             db.prepare_cached(&format!("SELECT * FROM queue_items {clause} LIMIT 1"))?;

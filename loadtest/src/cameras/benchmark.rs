@@ -203,7 +203,8 @@ async fn latencies(mqtt: SocketAddr, duration: Duration) -> Result<Latencies> {
     })
 }
 
-/// Repeatedly publishes to `out` and measures the time until a message arrives on `back`.
+/// Repeatedly publishes to `request_topic` and measures the time until a message arrives on
+/// `response_topic`.
 async fn probe(
     address: SocketAddr,
     id: &str,

@@ -68,7 +68,7 @@ impl Api {
             .try_into()?)
     }
 
-    /// Polls until the query matches `devices` devices. Fails if the count does not change for two
+    /// Polls until the query matches `expected` devices. Fails if the count does not change for two
     /// minutes.
     pub(super) async fn wait_for_count(
         &mut self,

@@ -228,7 +228,8 @@ impl Tally {
         Ok(())
     }
 
-    /// Summarizes the rounds. `idle` is the CPU seconds per second that all nodes use when idle.
+    /// Summarizes the rounds. `idle_cores` is the CPU seconds per second that all nodes use when
+    /// idle.
     fn summarize(&self, subscriber: &'static str, idle_cores: f64) -> CrossResult {
         let latency = self.latencies.summary();
         let seconds = self.elapsed.as_secs_f64();

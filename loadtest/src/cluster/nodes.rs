@@ -268,8 +268,8 @@ impl Nodes {
         id.context("a node does not report its ID")
     }
 
-    /// Waits until every shard has an owner other than `lost`. Returns the elapsed time, or `None`
-    /// on timeout.
+    /// Waits until every shard has an owner other than `lost_node`. Returns the elapsed time, or
+    /// `None` on timeout.
     pub(crate) async fn wait_for_failover(
         &self,
         lost_node: u64,

@@ -431,7 +431,7 @@ impl DeviceProcess {
         Ok(serde_json::from_str(&response.context("it has ended")?)?)
     }
 
-    /// Waits until `open` devices are connected.
+    /// Waits until `devices` devices are connected.
     pub(super) async fn wait_connected(&mut self, devices: u64, timeout: Duration) -> Result<()> {
         let started_at = Instant::now();
         loop {

@@ -151,7 +151,7 @@ impl<'a> Bench<'a> {
         results.and_then(|results| script_result.map(|()| results))
     }
 
-    /// Slows the nodes from the start of `stage`, and runs until it ends or `limit` has passed.
+    /// Slows the nodes from the start of `stage`, and runs until it ends or `timeout` has passed.
     pub(super) async fn run_slowed(
         &mut self,
         shape: &Shape,

@@ -99,7 +99,7 @@ impl RunController {
         reply_rx.await.context("the run has ended")
     }
 
-    /// Waits for statistics that satisfy `is_there`. Returns `false` on timeout, and an error if
+    /// Waits for statistics that satisfy `condition`. Returns `false` on timeout, and an error if
     /// the measurement ends first.
     pub(crate) async fn wait_until(
         &mut self,

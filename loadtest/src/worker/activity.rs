@@ -105,7 +105,7 @@ pub(super) struct Will {
 }
 
 impl ClientContext<'_> {
-    /// Publishes a message. With QoS 1, `promise` is pending until the PUBACK.
+    /// Publishes a message. With QoS 1, `pending_ack` is pending until the PUBACK.
     pub(super) fn publish(
         &mut self,
         topic: &str,

@@ -60,7 +60,7 @@ impl ConnectLimiter {
         self.in_flight += 1;
     }
 
-    /// Records the result of an attempt that started at `dialed`.
+    /// Records the result of an attempt that started at `dialed_at`.
     pub(super) fn ended(&mut self, dialed_at: Micros, now: Micros, is_connected: bool) {
         self.in_flight -= 1;
         let Some(max) = self.max else { return };

@@ -40,7 +40,7 @@ pub(super) struct Telemetry {
 /// Send and receive state of one device.
 #[derive(Clone, Copy)]
 struct Device {
-    /// Scheduled time of the next message. `turn` is the same without jitter.
+    /// Scheduled time of the next message. `base_due` is the same without jitter.
     due: Micros,
     base_due: Micros,
     /// Number of the last message that was sent.

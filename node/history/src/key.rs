@@ -52,7 +52,7 @@ impl Key {
     }
 
     /// Builds an hourly row ID from the day of the month, the source day file and the collision
-    /// index `twin`.
+    /// index `collision`.
     pub(crate) const fn hourly_id(self, day_of_month: u64, source: u64, collision: u64) -> i64 {
         let prefix = (day_of_month << KEY_BITS) | self.0;
         let row = (prefix << SOURCE_BITS) | (source % (1 << SOURCE_BITS));

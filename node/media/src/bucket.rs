@@ -63,7 +63,7 @@ impl fmt::Display for Bucket {
 
 impl Bucket {
     /// Configures a bucket at an endpoint such as `https://s3.example.com`. Uses virtual-hosted
-    /// URLs if `is_in_host`, otherwise path-style URLs.
+    /// URLs if `is_virtual_host`, otherwise path-style URLs.
     pub fn new(
         endpoint: &str,
         (name, region): (&str, &str),

@@ -39,7 +39,7 @@ struct Budget {
 }
 
 impl EventLimiter {
-    /// Allows one event per subject in `every`, and `most_per_second` in total.
+    /// Allows one event per subject in `interval`, and `max_per_second` in total.
     pub(crate) fn new(interval: Duration, max_per_second: u32) -> Self {
         Self {
             buckets: (0..BUCKET_COUNT).map(|_| Mutex::default()).collect(),

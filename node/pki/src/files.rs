@@ -81,8 +81,8 @@ fn parse_error(path: &Path, detail: String) -> PkiError {
     }
 }
 
-/// Reads a PEM file in any text encoding. `convert` is the command to suggest if the file is
-/// binary.
+/// Reads a PEM file in any text encoding. `convert_command` is the command to suggest if the file
+/// is binary.
 fn read_pem(path: &Path, convert_command: &str) -> Result<String, PkiError> {
     let bytes = read(path)?;
     // An ASN.1 SEQUENCE indicates DER or PKCS #12.
@@ -119,7 +119,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, PkiError> {
     })
 }
 
-/// Replaces a file atomically. A `secret` file gets owner-only permissions.
+/// Replaces a file atomically. With `is_secret`, the file gets owner-only permissions.
 pub(crate) fn write(path: &Path, text: &str, is_secret: bool) -> Result<(), PkiError> {
     replace(path, text, is_secret).map_err(|source| PkiError::File {
         path: path.to_owned(),

@@ -11,7 +11,7 @@ pub fn certificate_id(certificate: &CertificateDer<'_>) -> CertificateId {
     CertificateId::new(digest.expect("SHA-256 has 32 bytes"))
 }
 
-/// Returns whether the CA `authority` signed `certificate`.
+/// Returns whether the CA `ca` signed `certificate`.
 pub fn has_signed(ca: &CertificateDer<'_>, certificate: &CertificateDer<'_>) -> bool {
     let (Ok((_, ca)), Ok((_, certificate))) = (
         X509Certificate::from_der(ca),

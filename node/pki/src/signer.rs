@@ -84,7 +84,7 @@ impl SignedCertificate {
     }
 }
 
-/// Encodes DER as PEM with the label `what`.
+/// Encodes DER as PEM with the label `label`.
 pub(crate) fn encode_pem(label: &str, der: &[u8]) -> String {
     let encoded = STANDARD.encode(der);
     let lines = encoded.as_bytes().chunks(64).map(String::from_utf8_lossy);
@@ -269,7 +269,7 @@ impl Signer {
         Ok((signed, key.serialize_pem()))
     }
 
-    /// Issues a server certificate for `names` that is valid for `life` from `now`.
+    /// Issues a server certificate for `names` that is valid for `validity` from `now`.
     pub(crate) fn issue_server(
         &self,
         names: Vec<SanType>,

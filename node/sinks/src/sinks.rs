@@ -107,8 +107,8 @@ impl Sinks {
         }
     }
 
-    /// Starts and stops sinks to match `wanted`. Spools stay until [`Self::delete_orphans`]. Must
-    /// not run concurrently.
+    /// Starts and stops sinks to match `definitions`. Spools stay until [`Self::delete_orphans`].
+    /// Must not run concurrently.
     pub async fn reconcile(&self, definitions: BTreeMap<Name, SinkDefinition>) {
         let folders = definitions
             .iter()
@@ -341,8 +341,8 @@ impl Sinks {
         queue.accept(records, are_dead_letters).await
     }
 
-    /// Flushes the buffers, lets healthy sinks deliver for up to `patience`, and syncs the rest for
-    /// the next start.
+    /// Flushes the buffers, lets healthy sinks deliver for up to `time_limit`, and syncs the rest
+    /// for the next start.
     pub async fn stop(&self, time_limit: Duration) {
         let queues: Vec<_> = {
             let sinks = self.running.read();

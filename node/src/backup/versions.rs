@@ -19,7 +19,7 @@ use super::command::{RowBatch, commit};
 const PAGE_SIZE: usize = 256;
 
 /// Raises all shadow versions and catalog revisions above any value that a client can have seen,
-/// and returns the increment. The ledger is complete up to the time `known`.
+/// and returns the increment. The ledger is complete up to the time `last_known_at`.
 pub(crate) async fn raise_versions(
     ledger: &Arc<dyn Ledger>,
     last_known_at: Timestamp,

@@ -57,7 +57,7 @@ pub(super) struct Link {
 
 impl Link {
     /// Binds both sockets. Peers are contacted as soon as they are known. Device and user requests
-    /// run on the `work` runtime.
+    /// run on `main_runtime`.
     pub(super) async fn start(
         config: &Config,
         identity: ClusterIdentity,

@@ -21,7 +21,7 @@ pub(super) struct ConnectionLimits {
     pub(super) http: usize,
 }
 
-/// Raises `RLIMIT_NOFILE` to the hard limit. Returns `wanted`, reduced to fit that limit with
+/// Raises `RLIMIT_NOFILE` to the hard limit. Returns `configured`, reduced to fit that limit with
 /// `servers` HTTP servers.
 pub(super) fn raise_limit(configured: ConnectionLimits, servers: u64) -> ConnectionLimits {
     let limit = getrlimit(Resource::Nofile);

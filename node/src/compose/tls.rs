@@ -110,7 +110,7 @@ enum TlsListener {
 }
 
 impl TlsListeners {
-    /// Starts without listeners. From now on, `authorities` is kept in sync with the files and the
+    /// Starts without listeners. From now on, `ca_store` is kept in sync with the files and the
     /// catalog.
     pub(super) fn new(
         config: &Config,
@@ -275,7 +275,7 @@ pub(crate) fn count_reload(is_success: bool) {
 }
 
 impl TlsInputs {
-    /// Replaces the CAs in `authorities` with these.
+    /// Replaces the CAs in `ca_store` with these.
     fn update_trust_store(&self, ca_store: &ClientCaStore) -> Result<(), StartError> {
         let device_cas = [self.ca.as_slice(), &self.catalog_cas.devices].concat();
         let result = ca_store.replace(&device_cas, &self.catalog_cas.bootstrap);

@@ -9,8 +9,8 @@ use super::{
     raw::{SECTIONS, is_section},
 };
 
-/// Renders all effective values with secrets redacted. If `origins` is set, each line includes its
-/// origin.
+/// Renders all effective values with secrets redacted. If `shows_origins` is set, each line
+/// includes its origin.
 pub fn show(loaded: &LoadedConfig, shows_origins: bool) -> String {
     let mut text = String::new();
     let Ok(table) = Table::try_from(&loaded.raw) else {

@@ -211,7 +211,7 @@ struct NodeSlot {
 }
 
 impl NodeSlot {
-    /// Prepares the `n`th node's directory and link address. The port is kept across restarts,
+    /// Prepares node `index`'s directory and link address. The port is kept across restarts,
     /// because peers remember it.
     fn prepare(
         folder: &Path,

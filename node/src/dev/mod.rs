@@ -163,8 +163,8 @@ fn sample_certificate(
     Ok((file("pem"), file("key")))
 }
 
-/// Renders a node configuration. `ports` is an offset to the default ports. With `None`, the OS
-/// assigns them.
+/// Renders a node configuration. `port_offset` is an offset to the default ports. With `None`, the
+/// OS assigns them.
 fn configuration(data: &Path, ca_dir: &Path, port_offset: Option<u16>, cluster: &str) -> String {
     let port = |default_port: u16| port_offset.map_or(0, |offset| default_port + offset);
     let text = |path: PathBuf| toml::Value::String(path.display().to_string());
@@ -261,7 +261,7 @@ pub fn welcome(files: &Files, bound: &Endpoints, devices: usize) -> String {
     )
 }
 
-/// Starts a cluster with simulated devices, and reports its changes until `ended` completes.
+/// Starts a cluster with simulated devices, and reports its changes until `shutdown` completes.
 pub async fn cluster(
     args: &DevArgs,
     files: &Files,

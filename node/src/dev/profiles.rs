@@ -92,8 +92,8 @@ impl SelectedProfiles {
         names
     }
 
-    /// Returns the profiles' extra node configuration. `ports` is an offset to the default ports.
-    /// With `None`, the OS assigns them.
+    /// Returns the profiles' extra node configuration. `port_offset` is an offset to the default
+    /// ports. With `None`, the OS assigns them.
     pub(super) fn configuration(&self, port_offset: Option<u16>) -> String {
         let port = |default_port: u16| port_offset.map_or(0, |offset| default_port + offset);
         self.names()

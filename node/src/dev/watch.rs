@@ -26,7 +26,7 @@ enum ReportedState {
     },
 }
 
-/// Polls until the future is dropped, and calls `tell` with each line of output.
+/// Polls until the future is dropped, and calls `print` with each line of output.
 pub(super) async fn watch(members: &mut [Member], mut print: impl FnMut(&str)) {
     let mut is_complete = false;
     let mut reported: BTreeMap<u64, ReportedState> = members

@@ -105,7 +105,7 @@ pub(super) trait Disk: Send + Sync {
     /// Deletes obsolete files and returns the groups that still pin old ones.
     fn clean_up(&self) -> Result<Vec<GroupId>, WriteFailure>;
     /// Moves the live data to new files and deletes the old ones. Must not overlap with
-    /// [`Disk::clean_up`]. Every [`Disk::write`] must hold `writing`.
+    /// [`Disk::clean_up`]. Every [`Disk::write`] must hold `write_lock`.
     fn rewrite(&self, write_lock: &Mutex<()>) -> Result<(), WriteFailure>;
     /// Bytes on disk.
     fn size_bytes(&self) -> u64;
@@ -118,7 +118,7 @@ pub(super) struct Sizes {
     pub(super) purge_bytes: u64,
 }
 
-/// Opens the engine. With `absolute`, any corruption is an error. Otherwise a corrupt tail is
+/// Opens the engine. With `is_strict`, any corruption is an error. Otherwise a corrupt tail is
 /// truncated.
 pub(super) fn open<F: FileSystem + 'static>(
     dir: &str,

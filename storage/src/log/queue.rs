@@ -112,7 +112,7 @@ impl Shared {
         }
     }
 
-    /// Calls `then` with the group's view.
+    /// Calls `f` with the group's view.
     pub(super) fn with_view<T>(&self, group: GroupId, f: impl FnOnce(&View) -> T) -> Option<T> {
         self.inner.lock().views.get(&group).map(f)
     }
@@ -179,7 +179,7 @@ impl Shared {
         failure.map_or(Ok(()), |reason| Err(LogError::Failed(reason)))
     }
 
-    /// Waits up to `at_most` for shutdown.
+    /// Waits up to `timeout` for shutdown.
     pub(super) fn wait_for_stop(&self, timeout: Duration) {
         let mut inner = self.inner.lock();
         if !inner.stopping && inner.failure.is_none() {

@@ -47,7 +47,7 @@ pub struct LogOptions {
     pub probe: Option<Probe>,
     /// Minimum interval between probes.
     pub probe_interval: Duration,
-    /// Shared disk space monitor. Overrides `reserve_bytes`, `probe` and `probe_every`.
+    /// Shared disk space monitor. Overrides `reserve_bytes`, `probe` and `probe_interval`.
     pub space: Option<Arc<DiskSpace>>,
     /// Called once, with the reason, when a write or sync failed: ends the process with exit code 1 in production.
     pub fatal: FatalHandler,

@@ -39,7 +39,7 @@ pub(super) fn check(rows: &Rows, shard: ShardId) -> Result<AppliedMark, RowError
     verifier.finish().map_err(RowError::Record)
 }
 
-/// Calls `each` with the full key and the value of every row except the progress record.
+/// Calls `visit` with the full key and the value of every row except the progress record.
 pub(super) fn each_row(
     rows: &Rows,
     shard: ShardId,

@@ -18,7 +18,7 @@ const CALLS: &str = "fsync,fdatasync,sync_file_range";
 pub struct SlowDisk(Child);
 
 impl SlowDisk {
-    /// Delays every log sync of the process by `by`. Needs root and strace.
+    /// Delays every log sync of the process by `delay`. Needs root and strace.
     pub fn attach(process: u32, delay: Duration) -> Result<Self> {
         let inject = format!("inject={CALLS}:delay_enter={}", delay.as_micros());
         let mut tracer = Command::new("strace")

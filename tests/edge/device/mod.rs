@@ -88,7 +88,7 @@ impl Fleet {
         done.out
     }
 
-    /// Asserts that a command exits with `code` and prints `words`.
+    /// Asserts that a command exits with `code` and prints `expected`.
     fn fails(&self, line: &str, code: i32, expected: &str) {
         let outcome = self.attempt(line);
         let output = outcome.out + &outcome.error;

@@ -1,9 +1,9 @@
 //! In-memory transport with a simulated network that tests can partition, delay and heal.
 //!
 //! It has the semantics of the TCP transport. A cut stalls in-flight messages. After
-//! [`Timing::silence`], the link breaks in both directions and they are lost. [`MemoryNet::stop`]
-//! simulates a crash: the node's handlers are dropped and its peers see a reset. All timers are
-//! tokio's, so paused time works.
+//! [`Timing::silence_timeout`], the link breaks in both directions and they are lost.
+//! [`MemoryNet::stop`] simulates a crash: the node's handlers are dropped and its peers see a
+//! reset. All timers are tokio's, so paused time works.
 
 mod channel;
 mod net;

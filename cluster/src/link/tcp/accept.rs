@@ -216,7 +216,7 @@ fn check(shared: &Shared, stream: &TlsStream<Socket>, hello: &Hello) -> Result<(
 }
 
 /// Serves device and user traffic on a runtime separate from Raft heartbeats. See
-/// [`super::config::TcpConfig::work`].
+/// [`super::config::TcpConfig::work_runtime`].
 async fn serve_on_work_runtime(shared: Arc<Shared>, mut stream: TlsStream<Socket>, hello: Hello) {
     match stream.get_mut().0.move_to_current_runtime() {
         Ok(()) => Box::pin(serve(&shared, stream, &hello)).await,

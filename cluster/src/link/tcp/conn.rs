@@ -151,8 +151,8 @@ impl<'a> ConnectionIo<'a> {
         }
     }
 
-    /// Runs until the connection ends. `take` receives all non-control frames and must not await
-    /// for long.
+    /// Runs until the connection ends. `on_frame` receives all non-control frames and must not
+    /// await for long.
     pub(super) async fn run<S, F>(
         &self,
         stream: S,
@@ -326,7 +326,7 @@ impl<'a> ConnectionIo<'a> {
     }
 }
 
-/// Returns the next multiple of `every` after `now`, counted from `since`.
+/// Returns the next multiple of `interval` after `now`, counted from `origin`.
 fn next_multiple(origin: Instant, interval: Duration, now: Instant) -> Instant {
     let elapsed_intervals =
         now.saturating_duration_since(origin).as_nanos() / interval.as_nanos().max(1);

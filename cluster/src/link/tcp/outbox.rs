@@ -205,7 +205,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// Waits up to `within` for the response. A request that is still queued then is canceled.
+    /// Waits up to `timeout` for the response. A request that is still queued then is canceled.
     pub(super) async fn wait(&self, ticket: Ticket, timeout: Duration) -> RpcResult {
         let Ticket { id, mut response } = ticket;
         match tokio::time::timeout(timeout, &mut response).await {

@@ -23,7 +23,7 @@ use crate::{
 
 impl Meta {
     /// Returns a [join handler](Self::join_handler) that also accepts the bootstrap secret.
-    /// `authority` is the CA certificate, which a new member knows before it has a map.
+    /// `ca` is the CA certificate, which a new member knows before it has a map.
     pub fn bootstrap_handler(&self, secret: Option<&Secret>, ca: &[u8]) -> JoinHandler {
         let token_handler = self.join_handler();
         let inner = Arc::downgrade(&self.inner);

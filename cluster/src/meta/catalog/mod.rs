@@ -71,7 +71,8 @@ pub struct CatalogStore {
 }
 
 impl CatalogStore {
-    /// Opens the catalog of a standalone node. Calls `fatal` if its rows are from a newer release.
+    /// Opens the catalog of a standalone node. Calls `on_fatal` if its rows are from a newer
+    /// release.
     pub fn standalone(
         groups: Arc<dyn Groups>,
         clock: Clock,

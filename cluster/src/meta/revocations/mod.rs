@@ -64,7 +64,7 @@ pub struct RevocationStore {
 }
 
 impl RevocationStore {
-    /// Opens the list of a standalone node. Calls `fatal` if its rows are from a newer release.
+    /// Opens the list of a standalone node. Calls `on_fatal` if its rows are from a newer release.
     pub fn standalone(
         groups: Arc<dyn Groups>,
         clock: Clock,

@@ -53,7 +53,7 @@ pub(crate) enum TickAction {
 }
 
 impl Group {
-    /// Determines the next action. `down` returns `true` if the link to a node is down.
+    /// Determines the next action. `is_down` returns `true` if the link to a node is down.
     pub(crate) fn tick(&self, now: BootInstant, is_down: impl Fn(NodeId) -> bool) -> TickAction {
         let server = self.server_metrics.borrow().clone();
         let members = server.membership_config.membership();
@@ -339,8 +339,8 @@ impl Group {
         self.campaigning.store(false, Ordering::Release);
     }
 
-    /// Starts an election and returns `true` on a win. `despite` is the leader that requested it
-    /// and thereby released its lease.
+    /// Starts an election and returns `true` on a win. `released_leader` is the leader that
+    /// requested it and thereby released its lease.
     pub(super) async fn elect(&self, released_leader: Option<LeaderId<u64>>) -> bool {
         if !self.timers.lock().begin_campaign(released_leader) {
             return false;
@@ -425,7 +425,7 @@ impl Group {
     }
 }
 
-/// Returns `true` if `of` is a quorum of every voter set.
+/// Returns `true` if `nodes` is a quorum of every voter set.
 pub(super) fn is_quorum(members: &Membership<u64, EmptyNode>, nodes: &BTreeSet<u64>) -> bool {
     let voter_sets = members.get_joint_config();
     !voter_sets.is_empty()

@@ -14,7 +14,7 @@ const COMPACTION_TIMEOUT: Duration = Duration::from_mins(10);
 
 impl Group {
     /// Takes a snapshot, stores the checkpoint and purges the log, keeping a tail for lagging
-    /// peers. `all` keeps only the minimum tail.
+    /// peers. `purge_all` keeps only the minimum tail.
     pub(crate) async fn snapshot(&self, purge_all: bool) -> Result<(), Damage> {
         let tail = self.tail(purge_all);
         let to_damage = |operation: &str, error: &dyn fmt::Display| {

@@ -22,7 +22,7 @@ pub(crate) struct Timers {
     campaign_generation: u64,
     /// The leader that openraft is known to follow. Cleared by any request that can change it.
     current_leader: Option<LeaderId<u64>>,
-    /// Number of times that `followed` was invalidated.
+    /// Number of times that `current_leader` was invalidated.
     leader_generation: u64,
     /// Number of vote requests in progress.
     pending_votes: u32,
@@ -52,7 +52,7 @@ pub(in crate::raft) struct AppendTicket {
 }
 
 impl Timers {
-    /// `promised` covers a promise that this node may have made just before it restarted.
+    /// `vote_blocked_until` covers a promise that this node may have made just before it restarted.
     pub(super) fn new(vote_blocked_until: BootInstant) -> Self {
         Self {
             vote_blocked_until,
@@ -141,8 +141,8 @@ impl Timers {
         self.backoff_until = BootInstant::default();
     }
 
-    /// Ends the promise to leaders up to `upto` after a granted vote or a release, and resets the
-    /// election timers.
+    /// Ends the promise to leaders up to `released_leader` after a granted vote or a release, and
+    /// resets the election timers.
     pub(super) fn released(&mut self, released_leader: LeaderId<u64>) {
         if self
             .last_append
@@ -155,9 +155,9 @@ impl Timers {
         self.election_deadline = None;
     }
 
-    /// Starts a campaign unless a promise forbids it. `despite` is a leader that released its
-    /// promise. No append is acknowledged until [`Timers::campaign_queued`], because openraft could
-    /// accept one just before the campaign breaks its promise.
+    /// Starts a campaign unless a promise forbids it. `released_leader` is a leader that released
+    /// its promise. No append is acknowledged until [`Timers::campaign_queued`], because openraft
+    /// could accept one just before the campaign breaks its promise.
     pub(super) fn begin_campaign(&mut self, released_leader: Option<LeaderId<u64>>) -> bool {
         // An earlier leader cannot release a promise made to a later one.
         let is_released = released_leader.is_some_and(|leader| {

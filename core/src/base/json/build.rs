@@ -57,7 +57,7 @@ impl Json {
 pub struct JsonObject(Vec<(Arc<str>, Json)>);
 
 impl JsonObject {
-    /// Sorts the fields. For a duplicate key, keeps the last value if `last_counts`, and otherwise
+    /// Sorts the fields. For a duplicate key, keeps the last value if `last_wins`, and otherwise
     /// returns the key as the error.
     fn new(mut fields: Vec<(Arc<str>, Json)>, last_wins: bool) -> Result<Self, Arc<str>> {
         if !fields.is_sorted_by(|(left, _), (right, _)| left < right) {

@@ -31,7 +31,7 @@ pub(super) fn read<'a>(bytes: &'a [u8], pack: &mut Pack<'a, '_>) -> Result<(), D
     Ok(())
 }
 
-/// Whether an array or map has another item. `left` is `None` for indefinite length.
+/// Whether an array or map has another item. `remaining` is `None` for indefinite length.
 fn has_next_item(decoder: &mut Decoder<'_>, remaining: &mut Option<u64>) -> Result<bool, Error> {
     match remaining {
         Some(0) => return Ok(false),

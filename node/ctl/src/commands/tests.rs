@@ -16,8 +16,8 @@ struct Cli {
     ctl: CtlArgs,
 }
 
-/// Starts a mock server that returns `answers` (status, body) in order and records the requests. It
-/// offers no machine key.
+/// Starts a mock server that returns `responses` (status, body) in order and records the requests.
+/// It offers no machine key.
 async fn server(responses: Vec<(u16, &'static str)>) -> (String, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");

@@ -170,7 +170,7 @@ fn visit_presence_changes(
     }
 }
 
-/// Decodes the entries in the `wanted` range, in recording order.
+/// Decodes the entries in `scan_range`, in recording order.
 fn decode_entries(
     block: RecordBlock<'_>,
     scan_range: &ScanRange,

@@ -85,7 +85,7 @@ impl QueryContext {
         self.timed_out.get()
     }
 
-    /// Opens the `wanted` files of a folder. A quarantined file that overlaps the time range marks
+    /// Opens the selected files of a folder. A quarantined file that overlaps the time range marks
     /// the result as damaged.
     pub(super) fn open(
         &self,
@@ -217,7 +217,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Visits one device's data that may overlap `wanted`, in approximate time order or its
+    /// Visits one device's data that may overlap `scan_range`, in approximate time order or its
     /// reverse.
     pub(super) fn visit_device(
         &self,
@@ -245,7 +245,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Visits the data in a key range that may overlap `wanted`.
+    /// Visits the data in a key range that may overlap `scan_range`.
     pub(super) fn visit_all(
         &self,
         keys: KeyRange,

@@ -92,7 +92,7 @@ impl Journal {
         synced.map(|()| self.last)
     }
 
-    /// Deletes the files before `needed`; all if none is needed.
+    /// Deletes the files before `first_needed`; all if none is needed.
     pub(super) fn trim(&mut self, folder: &Folder, first_needed: Option<u64>) -> io::Result<()> {
         let open = self.open_file.as_ref().map(|_| self.last);
         let first_needed = first_needed.or(open).unwrap_or(u64::MAX);

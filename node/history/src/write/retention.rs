@@ -37,7 +37,8 @@ pub(crate) fn first_day(retention: Duration, now: u64) -> u64 {
     now.saturating_sub(retention) / DAY
 }
 
-/// Deletes the files whose last moment is older than `keep`, except those that are `needed`.
+/// Deletes the files whose last moment is older than `retention`, except those that satisfy
+/// `is_needed`.
 pub(super) fn expire(
     folder: &Folder,
     retention: Duration,
@@ -52,7 +53,7 @@ pub(super) fn expire(
     Ok(())
 }
 
-/// Evicts files until there is enough space or no candidate is left. Evicts `needed` files only if
+/// Evicts files until there is enough space or no candidate is left. Evicts needed files only if
 /// disk space is critical.
 pub(super) fn reclaim_space(
     folders: [&Folder; 4],

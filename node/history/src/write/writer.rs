@@ -91,7 +91,7 @@ impl Writer {
         }
     }
 
-    /// Writes one batch per table, in table order. With `thorough`, also completes all work that
+    /// Writes one batch per table, in table order. With `is_settling`, also completes all work that
     /// could be deferred. `confirm` learns which batches are in the journal, before the slow steps.
     pub(crate) fn run_once(
         &mut self,

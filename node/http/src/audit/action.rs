@@ -82,7 +82,8 @@ impl AuditAction {
         })
     }
 
-    /// Returns the affected catalog resource, if any. `made` is the name of a newly created one.
+    /// Returns the affected catalog resource, if any. `created_name` is the name of a newly created
+    /// one.
     pub(super) fn resource<'a>(&'a self, created_name: Option<&'a str>) -> Option<(Kind, &'a str)> {
         let name = self.name.as_deref().or(created_name)?;
         let kind = Kind::parse(self.kind)?;

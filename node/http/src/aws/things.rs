@@ -68,7 +68,7 @@ pub(super) struct AttributePayload {
 }
 
 impl AttributePayload {
-    /// Builds the attribute patch. `now` lists the current attribute names.
+    /// Builds the attribute patch. `current_keys` lists the current attribute names.
     pub(super) fn patch<'a>(&self, current_keys: impl Iterator<Item = &'a str>) -> Value {
         let removed = current_keys.filter(|_| !self.merge);
         let mut attributes: serde_json::Map<_, _> =

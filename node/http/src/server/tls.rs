@@ -53,7 +53,7 @@ pub fn any_issuer_tls(
 }
 
 /// Builds TLS for the API. Client certificates are optional, and must be issued by a CA in
-/// `devices`. With `accepts_any_issuer`, the listener must use [`ReloadableTls::verified_by`].
+/// `device_cas`. With `accepts_any_issuer`, the listener must use [`ReloadableTls::verified_by`].
 pub fn api_tls(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,

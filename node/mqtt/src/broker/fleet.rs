@@ -193,7 +193,7 @@ pub trait FleetPort: Send + Sync + 'static {
     }
 
     /// Sends a shadow request, whose response is published. Requests are processed in the order of
-    /// their first poll. `is_patient` selects a longer timeout for finding an owner.
+    /// their first poll. `with_retries` selects a longer timeout for finding an owner.
     fn shadow(
         &self,
         device: DeviceId,
@@ -206,7 +206,7 @@ pub trait FleetPort: Send + Sync + 'static {
 pub struct ActivityHook(Option<Box<dyn Fn(Tick) + Send + Sync>>);
 
 impl ActivityHook {
-    /// Calls `beat` on each activity.
+    /// Calls `callback` on each activity.
     pub fn new(callback: impl Fn(Tick) + Send + Sync + 'static) -> Self {
         Self(Some(Box::new(callback)))
     }

@@ -372,7 +372,7 @@ impl Body {
     }
 }
 
-/// Returns the value of `reason`, or of `other` if the packet does not allow it.
+/// Returns the value of `reason`, or of `fallback` if the packet does not allow it.
 fn allowed_code_or(reason: ReasonCode, kind: PacketKind, fallback: ReasonCode) -> u8 {
     if reason.is_allowed_in(kind) {
         reason.value()

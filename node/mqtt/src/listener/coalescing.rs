@@ -28,7 +28,7 @@ pub(super) struct Coalescing {
     /// Connections since the queue was last empty.
     batch: u32,
     window_start: Instant,
-    /// Connections accepted after `since`.
+    /// Connections accepted after `window_start`.
     observed: u32,
     not_before: Instant,
 }

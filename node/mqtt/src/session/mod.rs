@@ -444,8 +444,8 @@ impl Drop for Session {
     }
 }
 
-/// Reports a disconnect to the fleet. Releases `roll_call` as soon as the report is submitted,
-/// without waiting for its commit.
+/// Reports a disconnect to the fleet. Releases `catch_up_signal` as soon as the report is
+/// submitted, without waiting for its commit.
 async fn report_disconnect(
     mut report: BoxFuture<'static, ()>,
     catch_up_signal: Option<oneshot::Sender<()>>,

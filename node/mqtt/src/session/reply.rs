@@ -269,7 +269,7 @@ fn publish_reason_code(
     failure_reason_code(outcome).unwrap_or(ReasonCode::Success)
 }
 
-/// Applies the results to the filters that passed validation. Failed ones get the code `no`.
+/// Applies the results to the filters that passed validation. Failed ones get the code `failure`.
 fn apply_filter_results(ack: &mut SubAck, filter_results: Option<&Vec<bool>>, failure: ReasonCode) {
     let Some(filter_results) = filter_results else {
         return;

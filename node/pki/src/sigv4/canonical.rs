@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use http::{HeaderValue, header, request::Parts};
 
-/// The canonical request; `hash` is that of the body.
+/// The canonical request; `body_hash` is that of the body.
 pub(super) fn request(request: &Parts, signed_headers: &[&str], body_hash: &str) -> String {
     let path = path(request.uri.path());
     let query = query(request.uri.query().unwrap_or_default());

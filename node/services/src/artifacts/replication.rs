@@ -224,7 +224,7 @@ pub(crate) async fn replicate(
         .map_err(|reason| ChangeError::State(reason).into())
 }
 
-/// Makes sure that `heir` has the files of this node, which is being removed.
+/// Makes sure that `successor` has the files of this node, which is being removed.
 pub(crate) async fn hand_over(cluster: &ClusterService, successor: NodeId) -> Result<(), String> {
     for artifact in cluster.0.artifacts.all() {
         if cluster.0.artifacts.has(&artifact).await {

@@ -134,7 +134,7 @@ impl Authorizers {
         key
     }
 
-    /// `None` ends the lease. Has no effect if the client has reconnected after `since`.
+    /// `None` ends the lease. Has no effect if the client has reconnected after `renewed_at`.
     fn replace_decision(
         &self,
         key: &LeaseKey,

@@ -119,7 +119,7 @@ impl Writer {
         check_no_removal(map, map)
     }
 
-    /// `before` is the cluster map at the start of the backup.
+    /// `initial_map` is the cluster map at the start of the backup.
     pub(super) async fn write_files(
         &self,
         initial_map: &ClusterMap,

@@ -315,7 +315,7 @@ impl<R: Read> Reader<R> {
     }
 }
 
-/// Maps an unexpected EOF to `at_end` and passes other I/O errors through.
+/// Maps an unexpected EOF to `eof_error` and passes other I/O errors through.
 fn map_eof(error: io::Error, eof_error: FormatError) -> FormatError {
     if error.kind() == io::ErrorKind::UnexpectedEof {
         eof_error

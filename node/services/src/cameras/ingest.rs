@@ -43,7 +43,7 @@ pub struct UploadInfo {
 }
 
 impl UploadInfo {
-    /// A file without any event ID gets its own event, named after `unique`.
+    /// A file without any event ID gets its own event, named after `unique_suffix`.
     pub fn new(
         camera: DeviceId,
         event: Option<String>,

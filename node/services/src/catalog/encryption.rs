@@ -33,7 +33,7 @@ impl SecretCipher {
         Some(format!("{}{FORMAT}{encoded}", CaSpec::ENCRYPTED_PREFIX))
     }
 
-    /// Returns `None` if the key or `place` is wrong, or if the ciphertext was modified.
+    /// Returns `None` if the key or `aad` is wrong, or if the ciphertext was modified.
     pub fn decrypt(&self, aad: &str, ciphertext: &str) -> Option<String> {
         let encoded = ciphertext.strip_prefix(CaSpec::ENCRYPTED_PREFIX)?;
         let bytes = BASE64.decode(encoded.strip_prefix(FORMAT)?).ok()?;

@@ -102,7 +102,7 @@ pub struct Signers {
 }
 
 impl Signers {
-    /// `trusted` holds the CAs that are trusted for device authentication.
+    /// `trusted_cas` holds the CAs that are trusted for device authentication.
     pub fn new(vault: Arc<dyn Vault>, clock: Arc<dyn Clock>, trusted_cas: ClientCaStore) -> Self {
         Self {
             vault,

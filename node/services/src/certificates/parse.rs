@@ -8,7 +8,7 @@ use umbel_core::{
 };
 use umbel_pki::{CertificateIdentity, ValidityPeriod, certificate_id, has_signed, pem};
 
-/// Parses a certificate into an active record, looking for its issuer among `authorities`.
+/// Parses a certificate into an active record, looking for its issuer among `cas`.
 pub fn parse_certificate_record(
     certificate: &CertificateDer<'_>,
     cas: &[CertificateDer<'_>],

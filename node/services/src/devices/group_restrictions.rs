@@ -96,7 +96,7 @@ async fn find_dependent_member(
     }
 }
 
-/// Whether `group` has or inherits a policy that does not come through `ending`.
+/// Whether `group` has or inherits a policy that does not come through `excluded`.
 fn has_policy_without(catalog: &Catalog, group: &Name, excluded: &Name) -> bool {
     std::iter::once(group.clone())
         .chain(catalog.group_ancestors(group))

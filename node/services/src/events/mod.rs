@@ -128,7 +128,7 @@ impl EventService {
     }
 }
 
-/// Keeps the files that are `held`, and deletes the others.
+/// Keeps the files that are `referenced`, and deletes the others.
 async fn resolve(files: Vec<StoredFile>, referenced: &[FileId]) {
     let resolve = |stored: StoredFile| {
         let is_referenced = referenced.contains(&stored.id());

@@ -164,7 +164,8 @@ impl AttachedPolicyCache {
             .is_some_and(|entry| entry.is_notified && entry.sweeps_left > 0)
     }
 
-    /// Evicts the entries that no connection uses. `each` visits the principals of all connections.
+    /// Evicts the entries that no connection uses. `for_each_principal` visits the principals of
+    /// all connections.
     fn evict_unused(&self, for_each_principal: impl FnOnce(&dyn Fn(&str))) {
         if self.0.read().is_empty() {
             return;

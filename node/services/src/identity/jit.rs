@@ -64,7 +64,7 @@ impl AccessControl {
         provisioner.is_some_and(|provisioner| provisioner.requires_registration(chain))
     }
 
-    /// Provisions a device for a certificate that has none yet. `why` is the rejection reason if
+    /// Provisions a device for a certificate that has none yet. `reason` is the rejection reason if
     /// provisioning does not apply.
     pub(super) async fn provision_jit(
         &self,

@@ -4,8 +4,8 @@
 //! resumed TLS session does not skip authentication. An open connection can lose its permissions in
 //! these ways:
 //!
-//! * The certificate expires: [`Identity::until`] closes the MQTT connection, and the next HTTPS
-//!   request is rejected.
+//! * The certificate expires: [`Identity::expires_at`] closes the MQTT connection, and the next
+//!   HTTPS request is rejected.
 //! * The certificate is [`revoked`]: its connections close immediately.
 //! * Its CA is no longer trusted: its MQTT connections are reauthorized, and requests
 //!   are always checked.
@@ -120,7 +120,7 @@ pub struct AccessControl {
 
 impl AccessControl {
     /// Creates access control from the configuration. No certificate is trusted until
-    /// [`Self::authorities`] is populated.
+    /// [`Self::client_cas`] is populated.
     pub fn new(
         settings: IdentitySettings,
         clock: Arc<dyn Clock>,

@@ -196,7 +196,8 @@ impl AccessControl {
         })
     }
 
-    /// Returns the policy for a device of a profile. `own` is the policy from its certificate and groups.
+    /// Returns the policy for a device of a profile. `base` is the policy from its certificate and
+    /// groups.
     pub(super) fn profile_policy(&self, profile: &Profile, base: &Policy) -> Policy {
         if profile.is_shared() && base.ptr_eq(&self.policies.default_device_policy()) {
             return profile.policy().clone();
@@ -205,7 +206,8 @@ impl AccessControl {
     }
 
     /// Reauthorizes an open connection to which a profile applies or applied. Returns `None` for
-    /// other connections. `is_own` is set if the listener uses per-device certificates.
+    /// other connections. `has_own_certificate` is set if the listener uses per-device
+    /// certificates.
     pub(super) fn reauthorize_by_profile(
         &self,
         client: &ClientId,

@@ -17,7 +17,7 @@ use super::{AccessControl, denied};
 
 /// This node's replica of the revocation list.
 pub trait RevocationList: Send + Sync {
-    /// Calls `look` with the list. Updates are blocked meanwhile, so the callback must be short.
+    /// Calls `visit` with the list. Updates are blocked meanwhile, so the callback must be short.
     fn with_revocations(&self, visit: &mut dyn FnMut(&Revocations));
 }
 

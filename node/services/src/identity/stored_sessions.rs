@@ -50,7 +50,7 @@ impl AccessControl {
         Box::pin(Arc::clone(self).stored_policy(rule.auth_method, client.clone(), leaf))
     }
 
-    /// For every method, `bearer` holds the session's principal.
+    /// For every method, `leaf` holds the session's principal.
     async fn stored_policy(
         self: Arc<Self>,
         method: AuthMethod,

@@ -19,8 +19,8 @@ pub struct Source<'a> {
 }
 
 impl Source<'_> {
-    /// Binds the missing variables. `other` supplies those that the source does not have. A variable without a known value stays
-    /// unresolved.
+    /// Binds the missing variables. `resolve_other` supplies those that the source does not have. A
+    /// variable without a known value stays unresolved.
     fn bind(
         self,
         policy: Arc<Compiled>,

@@ -422,7 +422,7 @@ pub async fn check_assignment(
 }
 
 /// Provisions `device` with a pending certificate. The client authenticated as the device
-/// `renewing`, or else with a manufacturer's certificate.
+/// `renewing_device`, or else with a manufacturer's certificate.
 pub async fn claim(
     services: &Arc<Services>,
     renewing_device: Option<DeviceId>,

@@ -77,7 +77,7 @@ impl ProvisioningService {
         (service, handle)
     }
 
-    /// Returns the named template if `is_open` accepts it.
+    /// Returns the named template if `is_usable` accepts it.
     fn template(
         &self,
         name: &Name,
@@ -93,8 +93,8 @@ impl ProvisioningService {
         })
     }
 
-    /// Provisions a device from an evaluated template and attaches the certificate. `by` names the
-    /// template or its CA. `holds_name` is set if only the caller has ever used the device ID.
+    /// Provisions a device from an evaluated template and attaches the certificate. `author` names
+    /// the template or its CA. `holds_name` is set if only the caller has ever used the device ID.
     async fn apply(
         &self,
         author: &Name,
@@ -141,7 +141,7 @@ impl ProvisioningService {
         Ok(Box::pin(claim).await?)
     }
 
-    /// Counts a request. Returns `false` above `most` requests per minute.
+    /// Counts a request. Returns `false` above `limit` requests per minute.
     fn try_acquire(&self, limiter: &Mutex<RateLimiter>, principal: &Arc<str>, limit: u64) -> bool {
         limiter
             .lock()

@@ -16,7 +16,7 @@ pub(super) struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// Counts a request. Returns `false` above `most` requests per minute.
+    /// Counts a request. Returns `false` above `limit` requests per minute.
     pub(super) fn try_acquire(&mut self, principal: &Arc<str>, limit: u64, now: Timestamp) -> bool {
         let minute = now.millis() / MINUTE;
         if self.minute != minute {

@@ -49,7 +49,7 @@ impl SinkService {
         Self { cluster }
     }
 
-    /// Calls every node, and folds the replies with `add`.
+    /// Calls every node, and folds the replies with `merge`.
     async fn gather<R: WireRequest<Reply: Default>>(
         &self,
         request: R,

@@ -136,7 +136,7 @@ fn is_deletion(change: &Change) -> bool {
 
 /// Outcome of one round.
 struct RoundOutcome {
-    /// Set if either end sent changes. `has_moved` is set if the round made progress.
+    /// Set if either end sent changes. `has_progressed` is set if the round made progress.
     has_changes: bool,
     has_progressed: bool,
     /// Set if either end has a backlog or deferred a change.
@@ -410,7 +410,7 @@ impl ExchangeLoop {
         Ok(received)
     }
 
-    /// Returns `true` if events from before this exchange remain unsent after `taken`.
+    /// Returns `true` if events from before this exchange remain unsent after `sent_events`.
     ///
     /// Deleting a device deletes its events, so deletions wait for them. They do not wait for newer
     /// events, which a busy site always has.

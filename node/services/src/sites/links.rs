@@ -40,7 +40,7 @@ fn conflict<T>(reason: impl Into<String>) -> Result<T, LinkError> {
 }
 
 impl SiteService {
-    /// Returns each link with its backlog, counted up to `most` per shard.
+    /// Returns each link with its backlog, counted up to `limit` per shard.
     pub(super) async fn with_backlogs(
         &self,
         links: BTreeMap<String, Link>,
@@ -257,7 +257,7 @@ impl SiteService {
             .map(drop)
     }
 
-    /// Waits until the link satisfies `is_so`. Returns `false` on timeout.
+    /// Waits until the link satisfies `condition`. Returns `false` on timeout.
     async fn wait_for_link(
         &self,
         site: &str,

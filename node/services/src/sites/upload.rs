@@ -53,7 +53,7 @@ impl SiteService {
         Ok(next.iter().flatten().map(|event| event.received_at).min())
     }
 
-    /// Returns the next unsent events, up to about `bytes`.
+    /// Returns the next unsent events, up to about `max_bytes`.
     pub(super) async fn unsent_events(
         &self,
         cursors: &[u64],

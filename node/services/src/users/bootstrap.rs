@@ -173,7 +173,7 @@ impl UserService {
         }
     }
 
-    /// Adds the secret to `tried` if the token was created or the outcome is unknown.
+    /// Adds the secret to `attempted_secrets` if the token was created or the outcome is unknown.
     async fn make_aws_token(&self, attempted_secrets: &mut Vec<Secret>) -> Result<(), Refused> {
         let Some(vault) = &self.vault else {
             return Ok(());

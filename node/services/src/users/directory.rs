@@ -269,7 +269,7 @@ impl DirectorySnapshot {
         }
     }
 
-    /// Users with the same roles share their permissions through `of_roles`.
+    /// Users with the same roles share their permissions through `permissions_by_roles`.
     fn add_user(
         &mut self,
         name: &Name,

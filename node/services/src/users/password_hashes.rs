@@ -34,8 +34,8 @@ impl HashPool {
         }
     }
 
-    /// Verifies a password. Without a hash it returns `false` after the same time. `is_late` runs
-    /// just before hashing and can abort it.
+    /// Verifies a password. Without a hash it returns `false` after the same time. `precondition`
+    /// runs just before hashing and can abort it.
     pub(crate) async fn verify<E: From<Busy>>(
         &self,
         stored_hash: Option<&str>,

@@ -66,7 +66,7 @@ pub async fn prepare_change(
     Ok(PreparedChange { change, secret })
 }
 
-/// Applies `of` to a stored resource.
+/// Applies `parse` to a stored resource.
 pub(super) fn read_stored<T>(
     catalog_access: &(impl CatalogAccess + ?Sized),
     kind: Kind,

@@ -294,7 +294,7 @@ impl Spool {
         Ok(records)
     }
 
-    /// Reads from the segment at index `at`.
+    /// Reads from the segment at index `index`.
     fn read_at(
         &self,
         index: usize,

@@ -311,7 +311,7 @@ async fn stalled(client: &Client, name: &str, rollout: &Value) -> Vec<Value> {
     items
 }
 
-/// Polls `path` until `is_over` holds, and prints progress to standard error.
+/// Polls `path` until `is_finished` holds, and prints progress to standard error.
 async fn poll_until(
     client: &Client,
     path: &[&str],

@@ -219,7 +219,7 @@ pub(super) async fn start(
 }
 
 struct Caller {
-    /// `None` for a local caller, whose `rights` cannot change.
+    /// `None` for a local caller, whose `permissions` cannot change.
     credential: Option<Credential>,
     permissions: Arc<Permissions>,
     audit: DeviceAudit,

@@ -223,7 +223,7 @@ fn priority(name: &str, value: &Value) -> (bool, usize) {
     (!is_health || values > HEARTBEAT_VALUES_MAX / 2, values)
 }
 
-/// The value with texts of at most `bytes`, and arrays of at most `items`.
+/// The value with texts of at most `max_bytes`, and arrays of at most `max_items`.
 fn shortened(value: &Value, max_bytes: usize, max_items: usize) -> Value {
     let shorten = |value| shortened(value, max_bytes, max_items);
     match value {

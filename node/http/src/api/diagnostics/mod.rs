@@ -40,7 +40,7 @@ struct Payload {
 }
 
 impl Payload {
-    /// If `is_cut` is set, the bytes may end in the middle of a character.
+    /// If `is_truncated` is set, the bytes may end in the middle of a character.
     fn from_bytes(bytes: &[u8], is_truncated: bool) -> Self {
         let text = match std::str::from_utf8(bytes) {
             Ok(text) => Some(text),

@@ -24,7 +24,7 @@ impl<T> Default for Cache<T> {
 }
 
 impl<T: Clone> Cache<T> {
-    /// Runs `work` for only one of the concurrent callers. Errors are not cached.
+    /// Runs `compute` for only one of the concurrent callers. Errors are not cached.
     pub(super) async fn get<E>(
         &self,
         scope: &Scope,

@@ -25,7 +25,7 @@ pub enum WaitingFor {
     Maintenance,
 }
 
-/// Serves probes and metrics. All other requests fail with the text from `waits_for`.
+/// Serves probes and metrics. All other requests fail with the text from `describe_wait`.
 pub fn waiting_router(
     cause: WaitingFor,
     describe_wait: impl Fn() -> String + Send + Sync + 'static,

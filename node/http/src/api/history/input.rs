@@ -94,7 +94,7 @@ pub(crate) fn time(
     parsed.transpose()
 }
 
-/// Parses `from` and `to`. `length` is the default range in milliseconds.
+/// Parses `from` and `to`. `default_length` is the default range in milliseconds.
 pub(super) fn range(
     parameters: &Parameters,
     now: Timestamp,
@@ -120,7 +120,7 @@ pub(super) fn range(
     Ok(range)
 }
 
-/// Parses the step in milliseconds, or `None` for raw samples. `absent` is the default.
+/// Parses the step in milliseconds, or `None` for raw samples. `default` is the default.
 pub(super) fn step(
     parameters: &Parameters,
     range: TimeRange,

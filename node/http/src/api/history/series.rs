@@ -253,7 +253,7 @@ async fn metrics(
     })
 }
 
-/// Adds the buckets of all devices together to `all`.
+/// Adds the buckets of all devices together to `result`.
 pub(super) async fn add_runs(
     reader: &mut HistoryReader<'_>,
     result: &mut QueryResult,

@@ -104,7 +104,8 @@ impl Enrollment {
         })
     }
 
-    /// Validates the entry and converts it for storage. `at` is its JSON pointer in the request.
+    /// Validates the entry and converts it for storage. `pointer` is its JSON pointer in the
+    /// request.
     pub(super) fn into_entry(mut self, list: &str, pointer: &str) -> Result<Entry, Problem> {
         validate_id(&format!("{pointer}/user_id"), &self.user_id)?;
         let invalid = |field: &str, reason: &str| {

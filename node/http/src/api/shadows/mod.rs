@@ -382,7 +382,7 @@ pub(super) async fn delete_all(context: &Context, id: &DeviceId) -> Result<usize
     }
 }
 
-/// Merges `facts` into the `reported` section of a named shadow.
+/// Merges `reported` into the `reported` section of a named shadow.
 pub(super) async fn report(
     context: &Context,
     id: &DeviceId,

@@ -11,7 +11,7 @@ pub(super) fn update_payload(state: JsonObject, if_version: Option<u64>) -> Byte
     format!(r#"{{"state":{}{version}}}"#, Value::Object(state).to_text()).into()
 }
 
-/// The sections of an update that turns `current` into `wanted`.
+/// The sections of an update that turns `current` into `new_state`.
 pub(super) fn replacement(current: Option<&JsonObject>, new_state: &JsonObject) -> JsonObject {
     let mut state = new_state.clone();
     let empty = JsonObject::default();

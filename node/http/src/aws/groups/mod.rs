@@ -93,7 +93,7 @@ impl ThingGroupRequest {
 }
 
 impl Properties {
-    /// Builds the patch of a group's spec. `now` lists its current attribute names.
+    /// Builds the patch of a group's spec. `current_keys` lists its current attribute names.
     fn patch<'a>(&self, current_keys: impl Iterator<Item = &'a str>) -> Value {
         let mut patch = serde_json::Map::new();
         if let Some(text) = &self.thing_group_description {

@@ -55,8 +55,8 @@ const fn is_released(execution: &Execution) -> bool {
     execution.number > 0
 }
 
-/// Builds a listing within the caller's scope, optionally filtered by `status`. `word` maps a
-/// status to its AWS name.
+/// Builds a listing within the caller's scope, optionally filtered by `status`. `status_name` maps
+/// a status to its AWS name.
 pub(super) fn listing(
     call: &Call,
     scope: ExecutionScope,

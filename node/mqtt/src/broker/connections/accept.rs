@@ -79,7 +79,7 @@ impl Connections {
     }
 
     /// Handles an authorized publish. As on AWS, subscribers of a shadow request's topic also
-    /// receive it. With `is_patient`, a late acknowledgment is preferred to a disconnect.
+    /// receive it. With `with_retries`, a late acknowledgment is preferred to a disconnect.
     pub(crate) fn accept(
         self: &Arc<Self>,
         message: Message,

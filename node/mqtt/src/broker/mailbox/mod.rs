@@ -173,7 +173,7 @@ impl Mailbox {
         }
     }
 
-    /// Creates an offline durable session whose sequence numbers start at `first`.
+    /// Creates an offline durable session whose sequence numbers start at `first_sequence`.
     pub(crate) fn durable(
         client: ClientId,
         summary: Arc<ShardSummary>,

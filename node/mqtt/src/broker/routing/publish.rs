@@ -62,7 +62,7 @@ impl Routing {
         self.fan_out(message, retry_policy, retained)
     }
 
-    /// Settles a retained write. A retry routes the message with `policy`.
+    /// Settles a retained write. A retry routes the message with `retry_policy`.
     pub(super) fn or_route_again(
         self: &Arc<Self>,
         outcome: Outcome,

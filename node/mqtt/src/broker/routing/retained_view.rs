@@ -121,7 +121,7 @@ impl Routing {
     }
 }
 
-/// Sorts the messages and truncates them at `horizon` and `limit`.
+/// Sorts the messages and truncates them at `min_cursor` and `limit`.
 fn merge_page(
     mut messages: Vec<Message>,
     min_cursor: Option<String>,

@@ -166,7 +166,7 @@ impl Router {
 
     /// Returns the receivers of a message, with one read lock and no allocation if there are none.
     /// Overlapping subscriptions of a client are merged to avoid duplicates (MQTT-3.3.5-1 allows
-    /// both). Matching shared subscriptions are passed to `shared`, and each may pick the client
+    /// both). Matching shared subscriptions are passed to `on_group`, and each may pick the client
     /// once more.
     pub(crate) fn receivers(
         &self,
@@ -209,7 +209,7 @@ impl Router {
         receivers
     }
 
-    /// Picks a member of a shared subscription that satisfies `holds` and is not busy.
+    /// Picks a member of a shared subscription that satisfies `is_eligible` and is not busy.
     pub(crate) fn free_member(
         &self,
         filter: &Filter,
@@ -243,8 +243,8 @@ impl Router {
         groups
     }
 
-    /// Returns the members that satisfy `holds` and are at least as ready as `worst`. The readiest
-    /// come first, and ties rotate.
+    /// Returns the members that satisfy `is_eligible` and are at least as ready as
+    /// `worst_readiness`. The readiest come first, and ties rotate.
     pub(crate) fn members(
         &self,
         filter: &Filter,
@@ -268,7 +268,7 @@ impl Router {
         receivers.collect()
     }
 
-    /// Counts the members that satisfy `counts`, up to `MEMBERS_COUNTED`. Returns `None` if the
+    /// Counts the members that satisfy `predicate`, up to `MEMBERS_COUNTED`. Returns `None` if the
     /// group has no members.
     pub(crate) fn count_members(
         &self,
@@ -298,7 +298,7 @@ impl Receiver {
         }
     }
 
-    /// Adds another subscription of the same client to `kept`; false if it is another client.
+    /// Adds another subscription of the same client to `target`; false if it is another client.
     fn absorb(other: &mut Self, target: &mut Self) -> bool {
         if !Arc::ptr_eq(&other.mailbox, &target.mailbox) {
             return false;

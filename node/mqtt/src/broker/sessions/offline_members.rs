@@ -52,7 +52,7 @@ struct OfflineMember {
 }
 
 impl Sessions {
-    /// Starts redistribution tasks. `away` holds the offline sessions with shared subscription
+    /// Starts redistribution tasks. `offline` holds the offline sessions with shared subscription
     /// messages.
     pub(super) fn redistribute_offline(&self, offline: Vec<Arc<Mailbox>>) {
         let mut tracked = self.offline_members.0.lock();

@@ -91,7 +91,8 @@ impl Reader {
         }
     }
 
-    /// Receives and acknowledges packets. Those without a bit in `at_once` are acknowledged later.
+    /// Receives and acknowledges packets. Those without a bit in `immediate_mask` are acknowledged
+    /// later.
     async fn receive(&mut self, immediate_mask: u8) {
         let received = match &mut self.client {
             Some(client) => client.try_receive(),

@@ -71,7 +71,7 @@ impl FrameDecoder {
     }
 
     /// Unmasks the payloads in `bytes`, moves them to its start and returns their length. Appends
-    /// control responses to `answers`.
+    /// control responses to `responses`.
     pub(super) fn decode(&mut self, bytes: &mut [u8], responses: &mut BytesMut) -> usize {
         let mut offset = 0;
         let mut payload_len = 0;

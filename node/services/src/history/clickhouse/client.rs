@@ -190,7 +190,7 @@ impl Client {
         Some(format!("server {}: its last insert failed", index + 1))
     }
 
-    /// Returns the preferred replica. Waits up to `limit` for the first probes.
+    /// Returns the preferred replica. Waits up to `time_limit` for the first probes.
     pub(super) async fn first_usable(
         &self,
         time_limit: Duration,

@@ -32,7 +32,7 @@ const EXPIRY_BATCH: Duration = Duration::from_hours(24);
 struct Purger {
     erasures: Arc<Erasures>,
     next_purge: Instant,
-    /// A failed purge can repeat from this time, while the log is still at `attempted`.
+    /// A failed purge can repeat from this time, while the log is still at `attempted_position`.
     next_retry: Instant,
     attempted_position: u64,
     /// The position up to which the devices' shards have confirmed the erasures.

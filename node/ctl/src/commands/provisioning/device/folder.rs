@@ -54,7 +54,7 @@ pub(super) struct ServerSettings {
 impl ServerSettings {
     const SYSTEM_ROOTS: &str = "system";
 
-    /// `is_of_system` means that the system roots verify the server.
+    /// `uses_system_roots` means that the system roots verify the server.
     pub(super) fn new(broker_url: &str, uses_system_roots: bool) -> Self {
         let ca = if uses_system_roots {
             Self::SYSTEM_ROOTS

@@ -167,7 +167,7 @@ impl Connections {
         }))
     }
 
-    /// Sends the request once `after` is complete.
+    /// Sends the request once `predecessors` is complete.
     fn request_filter_results(
         self: &Arc<Self>,
         proxy: &Arc<Mailbox>,

@@ -51,7 +51,7 @@ struct MemberLookup {
 
 impl Routing {
     /// Delivers a message to one member of each group, synchronously where possible. A group
-    /// without members yields `otherwise`, the outcome of the other deliveries.
+    /// without members yields `fallback`, the outcome of the other deliveries.
     pub(super) fn share(
         self: &Arc<Self>,
         message: &Arc<Message>,

@@ -191,7 +191,8 @@ impl Routing {
         search.record_result(worst_readiness, continue_if_never_resent(envelope, result));
     }
 
-    /// Offers a message to local members that satisfy `holds` and are at least as ready as `worst`.
+    /// Offers a message to local members that satisfy `is_eligible` and are at least as ready as
+    /// `worst_readiness`.
     pub(super) fn offer_to_local_members(
         self: &Arc<Self>,
         gateway: NodeId,

@@ -235,7 +235,8 @@ impl Backfill {
         }
     }
 
-    /// Records a backfilled message that may also arrive live. `kept` is the outcome of storing it.
+    /// Records a backfilled message that may also arrive live. `commit` is the outcome of storing
+    /// it.
     pub(super) fn record_backfilled(&mut self, retained: &Delivery, commit: &Pending) {
         self.latest.record_backfilled(retained, commit);
     }
