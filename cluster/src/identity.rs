@@ -77,14 +77,14 @@ pub const fn boot_counter(boot: Boot) -> u64 {
 
 /// Reads the boot counter.
 pub(crate) fn load_boot_count(log: &dyn GroupLog) -> Result<u64, CodecError> {
-    log.meta(GROUP, Meta::Lives)
+    log.meta(GROUP, Meta::BootCount)
         .map_or(Ok(0), |bytes| decode_meta("number of lives", &bytes))
 }
 
 /// Durably stores the boot counter.
 pub(crate) async fn store_boot_count(log: &dyn GroupLog, count: u64) -> Result<(), String> {
     let bytes = encode_meta(count).map_err(|error| error.to_string())?;
-    set(log, GROUP, Meta::Lives, bytes).await
+    set(log, GROUP, Meta::BootCount, bytes).await
 }
 
 /// Reads the latest boot seen from each peer.

@@ -252,9 +252,9 @@ mod tests {
                 shared.add_sample(NodeId(2), clock(ahead), now);
                 shared.adjust(&ids, clock(-ahead), now);
                 for micros in (0..=2_000_000).step_by(777) {
-                    let told = shared.at(now.plus(Duration::from_micros(micros)));
-                    prop_assert!(told >= last, "{told:?} after {last:?}");
-                    last = told;
+                    let reading = shared.at(now.plus(Duration::from_micros(micros)));
+                    prop_assert!(reading >= last, "{reading:?} after {last:?}");
+                    last = reading;
                 }
             }
         }

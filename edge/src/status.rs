@@ -170,12 +170,13 @@ impl Status {
         let device = folder.connection_settings()?.device_id;
         let device = device.or_else(|| chain.as_ref()?.common_name.clone());
         let identity = chain.map(|chain| chain.identity(device.as_deref().unwrap_or_default()));
-        Self::from_parts(&folder, (device, identity), live, queue.as_ref())
+        Self::from_parts(&folder, device, identity, live, queue.as_ref())
     }
 
     pub(crate) fn from_parts(
         folder: &Folder,
-        (device_id, certificate): (Option<String>, Option<Identity>),
+        device_id: Option<String>,
+        certificate: Option<Identity>,
         live: Option<LiveStatus>,
         queue: Option<&Queue>,
     ) -> Result<Self> {

@@ -341,7 +341,7 @@ pub enum ConfigCommand {
 pub struct UserArgs {
     /// Connection and output options.
     #[command(flatten)]
-    pub asker: ClientArgs,
+    pub client: ClientArgs,
     /// Subcommand to run.
     #[command(subcommand)]
     pub command: UserCommand,

@@ -96,7 +96,7 @@ async fn run(cli: Cli, on_ready: fn(&Config, &mut Node)) -> ExitCode {
         Command::User(args) => match args.command {
             UserCommand::Hash => password::read_and_hash().and_then(print_line),
             UserCommand::People(command) => {
-                return commands::users::user(&args.asker, command).await;
+                return commands::users::user(&args.client, command).await;
             },
         },
     };
@@ -400,7 +400,7 @@ async fn serve<T>(
 
     let stop_cause = tokio::select! {
         signal = shutdown.recv() => Ok(signal),
-        said_by = node.removed() => Err(said_by),
+        reported_by = node.removed() => Err(reported_by),
     };
     let exit_reason = match stop_cause {
         Ok(signal) => {

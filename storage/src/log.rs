@@ -57,7 +57,7 @@ pub enum Meta {
     /// The last checkpoint of the state store (a [`crate::state::AppliedMark`]).
     Checkpoint = 4,
     /// Node-wide: the number of process starts.
-    Lives = 5,
+    BootCount = 5,
     /// The reason why this replica may not vote yet.
     Probation = 6,
     /// Node-wide: the latest boot number seen from each peer.

@@ -109,7 +109,8 @@ impl StateStore {
     fn new(
         options: &StateOptions,
         space: Arc<DiskSpace>,
-        (rows, shards): (Rows, Vec<Shard>),
+        rows: Rows,
+        shards: Vec<Shard>,
         snapshots: Snapshots,
     ) -> Self {
         let store = Self {

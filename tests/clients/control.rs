@@ -52,8 +52,8 @@ fn boto3_manages_things_on_the_control_plane() {
     signed(&node, "boto_control.py");
     let server = format!("http://{}", node.endpoints.http);
     let log = umbel(&["ctl", "--server", &server, "audit"]);
-    let is_told = |line: &str| line.contains("token:boto") && line.contains("lamp-1");
-    assert!(log.out.lines().any(is_told), "{log:?}");
+    let is_audit_entry = |line: &str| line.contains("token:boto") && line.contains("lamp-1");
+    assert!(log.out.lines().any(is_audit_entry), "{log:?}");
 }
 
 #[test]
@@ -116,8 +116,11 @@ fn boto3_manages_provisioning_templates_and_registers_things() {
         ("create", "template"),
         ("change", "template"),
     ] {
-        let is_told = |line: &str| line.contains(verb) && line.contains(kind);
-        assert!(log.out.lines().any(is_told), "{verb} {kind}: {log:?}");
+        let is_audit_entry = |line: &str| line.contains(verb) && line.contains(kind);
+        assert!(
+            log.out.lines().any(is_audit_entry),
+            "{verb} {kind}: {log:?}"
+        );
     }
 }
 

@@ -80,8 +80,8 @@ fn f21_clock_skew_expires_nothing_early_and_is_reported_until_corrected() {
             let node = cluster.node(n);
             eventually(format!("node {n} says that {expected:?} are wrong"), || {
                 let offset = node.metric("umbel_cluster_clock_offset_seconds", "").abs();
-                let is_told = (offset > 1.0) == (seconds > 0);
-                (is_told && skewed_nodes(node)? == expected).then_some(())
+                let is_offset_reported = (offset > 1.0) == (seconds > 0);
+                (is_offset_reported && skewed_nodes(node)? == expected).then_some(())
             });
             let ready = node.http("GET", "/readyz?verbose", &[], b"").unwrap();
             assert_eq!(ready.status, 200, "{}", ready.text());

@@ -38,8 +38,8 @@ spec:
 
 /// Starts a node and creates a manufacturer CA whose key the node does not have.
 fn start_with_manufacturer_ca() -> ConfiguredNode {
-    let doors = format!("{TLS_NODE_CONFIG}{LOCAL}");
-    let node = ConfiguredNode::start(&doors, |folder| drop(TestCa::create(folder)));
+    let listener_config = format!("{TLS_NODE_CONFIG}{LOCAL}");
+    let node = ConfiguredNode::start(&listener_config, |folder| drop(TestCa::create(folder)));
     shell_ok(
         &node,
         "openssl req -x509 -newkey rsa:2048 -nodes -keyout maker.key -out maker.pem -days 30 -subj /O=Acme/CN=Maker \

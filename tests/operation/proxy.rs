@@ -181,10 +181,12 @@ fn publish(folder: &Path, port: u16) -> Outcome {
 #[test]
 #[ignore = "system: needs HAProxy"]
 fn the_shipped_haproxy_configuration_balances_over_the_nodes_that_are_ready() {
-    let doors = format!("{PROXIED_TLS_CONFIG}{PLAINTEXT_LISTENER}");
-    let one = ConfiguredNode::start(&doors, |folder| TestCa::create(folder).issue("lamp"));
+    let listener_config = format!("{PROXIED_TLS_CONFIG}{PLAINTEXT_LISTENER}");
+    let one = ConfiguredNode::start(&listener_config, |folder| {
+        TestCa::create(folder).issue("lamp")
+    });
     let ca = one.folder().join("ca");
-    let mut two = ConfiguredNode::start(&doors, |folder| {
+    let mut two = ConfiguredNode::start(&listener_config, |folder| {
         fs::create_dir(folder.join("ca")).unwrap();
         for entry in fs::read_dir(&ca).unwrap() {
             let from = entry.unwrap().path();

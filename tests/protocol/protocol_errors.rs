@@ -212,7 +212,9 @@ fn connect_is_validated_before_authentication() {
         let answer = wire.packet().expect(mistake);
         assert_eq!(answer.first(), Some(&0x20), "{mistake}: {answer:?}");
         assert!(
-            answer.get(3).is_some_and(|said| codes.contains(said)),
+            answer
+                .get(3)
+                .is_some_and(|reason_code| codes.contains(reason_code)),
             "{mistake}: {answer:?}"
         );
         assert!(wire.closes(), "{mistake}");

@@ -140,7 +140,7 @@ impl Rpc for AcknowledgeAlert {
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let now = fleet.common.clock.shared();
         let update = fleet.with_alerts(|alerts| {
-            let alert = alerts.acknowledge(self.alert, (&self.by, self.comment.as_deref()), now);
+            let alert = alerts.acknowledge(self.alert, &self.by, self.comment.as_deref(), now);
             alert.cloned().map(Box::new)
         });
         update.await

@@ -57,9 +57,9 @@ fn alerts() -> Alerts {
     (finding.evidence.count, finding.evidence.examples) = (Some(2), vec!["e".to_owned()]);
     let mut alerts = Alerts::default();
     alerts.evaluate(rule, Evaluation::from_iter([finding]), NOW);
-    alerts.dispatch((&rules, &[(name("c"), channel)].into()), |_| false, NOW);
+    alerts.dispatch(&rules, &[(name("c"), channel)].into(), |_| false, NOW);
     alerts.record_attempt(1, Err(DeliveryError::permanent("f")), NOW);
-    alerts.acknowledge(1, ("a", None), NOW).expect("it fires");
+    alerts.acknowledge(1, "a", None, NOW).expect("it fires");
     alerts
 }
 

@@ -153,7 +153,8 @@ impl DedupIndex {
 pub(crate) fn outcome(
     effects: &[Effect],
     verb: Option<Verb>,
-    (current_version, next): (u64, Option<&Shadow>),
+    current_version: u64,
+    next: Option<&Shadow>,
     now: Timestamp,
 ) -> Option<Outcome> {
     let reply = effects.iter().find_map(|effect| match effect {

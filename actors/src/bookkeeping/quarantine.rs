@@ -38,7 +38,8 @@ impl FailureTable {
         device: &ClientId,
         message: &str,
         policy: &RestartPolicy,
-        (now, wall): (Tick, Timestamp),
+        now: Tick,
+        wall: Timestamp,
     ) -> Directive {
         // Doubling keeps the amortized cost constant when a whole fleet fails at once.
         if self.records.len() > PRUNE_THRESHOLD.max(2 * self.len_after_prune) {

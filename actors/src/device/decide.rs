@@ -89,11 +89,9 @@ impl DedupInfo {
         now: Timestamp,
     ) -> Result<Option<Write>, Refused> {
         let (verb, current_version) = self.shadow.unzip();
-        let versions = (
-            current_version.unwrap_or_default(),
-            next.map(|(_, next)| next),
-        );
-        deduplication::outcome(effects, verb, versions, now)
+        let current_version = current_version.unwrap_or_default();
+        let next = next.map(|(_, next)| next);
+        deduplication::outcome(effects, verb, current_version, next, now)
             .map(|outcome| deduplication::row(&self.id, outcome))
             .transpose()
     }
@@ -240,7 +238,8 @@ impl CommandContext<'_> {
     fn publish_will(
         &self,
         publications: &mut Vec<Publication>,
-        (epoch, message): (SessionEpoch, Message),
+        epoch: SessionEpoch,
+        message: Message,
         publishes: &mut PendingPublishes,
         wills: &mut Vec<SessionEpoch>,
     ) {
@@ -461,8 +460,7 @@ impl CommandContext<'_> {
                 },
                 Effect::Reply(reply) => response = Some(reply),
                 Effect::PublishWill { epoch, message } => {
-                    let will = (epoch, message);
-                    self.publish_will(&mut publications, will, &mut publishes, wills);
+                    self.publish_will(&mut publications, epoch, message, &mut publishes, wills);
                 },
                 Effect::Publish(message) => publishes.publish(common, message),
                 Effect::Evict { .. } => {

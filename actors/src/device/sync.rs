@@ -408,11 +408,11 @@ impl CommandContext<'_> {
                 return Ok(None);
             }
             let current = cache.load_shadow(self.shard, self.slot, kind)?;
-            let contents = (local.unwrap_or_default(), merged);
             return shadow_input(
                 kind.clone(),
                 current,
-                contents,
+                &local.unwrap_or_default(),
+                merged,
                 incoming.version,
                 self.now(),
             )
@@ -478,7 +478,8 @@ fn weight(write: &Write) -> usize {
 fn shadow_input(
     kind: ShadowKind,
     current: Shadow,
-    (local, merged): (Content, Option<Content>),
+    local: &Content,
+    merged: Option<Content>,
     version: u64,
     now: Timestamp,
 ) -> Result<Input, Refused> {
@@ -492,7 +493,7 @@ fn shadow_input(
         return Ok(Input::Shadow { current, request });
     };
 
-    let document = content::decode_document(&merged, &local);
+    let document = content::decode_document(&merged, local);
     let next = document.and_then(|document| current.replaced_with(document, version, now).ok());
     let next = next.ok_or(Refused::Unreadable)?;
     Ok(Input::Mirror(Box::new(Mirror::Shadow {

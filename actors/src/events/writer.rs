@@ -143,7 +143,7 @@ impl<'a> Writer<'a> {
         }
 
         let number = events::next_number(batch.count(vec![LAST])?, now);
-        let after = match events::merge(before.as_ref(), part, device, (number, now)) {
+        let after = match events::merge(before.as_ref(), part, device, number, now) {
             Ok(Some(after)) => after,
             Ok(None) => return Ok(Outcome::Unchanged),
             Err(error) => return Ok(Outcome::Rejected(error)),

@@ -246,7 +246,8 @@ impl Gateway {
     pub(crate) fn due_for_review(
         &self,
         shard: ShardId,
-        (now, abandon_expiry): (Instant, Duration),
+        now: Instant,
+        abandon_expiry: Duration,
         limit: usize,
     ) -> Vec<ClientId> {
         let clients = self.clients(shard).lock();
@@ -266,7 +267,8 @@ impl Gateway {
         &self,
         shard: ShardId,
         client: &ClientId,
-        (requested_at, abandon_expiry): (Instant, Duration),
+        requested_at: Instant,
+        abandon_expiry: Duration,
     ) {
         self.clients(shard).lock().change(client, |entry| {
             if let Some(abandoned) = entry

@@ -114,11 +114,14 @@ impl FleetRouter {
 
 /// Asks the owner to review connects that this node abandoned.
 pub(crate) async fn review(inner: &Inner, shard: ShardId, clients: Vec<ClientId>) {
-    let review_timing = (Instant::now(), inner.timing.abandon_expiry);
+    let requested_at = Instant::now();
+    let abandon_expiry = inner.timing.abandon_expiry;
     let request = ReviewConnects { shard, clients };
     if let Ok(reviewed) = inner.call(request).await {
         for client in reviewed {
-            inner.gateway.mark_reviewed(shard, &client, review_timing);
+            inner
+                .gateway
+                .mark_reviewed(shard, &client, requested_at, abandon_expiry);
         }
     }
 }

@@ -216,7 +216,7 @@ async fn run_reconciler(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
             Ok(()) = owner_changes.changed() => {},
             () = inner.wakeup.notified() => {},
             Some(done) = reconciler.tasks.join_next() => reconciler.on_task_done(done),
-            told = stopped.changed() => if told.is_err() { return },
+            changed = stopped.changed() => if changed.is_err() { return },
         }
     }
 }
@@ -416,7 +416,8 @@ impl Reconciler {
 
     /// Asks the owners to review abandoned connects.
     fn review_abandoned(&mut self) {
-        let review_timing = (Instant::now(), self.inner.timing.abandon_expiry);
+        let now = Instant::now();
+        let abandon_expiry = self.inner.timing.abandon_expiry;
         for index in 0..self.inner.fleet.shards.len() {
             let shard = ShardId(u16::try_from(index).unwrap_or_default());
             if self.tasks.len() >= TASKS_MAX || self.reviewing.contains(&shard) {
@@ -425,7 +426,7 @@ impl Reconciler {
             let clients =
                 self.inner
                     .gateway
-                    .due_for_review(shard, review_timing, REVIEW_BATCH_SIZE);
+                    .due_for_review(shard, now, abandon_expiry, REVIEW_BATCH_SIZE);
             if clients.is_empty() {
                 continue;
             }

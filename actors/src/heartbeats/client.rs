@@ -53,7 +53,7 @@ impl FleetRouter {
                 let request = RecordHeartbeat {
                     device,
                     heartbeat,
-                    said: payload,
+                    json: payload,
                 };
                 inner.forward_heartbeat(owner.node, request).await
             },

@@ -159,7 +159,7 @@ async fn any_node_returns_the_last_heartbeat_payload() {
     for node in [1, 2] {
         let payload = net.router(node).last_heartbeat_payload(&device("d")).await;
         let payload = payload.expect("read").expect("some");
-        assert_eq!(payload.said, r#"{"cpu":1}"#);
+        assert_eq!(payload.json, r#"{"cpu":1}"#);
     }
 }
 
@@ -179,7 +179,7 @@ fn heartbeat_rpc_encoding_is_stable() {
         HeartbeatRequest::Record(RecordHeartbeat {
             device: device("d"),
             heartbeat,
-            said: Some("{}".to_owned()),
+            json: Some("{}".to_owned()),
         }),
         HeartbeatRequest::GetLast(GetLastHeartbeat {
             device: device("d"),
@@ -204,7 +204,7 @@ fn heartbeat_rpc_encoding_is_stable() {
         })),
         HeartbeatResponse::Last(Some(HeartbeatPayload {
             at: Timestamp::from_millis(5),
-            said: "{}".to_owned(),
+            json: "{}".to_owned(),
         })),
         HeartbeatResponse::Announced(()),
     ];

@@ -29,5 +29,5 @@ pub struct HeartbeatPayload {
     /// Time of receipt.
     pub at: Timestamp,
     /// A JSON object.
-    pub said: String,
+    pub json: String,
 }

@@ -46,11 +46,11 @@ impl LocalFleet {
             let previous = shard
                 .last_heartbeats
                 .get(&client)
-                .map(|payload| payload.said);
+                .map(|payload| payload.json);
             let health = Health::change(previous.as_deref(), &body);
             let payload = HeartbeatPayload {
                 at: now,
-                said: body,
+                json: body,
             };
             let is_stored =
                 shard

@@ -67,7 +67,7 @@ mod tests {
         let [one, other] = ["a", "b"].map(|id| ClientId::parse(id).expect("an id"));
         let payload = |json: &str| HeartbeatPayload {
             at: Timestamp::default(),
-            said: json.to_owned(),
+            json: json.to_owned(),
         };
 
         assert!(payloads.insert(&one, payload("1"), &permits));

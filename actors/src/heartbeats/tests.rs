@@ -137,7 +137,7 @@ async fn the_heartbeat_payload_is_kept_until_the_device_is_deleted() {
     beat(&world, None).await;
     let payload = HeartbeatPayload {
         at: world.clock.wall(),
-        said: r#"{"cpu":1}"#.to_owned(),
+        json: r#"{"cpu":1}"#.to_owned(),
     };
     let last = async |id| world.router.last_heartbeat_payload(&device(id)).await;
     assert_eq!(last("d").await, Ok(Some(payload)));

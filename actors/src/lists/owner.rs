@@ -91,7 +91,8 @@ impl ListContext<'_> {
                 return self
                     .commit(
                         [(id, content)].into(),
-                        (&Entries::new(), Vec::new()),
+                        &Entries::new(),
+                        Vec::new(),
                         Changed::default(),
                     )
                     .await;
@@ -147,14 +148,15 @@ impl ListContext<'_> {
         }
 
         let sync_writes = self.tracked(entries)?;
-        self.commit(contents, (entries, sync_writes), changed).await
+        self.commit(contents, entries, sync_writes, changed).await
     }
 
     /// `sync_writes` holds the site sync writes to commit with the change.
     pub(super) async fn commit(
         &mut self,
         contents: BTreeMap<String, Option<Content>>,
-        (entries, sync_writes): (&Entries, Vec<Write>),
+        entries: &Entries,
+        sync_writes: Vec<Write>,
         changed: Changed,
     ) -> Result<ListResponse, Refused> {
         let shard = self.shard;

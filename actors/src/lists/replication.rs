@@ -136,7 +136,7 @@ impl ListContext<'_> {
             )
         });
         let contents = contents.collect();
-        self.commit(contents, (&entries, changes.writes), Changed::default())
+        self.commit(contents, &entries, changes.writes, Changed::default())
             .await
     }
 }

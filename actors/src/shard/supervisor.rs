@@ -61,12 +61,13 @@ fn on_actor_failed(shard: &Arc<Shard>, actor: ActorId, message: &str) {
 /// Records a failure of a device's actor, then schedules a restart or quarantines the device.
 pub(crate) fn restart_or_quarantine(shard: &Arc<Shard>, slot: &Arc<Slot>, message: &str) {
     let common = &shard.common;
-    let times = (common.clock.tick(), common.clock.wall());
+    let now = common.clock.tick();
+    let wall = common.clock.wall();
     let policy = &common.config.restart;
     let directive = shard
         .failures
         .lock()
-        .record_failure(slot.id(), message, policy, times);
+        .record_failure(slot.id(), message, policy, now, wall);
 
     let mode = match directive {
         Directive::RestartAfter(_) => GateMode::BackingOff,
@@ -93,7 +94,7 @@ pub(crate) fn restart_or_quarantine(shard: &Arc<Shard>, slot: &Arc<Slot>, messag
             common.meters.quarantines.increment(1);
             common
                 .feed
-                .publish(times.1, slot.id().clone(), FleetEventKind::Quarantined);
+                .publish(wall, slot.id().clone(), FleetEventKind::Quarantined);
         },
     }
 }

@@ -75,8 +75,13 @@ pub(super) async fn each(
         },
         Task::Conflicts(after, device, limit) => {
             let find = move |owned: &[Arc<Shard>]| {
-                let scope = (link.site.as_str(), device.as_ref());
-                queries::conflicts(owned, scope, after.as_deref(), limit as usize)
+                queries::conflicts(
+                    owned,
+                    link.site.as_str(),
+                    device.as_ref(),
+                    after.as_deref(),
+                    limit as usize,
+                )
             };
             fleet
                 .read_all(shards, find)

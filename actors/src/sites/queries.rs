@@ -221,7 +221,8 @@ impl ConflictPage {
 /// The conflicts of a site after a position.
 pub(crate) fn conflicts(
     shards: &[Arc<Shard>],
-    (site, device): (&str, Option<&DeviceId>),
+    site: &str,
+    device: Option<&DeviceId>,
     after: Option<&str>,
     limit: usize,
 ) -> Result<ConflictPage, Refused> {

@@ -192,7 +192,7 @@ async fn shutdown_rejects_new_requests_and_finishes_in_flight_ones() {
         outbox
             .take()
             .iter()
-            .filter(|told| is_accepted(told))
+            .filter(|message| is_accepted(message))
             .count(),
         1
     );

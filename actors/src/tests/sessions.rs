@@ -71,7 +71,7 @@ async fn a_take_over_evicts_the_old_connection_and_is_one_event() {
             .outbox
             .take()
             .iter()
-            .filter(|told| **told == evicted)
+            .filter(|notice| **notice == evicted)
             .count(),
         1
     );

@@ -46,11 +46,8 @@ impl Meta {
         };
         let token = JoinToken::new(identity.cluster, &ca.certificate);
         let hash = token.hash();
-        self.command(Command::CreateToken {
-            hash,
-            lives: validity,
-        })
-        .await?;
+        self.command(Command::CreateToken { hash, validity })
+            .await?;
         tracing::info!(seconds = validity.as_secs(), "join token created");
         Ok(token)
     }

@@ -23,7 +23,8 @@ impl Alerts {
     /// enabled channels. `is_busy` identifies deliveries with an attempt in flight.
     pub fn dispatch(
         &mut self,
-        (rules, channels): (&BTreeMap<Name, Rule>, &BTreeMap<Name, Channel>),
+        rules: &BTreeMap<Name, Rule>,
+        channels: &BTreeMap<Name, Channel>,
         is_busy: impl Fn(u64) -> bool,
         now: Timestamp,
     ) -> Vec<Notification> {

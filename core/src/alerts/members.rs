@@ -62,7 +62,8 @@ impl ReportedDevices {
     pub(crate) fn add(
         &mut self,
         group: &str,
-        (device, state): (&str, AlertDeviceState),
+        device: &str,
+        state: AlertDeviceState,
         is_tracked: bool,
     ) -> bool {
         let group_size = self.groups.get(group).map_or(0, BTreeMap::len);

@@ -317,11 +317,12 @@ impl GroupCounts {
             return false;
         };
 
-        let entry = (device, state);
         let is_tracked = tracked.contains(device);
         match value {
-            Value::Text(text) => self.named.add(text, entry, is_tracked),
-            Value::Number(number) => self.named.add(&number.to_string(), entry, is_tracked),
+            Value::Text(text) => self.named.add(text, device, state, is_tracked),
+            Value::Number(number) => self
+                .named
+                .add(&number.to_string(), device, state, is_tracked),
             Value::Position(_) => false,
         }
     }

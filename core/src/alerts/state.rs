@@ -444,7 +444,8 @@ impl Alerts {
     pub fn acknowledge(
         &mut self,
         id: u64,
-        (author, comment): (&str, Option<&str>),
+        author: &str,
+        comment: Option<&str>,
         now: Timestamp,
     ) -> Result<&Alert, AcknowledgeError> {
         let alert = self.by_id.get_mut(&id).ok_or(AcknowledgeError::NotFound)?;

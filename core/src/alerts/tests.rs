@@ -164,7 +164,7 @@ impl Fixture {
             }
             let now = self.now();
             self.alerts.reconcile(&rules, &self.catalog.silences(), now);
-            for due in self.alerts.dispatch((&rules, &channels), |_| false, now) {
+            for due in self.alerts.dispatch(&rules, &channels, |_| false, now) {
                 self.sent.push((self.seconds, due.delivery.title));
                 let outcome = self.failure.clone().map_or(Ok(()), Err);
                 self.alerts.record_attempt(due.delivery.id, outcome, now);

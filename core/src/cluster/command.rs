@@ -53,7 +53,7 @@ pub enum Command {
         /// SHA-256 of the secret.
         hash: TokenHash,
         /// The lifetime of the token.
-        lives: Duration,
+        validity: Duration,
     },
     /// Admits a node and consumes its join token.
     Admit {

@@ -80,10 +80,7 @@ fn decide_with_counters(
         Command::AdmitNamed { name, key, profile } => {
             names::admit(map, name, *key, profile, now, counters)?
         },
-        Command::CreateToken {
-            hash,
-            lives: validity,
-        } => {
+        Command::CreateToken { hash, validity } => {
             let rows = join::create_token(map, *hash, *validity, now)?;
             (rows, Outcome::Done)
         },

@@ -84,7 +84,7 @@ impl Cluster {
     fn token(&mut self, hash: u8) {
         let command = Command::CreateToken {
             hash: [hash; 32],
-            lives: HOUR,
+            validity: HOUR,
         };
         self.submit(command).expect("a token");
     }
@@ -335,7 +335,7 @@ fn commands() -> impl Strategy<Value = Command> {
     prop_oneof![
         (0_u8..6).prop_map(|hash| Command::CreateToken {
             hash: [hash; 32],
-            lives: HOUR
+            validity: HOUR
         }),
         (0_u8..6, 0_u8..6).prop_map(|(token, key)| admit(token, key)),
         (node(), 0_u16..6).prop_map(|(node, port)| Command::Report {

@@ -137,9 +137,9 @@ proptest! {
             }
             let origin = origins.get(&place).expect("an origin");
             let (_, body) = all.iter().zip(&bodies).find(|(one, _)| *one == origin).expect("a layer");
-            let mut said = Vec::new();
-            leaves(body, "", &mut said);
-            prop_assert!(said.contains(&(place, value)));
+            let mut body_leaves = Vec::new();
+            leaves(body, "", &mut body_leaves);
+            prop_assert!(body_leaves.contains(&(place, value)));
         }
     }
 

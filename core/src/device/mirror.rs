@@ -57,9 +57,14 @@ pub(super) fn mirror(context: InputContext<'_>, mirror: Mirror) -> Change {
             let Some(device) = context.client.as_device() else {
                 return reply_only(Reply::NotFound);
             };
-            let shadows = (&current, next);
-            let outcome =
-                shadow::replace_shadow(&device, &kind, shadows, context.now, &context.rules.shadow);
+            let outcome = shadow::replace_shadow(
+                &device,
+                &kind,
+                &current,
+                next,
+                context.now,
+                &context.rules.shadow,
+            );
             context.sync_derived(context.shadow_change(kind, &current, outcome))
         },
         Mirror::Presence {

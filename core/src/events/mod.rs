@@ -147,7 +147,8 @@ pub fn merge(
     existing: Option<&Event>,
     part: EventPart,
     device: &DeviceId,
-    (number, now): (u64, Timestamp),
+    number: u64,
+    now: Timestamp,
 ) -> Result<Option<Event>, EventError> {
     part.check()?;
     let Some(existing) = existing else {

@@ -33,7 +33,7 @@ fn with_file(name: &str, nonce: u64) -> EventPart {
 fn ingest(before: Option<&Event>, part: EventPart) -> Result<Option<Event>, EventError> {
     let device = DeviceId::parse("cam").expect("an id");
     let number = next_number(before.map_or(0, |event| event.revision), NOW);
-    merge(before, part, &device, (number, NOW))
+    merge(before, part, &device, number, NOW)
 }
 
 fn merge_all(parts: Vec<EventPart>) -> Event {
@@ -63,10 +63,10 @@ proptest! {
     fn parts_in_any_order_and_twice_make_the_same_event(
         parts in Just([sample_parts(), sample_parts()].concat()).prop_shuffle(),
     ) {
-        let (mut shuffled, mut told) = (merge_all(parts).known, merge_all(sample_parts()).known);
-        prop_assert_eq!(shuffled.data.fields(), told.data.fields());
-        (shuffled.data, told.data) = Default::default();
-        prop_assert_eq!(shuffled, told);
+        let (mut shuffled, mut ordered) = (merge_all(parts).known, merge_all(sample_parts()).known);
+        prop_assert_eq!(shuffled.data.fields(), ordered.data.fields());
+        (shuffled.data, ordered.data) = Default::default();
+        prop_assert_eq!(shuffled, ordered);
     }
 
     #[test]

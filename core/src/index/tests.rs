@@ -236,11 +236,11 @@ proptest! {
         // Every undecided device must have a documented cause.
         for id in &doubt {
             let (record, was_flapping, _) = &fleet[id];
-            let said = &record.attributes;
-            let texts = said.tags.values().chain(said.free.values());
-            let facts = [&said.device_type, &said.site, &said.region].into_iter().flatten();
+            let attributes = &record.attributes;
+            let texts = attributes.tags.values().chain(attributes.free.values());
+            let facts = [&attributes.device_type, &attributes.site, &attributes.region].into_iter().flatten();
             let is_long = texts.chain(facts).any(|text| text.len() > 128);
-            prop_assert!(*was_flapping || is_long || said.free.len() > 30, "{} {}", &query, id);
+            prop_assert!(*was_flapping || is_long || attributes.free.len() > 30, "{} {}", &query, id);
         }
         let page = found.page(None, usize::MAX);
         let page: Vec<_> = page.into_iter().filter(|id| wanted(id)).collect();

@@ -117,7 +117,7 @@ struct Fixture {
     rollouts: Rollouts,
     rows: Rows,
     tracker: Tracker,
-    told: Vec<(String, Value)>,
+    published: Vec<(String, Value)>,
     effects: Vec<(Key, Effect)>,
     /// The messages that a persistent session would queue.
     queued: Vec<crate::message::Message>,
@@ -203,7 +203,7 @@ impl Fixture {
         self.queued
             .retain(|message| !changes.obsolete.iter().any(|one| one.matches(message)));
         self.queued.extend(changes.messages.iter().cloned());
-        self.told
+        self.published
             .extend(changes.messages.iter().filter_map(|message| {
                 let (_, topic) = message.topic.split_once("/d/")?.1.split_once('/')?;
                 Some((
@@ -275,7 +275,7 @@ impl Fixture {
 
     /// The topics since the last call.
     fn topics(&mut self) -> String {
-        let topics: Vec<_> = self.told.drain(..).map(|(topic, _)| topic).collect();
+        let topics: Vec<_> = self.published.drain(..).map(|(topic, _)| topic).collect();
         topics.join(" ")
     }
 
@@ -301,7 +301,7 @@ fn a_device_is_notified_when_its_job_list_or_next_job_changes() {
         "jobDocument": {"do": "r"},
     });
     assert_eq!(
-        world.told[1].1,
+        world.published[1].1,
         json!({"timestamp": now, "execution": execution})
     );
     assert_eq!(world.topics(), "notify notify-next");
@@ -328,7 +328,7 @@ fn a_device_is_notified_when_its_job_list_or_next_job_changes() {
         r#"{"status":"SUCCEEDED","expectedVersion":"2","jobId":"r"}"#,
     );
     assert_eq!(
-        [&world.told[0].1["jobs"], &world.told[1].1],
+        [&world.published[0].1["jobs"], &world.published[1].1],
         [&json!({}), &json!({"timestamp": now})]
     );
     assert_eq!(

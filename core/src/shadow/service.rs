@@ -96,7 +96,8 @@ pub fn handle_retry(
 pub(crate) fn replace_shadow(
     device: &DeviceId,
     kind: &ShadowKind,
-    (current, next): (&Shadow, Shadow),
+    current: &Shadow,
+    next: Shadow,
     now: Timestamp,
     limits: &Limits,
 ) -> Outcome {
@@ -247,7 +248,8 @@ impl RequestContext<'_> {
                 let mut outcome = replace_shadow(
                     self.device,
                     &self.request.shadow,
-                    (self.current, next),
+                    self.current,
+                    next,
                     self.now,
                     self.limits,
                 );

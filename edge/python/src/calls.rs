@@ -92,9 +92,10 @@ impl Caller {
     }
 
     fn execute(&self, execution: &Execution) -> Outcome {
-        let told =
+        let metadata =
             json!({"id": execution.id, "kind": execution.kind, "document": execution.document});
-        self.call(told.to_string(), &execution.payload).outcome()
+        self.call(metadata.to_string(), &execution.payload)
+            .outcome()
     }
 }
 

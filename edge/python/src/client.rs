@@ -135,10 +135,9 @@ impl Client {
     }
 
     fn stop(&self, py: Python<'_>, seconds: f64) -> PyResult<()> {
-        let patience = duration("timeout", seconds)?;
+        let timeout = duration("timeout", seconds)?;
         drop(self.keep_running.lock().take());
-        if py.detach(|| self.stopped.lock().recv_timeout(patience))
-            == Err(RecvTimeoutError::Timeout)
+        if py.detach(|| self.stopped.lock().recv_timeout(timeout)) == Err(RecvTimeoutError::Timeout)
         {
             let text = "timed out waiting for a handler to return";
             return Err(exception("TimedOutError", text, true));
@@ -163,13 +162,13 @@ impl Client {
     }
 
     fn flush(&self, py: Python<'_>, seconds: f64) -> PyResult<()> {
-        let patience = duration("timeout", seconds)?;
-        without_gil(py, || self.inner.flush(patience))
+        let timeout = duration("timeout", seconds)?;
+        without_gil(py, || self.inner.flush(timeout))
     }
 
     fn wait_connected(&self, py: Python<'_>, seconds: f64) -> PyResult<()> {
-        let patience = duration("timeout", seconds)?;
-        without_gil(py, || self.inner.wait_connected(patience))
+        let timeout = duration("timeout", seconds)?;
+        without_gil(py, || self.inner.wait_connected(timeout))
     }
 
     fn shadow(&self, py: Python<'_>, name: Option<String>) -> PyResult<String> {

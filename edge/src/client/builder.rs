@@ -52,7 +52,7 @@ const YEAR: Duration = Duration::from_hours(365 * 24);
 pub struct ClientBuilder {
     folder: Folder,
     limits: Option<Limits>,
-    wishes: Overrides,
+    overrides: Overrides,
     settings: Settings,
     handlers: Handlers,
 }
@@ -101,7 +101,7 @@ impl ClientBuilder {
         Self {
             folder: Folder::new(dir),
             limits: None,
-            wishes: Overrides::default(),
+            overrides: Overrides::default(),
             settings: Settings {
                 timeout: Duration::from_secs(30),
                 backoff: Backoff::new(Duration::from_secs(1), Duration::from_mins(2)),
@@ -117,7 +117,7 @@ impl ClientBuilder {
 
     /// Sets the passphrase of the device's private key. If the key in the directory is not encrypted, the client encrypts it.
     pub fn secret(mut self, secret: Secret) -> Self {
-        self.wishes.secret = Some(secret);
+        self.overrides.secret = Some(secret);
         self
     }
 
@@ -129,44 +129,44 @@ impl ClientBuilder {
 
     /// Overrides the URL of the server's API. A path in the URL becomes the prefix of all request paths.
     pub fn server(mut self, url: &str) -> Self {
-        self.wishes.server = Some(url.to_owned());
+        self.overrides.server = Some(url.to_owned());
         self
     }
 
     /// Overrides the address of MQTT over TLS.
     pub fn mqtt(mut self, address: &str) -> Self {
-        self.wishes.mqtt = Some(address.to_owned());
+        self.overrides.mqtt = Some(address.to_owned());
         self
     }
 
     /// Uses only HTTPS. Events, API requests and renewal work. Other items stay queued until a client with MQTT runs.
     pub fn without_mqtt(mut self) -> Self {
-        self.wishes.is_without_mqtt = true;
+        self.overrides.is_without_mqtt = true;
         self
     }
 
     /// Verifies the server against the CAs in this file instead of those in the device directory.
     pub fn ca(mut self, file: impl AsRef<Path>) -> Self {
-        self.wishes.ca = Some(file.as_ref().to_owned());
+        self.overrides.ca = Some(file.as_ref().to_owned());
         self
     }
 
     /// Disables verification of the server's certificate. Use this only for experiments, never in production.
     pub fn danger_accept_any_server(mut self, accept: bool) -> Self {
-        self.wishes.skips_verification = accept;
+        self.overrides.skips_verification = accept;
         self
     }
 
     /// Sets the device ID. With this and [`server`](Self::server), the directory does not need to be provisioned. A device
     /// without a certificate cannot use MQTT.
     pub fn device_id(mut self, id: &str) -> Self {
-        self.wishes.device = Some(id.to_owned());
+        self.overrides.device = Some(id.to_owned());
         self
     }
 
     /// Sends this API token with each API request.
     pub fn token(mut self, token: &str) -> Self {
-        self.wishes.token = Some(token.to_owned().into());
+        self.overrides.token = Some(token.to_owned().into());
         self
     }
 
@@ -174,7 +174,7 @@ impl ClientBuilder {
     pub fn certificate(mut self, certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
         let certificate = certificate.as_ref();
         let key = key.as_ref();
-        self.wishes.certificate = Some((certificate.to_owned(), key.to_owned()));
+        self.overrides.certificate = Some((certificate.to_owned(), key.to_owned()));
         self
     }
 
@@ -302,7 +302,7 @@ impl ClientBuilder {
             ));
         }
 
-        let access = Access::new(&folder, self.wishes, settings.timeout)?;
+        let access = Access::new(&folder, self.overrides, settings.timeout)?;
         folder.create()?;
         let lock = folder.lock_client()?;
         Trials::restore(&folder, &access.settings)?;

@@ -176,10 +176,10 @@ impl Client {
             |state: &mut shared::State| (!state.is_stopping).then(|| state.status.clone());
         let chain = shared.access.chain()?;
         let identity = chain.map(|chain| chain.identity(self.device_id()));
-        let device = (Some(self.device_id().to_owned()), identity);
         Status::from_parts(
             &shared.folder,
-            device,
+            Some(self.device_id().to_owned()),
+            identity,
             shared.state.with(live_status),
             Some(&shared.queue),
         )

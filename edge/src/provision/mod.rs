@@ -87,7 +87,7 @@ impl Grant {
 #[must_use = "provisioning is not started: call `run` first"]
 pub struct Provisioning {
     folder: Folder,
-    door: Door,
+    method: Door,
     device: Option<String>,
     server: Option<String>,
     mqtt: Option<String>,
@@ -125,7 +125,7 @@ impl Provisioning {
     pub fn new(dir: impl AsRef<Path>, method: Door) -> Self {
         Self {
             folder: Folder::new(dir.as_ref()),
-            door: method,
+            method,
             device: None,
             server: None,
             mqtt: None,
@@ -278,7 +278,7 @@ impl Provisioning {
         let device = self.device.as_deref();
         let required_device = || device.ok_or_else(|| missing("the device id"));
 
-        match &self.door.0 {
+        match &self.method.0 {
             ProvisioningMethod::Register(credential) => {
                 let device = required_device()?;
                 let http = self.http(route, credential)?;
@@ -355,7 +355,7 @@ impl Provisioning {
             broker_url: route.server.as_ref().map(|server| server.url.clone()),
             broker_ca: Some(ca.to_owned()),
             broker_endpoints: grant.endpoints,
-            broker_door: match &self.door.0 {
+            broker_door: match &self.method.0 {
                 ProvisioningMethod::Est(_) => Some(RenewalMethod::Est),
                 // The built-in policy lets a device renew over HTTPS only.
                 ProvisioningMethod::Claim(_, template, parameters) if route.server.is_none() => {

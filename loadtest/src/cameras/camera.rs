@@ -60,7 +60,8 @@ impl Fleet {
         servers: Vec<String>,
         https: Https,
         footage: Footage,
-        (cameras, activity_interval): (usize, Duration),
+        cameras: usize,
+        activity_interval: Duration,
     ) -> Arc<Self> {
         Arc::new(Self {
             servers,

@@ -130,11 +130,13 @@ impl CamerasArgs {
         let (cameras, interval, bytes) = if self.benchmark { BENCHMARK } else { DEMO };
         let https = Https::with_ca(self.ca.as_ref().unwrap_or(&endpoints.ca))?;
         let footage = Footage::new(self.size.unwrap_or(bytes))?;
-        let load = (
+        Ok(Fleet::new(
+            endpoints.servers.clone(),
+            https,
+            footage,
             self.cameras.unwrap_or(cameras),
             self.every.unwrap_or(interval),
-        );
-        Ok(Fleet::new(endpoints.servers.clone(), https, footage, load))
+        ))
     }
 }
 

@@ -66,7 +66,8 @@ impl Bucket {
     /// URLs if `is_virtual_host`, otherwise path-style URLs.
     pub fn new(
         endpoint: &str,
-        (name, region): (&str, &str),
+        name: &str,
+        region: &str,
         is_virtual_host: bool,
         key: &str,
         secret: &str,
@@ -366,7 +367,7 @@ mod tests {
         };
         let server = thread::spawn(move || responses.into_iter().map(respond).collect());
         let tls = umbel_web::client_config(None, None).unwrap();
-        let bucket = Bucket::new(&endpoint, ("media", "local"), false, "key", "secret", tls);
+        let bucket = Bucket::new(&endpoint, "media", "local", false, "key", "secret", tls);
         (Client::new(bucket.unwrap()), server)
     }
 

@@ -47,13 +47,18 @@ impl Notifier {
                 endpoint,
                 secret,
                 authorization,
-            } => {
-                let credentials = (secret.as_deref(), authorization.as_deref());
-                (
-                    "webhook",
-                    webhook::send(endpoint, credentials, (&key, now), json()).boxed(),
+            } => (
+                "webhook",
+                webhook::send(
+                    endpoint,
+                    secret.as_deref(),
+                    authorization.as_deref(),
+                    &key,
+                    now,
+                    json(),
                 )
-            },
+                .boxed(),
+            ),
             Destination::Slack(endpoint) => ("slack", slack::send(endpoint, &text).boxed()),
             Destination::Telegram {
                 endpoint,

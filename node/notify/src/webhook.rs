@@ -10,8 +10,10 @@ use crate::http;
 
 pub(crate) async fn send(
     endpoint: &Endpoint,
-    (secret, authorization): (Option<&str>, Option<&str>),
-    (id, now): (&str, Timestamp),
+    secret: Option<&str>,
+    authorization: Option<&str>,
+    id: &str,
+    now: Timestamp,
     body: String,
 ) -> Result<(), DeliveryError> {
     let mut headers = match secret.map(SigningKey::parse) {

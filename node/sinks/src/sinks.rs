@@ -326,7 +326,8 @@ impl Sinks {
     /// Stores the records of another node's [`Backlog`] durably.
     pub async fn accept(
         &self,
-        (sink, creation_revision): (&Name, u64),
+        sink: &Name,
+        creation_revision: u64,
         records: Vec<Bytes>,
         are_dead_letters: bool,
     ) -> Result<(), String> {

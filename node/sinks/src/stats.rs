@@ -183,7 +183,7 @@ impl Stats {
     }
 
     /// Updates the spool and dead-letter counts.
-    pub(crate) fn spooled(&self, (waiting, bytes): (u64, u64), dead_letters: u64) {
+    pub(crate) fn spooled(&self, waiting: u64, bytes: u64, dead_letters: u64) {
         let mut inner = self.inner.lock();
         inner.status.waiting = waiting;
         inner.status.waiting_bytes = bytes;

@@ -80,11 +80,11 @@ impl Engine {
 
         let cache = || cluster.freshness.cache(Source::Catalog);
         let streams = streams::follow(&cluster.catalog, &router, cache());
-        let catalog_and_nodes = (&cluster.catalog, &cluster.nodes);
         let kv = router.weak_kv();
         let sinks = SinkRunner::start(
             &settings::sinks(config),
-            catalog_and_nodes,
+            &cluster.catalog,
+            &cluster.nodes,
             &broker,
             kv,
             clock,

@@ -292,11 +292,16 @@ fn start_tasks(
     clock: Arc<dyn Clock>,
 ) -> Vec<TaskHandle> {
     let tls_listeners = listeners.tls_listeners().clone();
-    let sources = (cluster, &engine.broker);
     let signers = &services.issuer.signers;
     let endpoints = listeners.endpoints();
     let mut tasks = vec![
-        trust::follow(access, sources, signers, tls_listeners.clone()),
+        trust::follow(
+            access,
+            cluster,
+            &engine.broker,
+            signers,
+            tls_listeners.clone(),
+        ),
         renewal::start(signers, tls_listeners.clone(), cluster.catalog.watch()),
         revocations::follow(
             access,

@@ -47,7 +47,8 @@ pub(super) async fn load_users_and_policies(cluster: &Cluster, access: &AccessCo
 /// Applies changes to the catalog's policies and CAs, and reauthorizes the affected connections.
 pub(super) fn follow(
     access: &Arc<AccessControl>,
-    (cluster, broker): (&Cluster, &Arc<Broker>),
+    cluster: &Cluster,
+    broker: &Arc<Broker>,
     signers: &Arc<Signers>,
     listeners: TlsListeners,
 ) -> TaskHandle {

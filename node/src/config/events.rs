@@ -170,10 +170,10 @@ pub(super) fn bucket(media: &Media) -> Result<Option<Bucket>, ConfigError> {
     let tls = umbel_web::client_config(ca.as_deref(), None);
     let tls = tls.map_err(|error| invalid_value("media.s3_ca", error.to_string()))?;
 
-    let name_and_region = (name, media.s3_region.as_str());
     let bucket = Bucket::new(
         endpoint,
-        name_and_region,
+        name,
+        media.s3_region.as_str(),
         media.s3_virtual_host,
         key,
         secret.trim(),

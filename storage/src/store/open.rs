@@ -47,8 +47,8 @@ pub(super) fn open(options: &StateOptions) -> Result<StateStore, StateError> {
     if let Err(error) = remove_spare(&options.dir) {
         tracing::warn!(%error, "cannot delete the unused copy of the state store");
     }
-    let checked = open_rows(options, &space)?;
-    Ok(StateStore::new(options, space, checked, snapshots))
+    let (rows, shards) = open_rows(options, &space)?;
+    Ok(StateStore::new(options, space, rows, shards, snapshots))
 }
 
 /// Opens the rows. A corrupt store is moved aside and replaced by an empty one. A full disk never

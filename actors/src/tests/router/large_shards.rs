@@ -74,9 +74,13 @@ async fn connections_that_are_as_recorded_are_confirmed_without_the_store() {
         };
         owner.serve(GATEWAY.node, FleetRequest::Resync(Box::new(part)))
     };
-    assert!(matches!(holds(older).await, FleetResponse::Resynced(said) if said.over.len() == 1));
+    assert!(
+        matches!(holds(older).await, FleetResponse::Resynced(resync) if resync.over.len() == 1)
+    );
     net.ledger.set_damaged(shard("d"), true);
-    assert!(matches!(holds(epoch).await, FleetResponse::Resynced(said) if said.over.is_empty()));
+    assert!(
+        matches!(holds(epoch).await, FleetResponse::Resynced(resync) if resync.over.is_empty())
+    );
 }
 
 #[tokio::test]

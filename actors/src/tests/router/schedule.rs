@@ -43,7 +43,7 @@ struct Run {
     dice: SeededRng,
     boots: BTreeMap<u64, u64>,
     dead: BTreeMap<u64, std::sync::Arc<super::net::TestNode>>,
-    told: BTreeMap<String, Vec<AcceptedConnection>>,
+    accepted: BTreeMap<String, Vec<AcceptedConnection>>,
     connects: u64,
     log: Vec<String>,
 }
@@ -55,7 +55,7 @@ impl Run {
             dice: SeededRng(seed),
             boots: (1..=NODES).map(|node| (node, 1)).collect(),
             dead: BTreeMap::new(),
-            told: BTreeMap::new(),
+            accepted: BTreeMap::new(),
             connects: 0,
             log: Vec::new(),
         }
@@ -107,7 +107,7 @@ impl Run {
         self.log.push(format!("{id} at {node}: {opened:?}"));
         let Ok(epoch) = opened else { return };
 
-        let connections = self.told.entry(id).or_default();
+        let connections = self.accepted.entry(id).or_default();
         assert!(
             connections.iter().all(|one| one.epoch < epoch),
             "an epoch came again"
@@ -146,11 +146,14 @@ impl Run {
             "{id} leaves {node} farewell {is_graceful}: {ended:?}"
         ));
 
-        let accepted = self.told.get_mut(id.as_str()).expect("told");
+        let accepted = self
+            .accepted
+            .get_mut(id.as_str())
+            .expect("an accepted connection");
         let accepted = accepted
             .iter_mut()
             .find(|connection| connection.epoch == epoch)
-            .expect("told");
+            .expect("an accepted connection");
         accepted.farewell = is_graceful.then_some(ended.is_ok());
     }
 
@@ -222,7 +225,7 @@ impl Run {
     /// were checked.
     async fn check_invariants(&mut self) -> (usize, usize, usize) {
         let mut totals = (0, 0, 0);
-        for (id, connections) in self.told.clone() {
+        for (id, connections) in self.accepted.clone() {
             let last = connections.last().expect("at least one connection");
             eventually("no superseded connection is open", || {
                 let holders = self.holders(&id);
@@ -238,7 +241,7 @@ impl Run {
         }
         self.net.clock.advance(Duration::from_secs(40));
 
-        for (id, connections) in self.told.clone() {
+        for (id, connections) in self.accepted.clone() {
             let last = connections.last().expect("at least one connection");
             let is_connected = !self.holders(&id).is_empty();
             let expected = if is_connected {

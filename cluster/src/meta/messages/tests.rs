@@ -43,7 +43,7 @@ fn request_wire_format_is_stable() {
         (
             Command::CreateToken {
                 hash: [1; 32],
-                lives: lifetime,
+                validity: lifetime,
             },
             format!("01{ones}fb100e00"),
         ),

@@ -75,7 +75,7 @@ fn a_device_that_joins_an_acknowledged_alert_is_announced_after_the_hold() {
         );
     }
     world.run(10);
-    world.alerts.acknowledge(1, ("anna", None), START).unwrap();
+    world.alerts.acknowledge(1, "anna", None, START).unwrap();
     world.run(1);
     world.fail_over();
     assert_eq!(world.report(29, 95.0), [State::Acknowledged]);

@@ -48,11 +48,11 @@ fn reminders_stop_on_acknowledgment() {
     let now = world.now();
     world
         .alerts
-        .acknowledge(1, ("anna", Some("on it")), now)
+        .acknowledge(1, "anna", Some("on it"), now)
         .expect("the alert is firing");
     world
         .alerts
-        .acknowledge(1, ("ben", None), now)
+        .acknowledge(1, "ben", None, now)
         .expect("the alert is firing");
     world.run(1);
     world.fail_over();
@@ -142,7 +142,7 @@ fn a_permanent_failure_is_retried_only_after_the_channel_changes() {
 
 #[test]
 fn a_channel_filters_by_severity_and_rule() {
-    for (channel, rule, is_told) in [
+    for (channel, rule, is_notified) in [
         (
             r#""min_severity":"critical""#,
             r#""severity":"warning""#,
@@ -170,7 +170,7 @@ fn a_channel_filters_by_severity_and_rule() {
             &format!(r#"{{"type":"offline",{rule}}}"#),
         );
         world.run(5);
-        assert_eq!(!world.sent.is_empty(), is_told, "{channel} {rule}");
+        assert_eq!(!world.sent.is_empty(), is_notified, "{channel} {rule}");
     }
 }
 
@@ -209,7 +209,7 @@ fn an_expired_silence_sends_a_reminder_unless_acknowledged() {
     let now = world.now();
     world
         .alerts
-        .acknowledge(1, ("anna", None), now)
+        .acknowledge(1, "anna", None, now)
         .expect("the alert is firing");
     world.silence(r#""rule":"any""#, 20);
     world.run(30);

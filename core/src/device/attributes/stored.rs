@@ -244,31 +244,31 @@ mod tests {
 
     proptest! {
         #[test]
-        fn attributes_round_trip(said in attributes()) {
-            let read: Attributes = serde_json::from_str(&text(&said)).unwrap();
-            prop_assert_eq!(read, said);
+        fn attributes_round_trip(original in attributes()) {
+            let read: Attributes = serde_json::from_str(&text(&original)).unwrap();
+            prop_assert_eq!(read, original);
         }
 
         #[test]
-        fn without_groups_it_is_written_as_release_0_1_writes_it(said in attributes()) {
-            let said = Attributes { groups: BTreeSet::new(), unversioned: 0, ..said };
+        fn without_groups_it_is_written_as_release_0_1_writes_it(original in attributes()) {
+            let original = Attributes { groups: BTreeSet::new(), unversioned: 0, ..original };
             let old = Old {
-                device_type: said.device_type.clone(),
-                site: said.site.clone(),
-                region: said.region.clone(),
-                tags: said.tags.clone(),
-                free: said.free.clone(),
+                device_type: original.device_type.clone(),
+                site: original.site.clone(),
+                region: original.region.clone(),
+                tags: original.tags.clone(),
+                free: original.free.clone(),
             };
-            prop_assert_eq!(text(&old), text(&said));
+            prop_assert_eq!(text(&old), text(&original));
         }
 
         #[test]
-        fn release_0_1_keeps_groups_when_it_writes_a_record_again(said in attributes(), site: String) {
-            let mut old: Old = serde_json::from_str(&text(&said)).unwrap();
+        fn release_0_1_keeps_groups_when_it_writes_a_record_again(original in attributes(), site: String) {
+            let mut old: Old = serde_json::from_str(&text(&original)).unwrap();
             old.site = Some(site.clone());
             old.tags.insert("new".to_owned(), "1".to_owned());
             let read: Attributes = serde_json::from_str(&text(&old)).unwrap();
-            prop_assert_eq!(read.groups, said.groups);
+            prop_assert_eq!(read.groups, original.groups);
             prop_assert_eq!(read.site, Some(site));
             prop_assert!(read.tags.keys().all(|name| !name.contains(char::is_control)));
         }

@@ -143,7 +143,7 @@ fn desired_state_is_stored_before_it_is_sent_and_in_the_order_of_its_commands() 
         );
     }
     for n in [1, 2] {
-        assert!(world.told.is_empty() && world.effects.len() == 1);
+        assert!(world.published.is_empty() && world.effects.len() == 1);
         let (key, effect) = world.effects.remove(0);
         let update = json!({"state": {"desired": {"n": n}}}).to_string();
         assert_eq!(effect, Effect::Shadow(ShadowKind::Classic, update.into()));
@@ -152,7 +152,10 @@ fn desired_state_is_stored_before_it_is_sent_and_in_the_order_of_its_commands() 
                 .record_effect_outcome(&key, EffectOutcome::Done)
                 .unwrap();
         });
-        assert_eq!(world.told.pop(), Some(("set".to_owned(), json!({"n": n}))));
+        assert_eq!(
+            world.published.pop(),
+            Some(("set".to_owned(), json!({"n": n})))
+        );
     }
 }
 

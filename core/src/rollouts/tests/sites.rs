@@ -80,7 +80,7 @@ fn a_command_follows_the_status_at_the_site_and_a_lost_report_repeats_nothing() 
     cloud.fail_over();
     assert_eq!(cloud.first().0, Status::Queued);
     assert_eq!(exchange(&mut cloud, &mut site), Status::Sent);
-    assert_eq!((cloud.told.len(), site.told.len()), (0, 1));
+    assert_eq!((cloud.published.len(), site.published.len()), (0, 1));
     let id = site.rows.executions.values().next().unwrap().name.clone();
     for (word, status) in [
         ("IN_PROGRESS", Status::InProgress),
@@ -154,7 +154,7 @@ fn a_replaced_site_does_not_repeat_a_confirmed_command() {
     exchange(&mut cloud, &mut site);
     let mut replaced = Fixture::new();
     assert_eq!(exchange(&mut cloud, &mut replaced), Status::Failed);
-    assert!(replaced.told.is_empty());
+    assert!(replaced.published.is_empty());
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn the_cloud_sends_a_command_itself_when_the_device_connects_there_first() {
         .tracker
         .on_activity(&d(), Activity::Connected, cloud.defined.now);
     cloud.advance(Duration::from_secs(1));
-    assert_eq!((cloud.first().0, cloud.told.len()), (Status::Sent, 1));
+    assert_eq!((cloud.first().0, cloud.published.len()), (Status::Sent, 1));
     assert!(fetch(&mut cloud, "hq").is_empty());
 }
 

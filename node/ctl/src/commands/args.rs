@@ -50,7 +50,7 @@ use super::{
 pub struct CtlArgs {
     /// Connection and output options.
     #[command(flatten)]
-    pub asker: ClientArgs,
+    pub client: ClientArgs,
     /// Disable colored output.
     #[arg(
         long,

@@ -88,9 +88,9 @@ struct CommandOutput {
 pub fn run(args: CtlArgs) -> Exit<'static> {
     Box::pin(async move {
         let style = Style {
-            output: args.asker.output,
+            output: args.client.output,
             confirms: !args.yes
-                && args.asker.output == Output::Table
+                && args.client.output == Output::Table
                 && stdin().is_terminal()
                 && stdout().is_terminal()
                 && stderr().is_terminal(),
@@ -155,7 +155,7 @@ fn redraw(result: &mut Result<CommandOutput, CommandError>, style: Style) -> boo
 }
 
 async fn execute(args: &CtlArgs, style: Style) -> Result<CommandOutput, CommandError> {
-    let connection = &args.asker.connection;
+    let connection = &args.client.connection;
     if let Some(result) = users::login::run(connection, &args.command, style).await {
         return result;
     }

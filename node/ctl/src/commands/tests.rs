@@ -71,7 +71,7 @@ async fn ctl(server: &str, command: &[&str]) -> Result<CommandOutput, CommandErr
         .chain(command.iter().copied());
     let args = Cli::try_parse_from(arguments).expect("valid arguments").ctl;
     let style = Style {
-        output: args.asker.output,
+        output: args.client.output,
         ..Style::default()
     };
     execute(&args, style).await

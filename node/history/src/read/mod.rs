@@ -28,7 +28,7 @@ pub(crate) fn execute_query(shared: &Shared, query: &Query) -> QueryResult {
             range,
             after,
             limit,
-        } => samples::page(shared, (devices, metrics), *range, (*after, *limit)),
+        } => samples::page(shared, devices, metrics, *range, *after, *limit),
         Query::Series {
             devices,
             metrics,

@@ -16,9 +16,11 @@ use crate::{
 
 pub(super) fn page(
     shared: &Shared,
-    (devices, metrics): (&[Target], &[String]),
+    devices: &[Target],
+    metrics: &[String],
     range: TimeRange,
-    (after, limit): (Option<Position>, u32),
+    after: Option<Position>,
+    limit: u32,
 ) -> QueryResult {
     let context = QueryContext::new();
     let scan = Scan::for_devices(&shared.samples, devices, range.millis(), &context);

@@ -316,10 +316,10 @@ async fn handle_connection(
     handle: &ConnectionHandle,
 ) {
     let _gauge = names::GaugeGuard::new(names::CONNECTIONS, state.role.label());
-    let origin = (ClientAddress(address.ip()), handle);
+    let client_address = ClientAddress(address.ip());
     let stream = match stream {
         Accepted::Tcp(stream) => stream,
-        Accepted::Tls(stream) => return serve_tls(state, stream, origin).await,
+        Accepted::Tls(stream) => return serve_tls(state, stream, client_address, handle).await,
     };
 
     let Some(tls) = &state.tls else {
@@ -328,17 +328,18 @@ async fn handle_connection(
             certificates,
             address: address.ip(),
         };
-        return serve_http(state, stream, peer, origin).await;
+        return serve_http(state, stream, peer, client_address, handle).await;
     };
     if let Some(stream) = tls.run(stream, address).await {
-        serve_tls(state, Box::new(stream), origin).await;
+        serve_tls(state, Box::new(stream), client_address, handle).await;
     }
 }
 
 async fn serve_tls(
     state: &ListenerState,
     stream: Box<TlsStream<TcpStream>>,
-    origin: (ClientAddress, &ConnectionHandle),
+    client_address: ClientAddress,
+    handle: &ConnectionHandle,
 ) {
     let certificates = stream
         .get_ref()
@@ -352,9 +353,10 @@ async fn serve_tls(
         stream,
         Peer {
             certificates,
-            address: origin.0.0,
+            address: client_address.0,
         },
-        origin,
+        client_address,
+        handle,
     )
     .await;
 }
@@ -364,7 +366,8 @@ async fn serve_http<S>(
     state: &ListenerState,
     stream: S,
     peer: Peer,
-    (client_address, handle): (ClientAddress, &ConnectionHandle),
+    client_address: ClientAddress,
+    handle: &ConnectionHandle,
 ) where
     S: Socket + Send + 'static,
 {

@@ -30,13 +30,17 @@ impl Connections {
         // Messages from the cluster itself are not requests.
         let client = message.publisher.as_ref()?;
         if let Some(topic) = ResponseTopic::parse(&message.topic) {
-            let request = (topic.device.clone(), topic.read(&message.payload));
+            let device = topic.device.clone();
+            let request = topic.read(&message.payload);
             let cause = message.cause.clone();
-            return Some(self.forward(message, request, move |this, response| {
-                let response = topic.acknowledgement(response.as_ref().err(), this.common.now());
-                let response = Message { cause, ..response };
-                drop(this.routing.route(response, RetryPolicy::WhileBusy));
-            }));
+            return Some(
+                self.forward(message, device, request, move |this, response| {
+                    let response =
+                        topic.acknowledgement(response.as_ref().err(), this.common.now());
+                    let response = Message { cause, ..response };
+                    drop(this.routing.route(response, RetryPolicy::WhileBusy));
+                }),
+            );
         }
 
         let (device, (request_context, request)) =
@@ -45,7 +49,8 @@ impl Connections {
         let topic = message.topic.clone();
         Some(self.forward(
             message,
-            (device.clone().into(), request),
+            device.clone().into(),
+            request,
             move |this, response| {
                 let now = this.common.now();
                 let fill = |document: &str| this.common.extensions.fill_urls(document, &device);
@@ -74,7 +79,8 @@ impl Connections {
     fn forward(
         self: &Arc<Self>,
         message: &Message,
-        (device, request): (ClientId, Result<Request, Rejection>),
+        device: ClientId,
+        request: Result<Request, Rejection>,
         respond: impl FnOnce(&Self, Result<Reply, Rejection>) + Send + 'static,
     ) -> Pending {
         let request = match request {

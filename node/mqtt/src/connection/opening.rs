@@ -104,7 +104,7 @@ pub(crate) async fn open<S: Stream, G: Admission>(
         Err(rejection) => {
             summary.refused(&rejection, &context, &peer);
             let limit = summary.maximum_packet_size;
-            reject_client(stream, rejection, (version, limit), &context).await;
+            reject_client(stream, rejection, version, limit, &context).await;
             None
         },
     }
@@ -331,7 +331,7 @@ async fn reject_without_connect<S: Stream, G: Admission>(
                     reason_string: Some(detail),
                     ..ConnAck::refused(reason)
                 };
-                send_connack_and_close(stream, ack, (version, None), context).await;
+                send_connack_and_close(stream, ack, version, None, context).await;
             }
         },
     }
@@ -349,20 +349,22 @@ const fn may_answer(version: ProtocolVersion, reason: ReasonCode) -> bool {
 async fn reject_client<S: Stream, G: Admission>(
     stream: S,
     ConnectRejection { ack, is_silent, .. }: ConnectRejection,
-    encoding: (ProtocolVersion, Option<NonZeroU32>),
+    version: ProtocolVersion,
+    limit: Option<NonZeroU32>,
     context: &Arc<ServerContext<G>>,
 ) {
     if is_silent {
         shut_down_gracefully(stream, &[], false, context).await;
     } else {
-        send_connack_and_close(stream, ack, encoding, context).await;
+        send_connack_and_close(stream, ack, version, limit, context).await;
     }
 }
 
 async fn send_connack_and_close<S: Stream, G: Admission>(
     stream: S,
     ack: ConnAck,
-    (version, limit): (ProtocolVersion, Option<NonZeroU32>),
+    version: ProtocolVersion,
+    limit: Option<NonZeroU32>,
     context: &Arc<ServerContext<G>>,
 ) {
     let mut bytes = BytesMut::new();

@@ -119,7 +119,7 @@ impl<G: Admission> AcceptLoop<G> {
         if let TransportConfig::Tls(handle) = self.config.transport.clone() {
             self.spawn(permit, async move {
                 let (stream, pending) = pending.read_proxy_header(stream, is_proxied).await?;
-                let (stream, pending) = pending.accept_tls(stream, (&handle, record_limit)).await?;
+                let (stream, pending) = pending.accept_tls(stream, &handle, record_limit).await?;
                 let certificates = certificates_of(&stream);
                 pending.open(stream, certificates).await
             });
@@ -149,7 +149,7 @@ impl<G: Admission> AcceptLoop<G> {
                 self.tasks.spawn(Box::pin(async move {
                     let (stream, pending) = pending.read_proxy_header(stream, is_proxied).await?;
                     let (stream, pending) =
-                        pending.accept_tls(stream, (&handle, record_limit)).await?;
+                        pending.accept_tls(stream, &handle, record_limit).await?;
                     Box::pin(pending.dispatch(stream, origins, https, &tasks, permit)).await
                 }));
             },
@@ -160,7 +160,7 @@ impl<G: Admission> AcceptLoop<G> {
             }),
             TransportConfig::Wss(handle, origins) => self.spawn(permit, async move {
                 let (stream, pending) = pending.read_proxy_header(stream, is_proxied).await?;
-                let (stream, pending) = pending.accept_tls(stream, (&handle, record_limit)).await?;
+                let (stream, pending) = pending.accept_tls(stream, &handle, record_limit).await?;
                 let certificates = certificates_of(&stream);
                 let (stream, pending) = pending.accept_websocket(stream, &origins).await?;
                 pending.open(stream, certificates).await
@@ -216,13 +216,15 @@ impl<G: Admission> PendingConnection<G> {
     async fn accept_tls<S: Stream>(
         mut self,
         stream: S,
-        tls_config: (&TlsHandle, Option<usize>),
+        handle: &TlsHandle,
+        record_limit: Option<usize>,
     ) -> Step<TlsStream<S>, G> {
         let context = Arc::clone(&self.context);
         let idle_timer = self.half_open.timer.clone();
         let handshake = Box::pin(tls::accept(
             stream,
-            tls_config,
+            handle,
+            record_limit,
             &context.handshakes,
             &idle_timer,
             || context.admission.has_backlog(),

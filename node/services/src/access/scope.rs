@@ -11,7 +11,7 @@ use umbel_core::{
 
 use crate::{
     Services,
-    error::{Kind as Trouble, ServiceError},
+    error::{Kind as ErrorKind, ServiceError},
 };
 
 /// Concurrent device lookups. Some are RPCs to other nodes.
@@ -54,7 +54,7 @@ impl Scope {
         if self.is_partial() {
             let detail =
                 format!("{subject} cover the whole fleet: use credentials without a device scope");
-            return Err(ServiceError::new(Trouble::Forbidden).with_detail(detail));
+            return Err(ServiceError::new(ErrorKind::Forbidden).with_detail(detail));
         }
         Ok(FleetScope(()))
     }
@@ -62,7 +62,7 @@ impl Scope {
     /// Rejects a partial or empty scope with the given error message.
     pub fn require_fleet(&self, detail: &str) -> Result<FleetScope, ServiceError> {
         if !self.is_unrestricted() {
-            return Err(ServiceError::new(Trouble::Forbidden).with_detail(detail));
+            return Err(ServiceError::new(ErrorKind::Forbidden).with_detail(detail));
         }
         Ok(FleetScope(()))
     }
@@ -156,7 +156,7 @@ mod tests {
         let partial = AccessScope::Devices(Query::parse("type:door").unwrap());
         for scope in [partial, AccessScope::Nothing] {
             let error = Scope(scope).require_fleet("reason").unwrap_err();
-            assert_eq!(error.kind, Trouble::Forbidden);
+            assert_eq!(error.kind, ErrorKind::Forbidden);
             assert_eq!(error.detail.as_deref(), Some("reason"));
         }
         Scope::UNRESTRICTED.require_fleet("reason").unwrap();

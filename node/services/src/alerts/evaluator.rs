@@ -330,7 +330,7 @@ impl Evaluator {
                 .values()
                 .any(|delivery| *delivery == id)
         };
-        step.due = alerts.dispatch((rules, channels), is_busy, now);
+        step.due = alerts.dispatch(rules, channels, is_busy, now);
         step.has_work = alerts.has_work();
         step.log_events = alerts.take_log_events();
 

@@ -200,7 +200,8 @@ impl PendingMessages {
                 CameraUpdate::Connection(camera, is_online, at) => {
                     let telegram = Arc::clone(&self.telegram);
                     let camera = camera.clone();
-                    let change = (*is_online, *at);
+                    let is_online = *is_online;
+                    let at = *at;
                     let (done_sender, done_receiver) = oneshot::channel();
                     self.connections
                         .retain(|_, last| last.try_recv() == Err(TryRecvError::Empty));
@@ -211,7 +212,8 @@ impl PendingMessages {
                         if let Some(previous) = previous {
                             let _closed = previous.await;
                         }
-                        let notify = || telegram.notify_connection(&channel.name, &camera, change);
+                        let notify =
+                            || telegram.notify_connection(&channel.name, &camera, is_online, at);
                         if queued_at.elapsed() < QUEUE_TIMEOUT {
                             retry_with_backoff(&channel.name, notify).await;
                         } else {
@@ -270,7 +272,8 @@ impl Telegram {
         &self,
         channel: &Name,
         camera: &DeviceId,
-        (is_online, at): (bool, Timestamp),
+        is_online: bool,
+        at: Timestamp,
     ) -> Result<(), DeliveryError> {
         let Some(name) = self.camera_name(camera).await? else {
             return Ok(());

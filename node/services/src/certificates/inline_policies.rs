@@ -86,8 +86,15 @@ async fn declare_downlink(
         policy.broad
     };
     let name = downlink_name(&document);
-    let create = (Verb::Create(document), Conditions::default());
-    revise(services, &name, create, by).await.map(drop)
+    revise(
+        services,
+        &name,
+        Verb::Create(document),
+        Conditions::default(),
+        by,
+    )
+    .await
+    .map(drop)
 }
 
 fn downlink_name(document: &str) -> Name {
@@ -162,7 +169,7 @@ pub async fn move_from_catalog(
         matches: Some(RevisionMatch::OneOf(vec![revision])),
         differs: None,
     };
-    match revise(services, name, (Verb::Delete, if_unchanged), actor).await {
+    match revise(services, name, Verb::Delete, if_unchanged, actor).await {
         // A concurrent retry may have deleted it.
         Ok(_)
         | Err(catalog::Refused::Rejected(
@@ -199,8 +206,15 @@ pub(crate) async fn prepare_import(
         }
 
         let shared_name = Name::parse(&hash(&document)).expect("a valid name");
-        let create = (Verb::Create(document.to_string()), Conditions::default());
-        match revise(services, &shared_name, create, actor).await {
+        match revise(
+            services,
+            &shared_name,
+            Verb::Create(document.to_string()),
+            Conditions::default(),
+            actor,
+        )
+        .await
+        {
             Ok(_) | Err(catalog::Refused::Rejected(ChangeError::Exists(..))) => {},
             Err(error) => return Err(error.into()),
         }

@@ -131,8 +131,15 @@ fn is_deny_only(services: &Services, certificate: &Certificate, policy: &Name) -
 pub async fn ensure_placeholder(services: &Services, actor: &str) -> Result<(), catalog::Refused> {
     let placeholder = Name::parse(NO_PERMISSIONS_POLICY).expect("a valid name");
     let document = r#"{"Version":"2012-10-17","Statement":[]}"#.to_owned();
-    let create = (Verb::Create(document), Conditions::default());
-    match revise(services, &placeholder, create, actor).await {
+    match revise(
+        services,
+        &placeholder,
+        Verb::Create(document),
+        Conditions::default(),
+        actor,
+    )
+    .await
+    {
         Ok(_) | Err(catalog::Refused::Rejected(ChangeError::Exists(..))) => {
             mark_attached(services, &placeholder, actor).await
         },
@@ -189,7 +196,7 @@ pub(crate) async fn mark_attached(
     actor: &str,
 ) -> Result<(), catalog::Refused> {
     let verb = Verb::Revise(PolicyOperation::Attach);
-    match revise(services, policy, (verb, Conditions::default()), actor).await {
+    match revise(services, policy, verb, Conditions::default(), actor).await {
         // The default device policy applies even if it is not in the catalog.
         Err(catalog::Refused::Rejected(ChangeError::NotFound(..)))
             if policy.as_str() == DEFAULT_DEVICE_POLICY =>
@@ -204,7 +211,8 @@ pub(crate) async fn mark_attached(
 pub async fn revise(
     services: &Services,
     policy: &Name,
-    (verb, conditions): (Verb, Conditions),
+    verb: Verb,
+    conditions: Conditions,
     actor: &str,
 ) -> Result<u64, catalog::Refused> {
     let change = Change {
@@ -243,7 +251,7 @@ pub async fn delete(
             };
 
         attempts += 1;
-        match revise(services, policy, (Verb::Delete, if_unchanged), actor).await {
+        match revise(services, policy, Verb::Delete, if_unchanged, actor).await {
             // The policy was just marked, or the local catalog lags.
             Err(catalog::Refused::Rejected(ChangeError::Condition { current: Some(_) }))
                 if !is_conditional && attempts < ATTEMPTS =>
@@ -284,8 +292,14 @@ async fn prepare_deletion(
         return Ok(Err(holder));
     }
 
-    let close = (Verb::Revise(PolicyOperation::Close), conditions);
-    let revision = revise(services, policy, close, actor).await?;
+    let revision = revise(
+        services,
+        policy,
+        Verb::Revise(PolicyOperation::Close),
+        conditions,
+        actor,
+    )
+    .await?;
     if let Some(holder) = find_holder(services, policy).await? {
         mark_attached(services, policy, actor).await?;
         return Ok(Err(holder));
@@ -310,8 +324,14 @@ pub(crate) async fn prepare_deletions(
     names.retain(|name| !prepared.contains_key(name));
 
     for name in &names {
-        let close = (Verb::Revise(PolicyOperation::Close), Conditions::default());
-        let revision = revise(services, name, close, actor).await?;
+        let revision = revise(
+            services,
+            name,
+            Verb::Revise(PolicyOperation::Close),
+            Conditions::default(),
+            actor,
+        )
+        .await?;
         let if_unchanged = Conditions {
             matches: Some(RevisionMatch::OneOf(vec![revision])),
             differs: None,
@@ -498,8 +518,15 @@ async fn create_generated(
         .into());
     }
 
-    let create = (Verb::Create(document.to_owned()), Conditions::default());
-    match revise(services, name, create, actor).await {
+    match revise(
+        services,
+        name,
+        Verb::Create(document.to_owned()),
+        Conditions::default(),
+        actor,
+    )
+    .await
+    {
         // Another device created it first.
         Ok(_) | Err(catalog::Refused::Rejected(ChangeError::Exists(..))) => Ok(()),
         Err(error) => Err(error),

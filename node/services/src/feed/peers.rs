@@ -34,19 +34,19 @@ const GAP: FeedItem = FeedItem::Lagged { next: 0 };
 async fn poll_events(fleet: &LocalFleet, from: Option<u64>) -> EventBatch {
     let mut feed = fleet.events(from.map(|next| next.saturating_sub(1)));
     let mut batch = EventBatch {
-        told: Vec::new(),
+        events: Vec::new(),
         next: feed.position(),
         has_gap: false,
     };
 
     let mut time_limit = LONG_POLL_TIMEOUT;
-    while batch.told.len() < EVENTS_MAX {
+    while batch.events.len() < EVENTS_MAX {
         match timeout(time_limit, feed.next()).await {
-            Ok(Delivery::Event(event)) => batch.told.push(to_forwarded_event(&event)),
+            Ok(Delivery::Event(event)) => batch.events.push(to_forwarded_event(&event)),
             Ok(Delivery::Lagged { .. }) => {
                 batch.has_gap = true;
                 // A response that reports a gap contains only events after the gap.
-                batch.told.clear();
+                batch.events.clear();
             },
             Ok(Delivery::Closed) | Err(_) => break,
         }
@@ -130,7 +130,7 @@ async fn follow(
 
         let gap = (response.has_gap || has_missed_start).then_some(GAP);
         let events = response
-            .told
+            .events
             .into_iter()
             .filter_map(|event| event.into_event(0));
         for item in gap.into_iter().chain(events.map(FeedItem::Event)) {
@@ -143,7 +143,7 @@ async fn follow(
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct EventBatch {
-    pub(crate) told: Vec<ForwardedEvent>,
+    pub(crate) events: Vec<ForwardedEvent>,
     /// Cursor for the next poll.
     pub(crate) next: u64,
     /// Set if events were lost before this batch.

@@ -120,7 +120,7 @@ pub struct AccessControl {
 
 impl AccessControl {
     /// Creates access control from the configuration. No certificate is trusted until
-    /// [`Self::client_cas`] is populated.
+    /// [`Self::authorities`] is populated.
     pub fn new(
         settings: IdentitySettings,
         clock: Arc<dyn Clock>,

@@ -145,10 +145,15 @@ impl Importer<'_> {
             let actor = &self.caller.name;
             let holder = match prepared.get(&name) {
                 Some(Ok(if_unchanged)) => {
-                    let delete = (Verb::Delete, if_unchanged.clone());
-                    Box::pin(policies::revise(self.services, &name, delete, actor))
-                        .await
-                        .map_err(catalog_error)?;
+                    Box::pin(policies::revise(
+                        self.services,
+                        &name,
+                        Verb::Delete,
+                        if_unchanged.clone(),
+                        actor,
+                    ))
+                    .await
+                    .map_err(catalog_error)?;
                     None
                 },
                 Some(Err(holder)) => Some(*holder),

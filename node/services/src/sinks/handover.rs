@@ -52,12 +52,13 @@ impl NodeRpc for AcceptRecords {
         if cluster.is_leaving() {
             return Err("that node is being removed too".to_owned());
         }
-        let sink = (&self.sink, self.created);
         let count = self.records.len() as u64;
-        let accepted = cluster
-            .0
-            .sinks
-            .accept(sink, self.records, self.are_dead_letters);
+        let accepted = cluster.0.sinks.accept(
+            &self.sink,
+            self.created,
+            self.records,
+            self.are_dead_letters,
+        );
         Box::pin(accepted).await.map(|()| count)
     }
 }

@@ -57,7 +57,8 @@ impl SinkRunner {
     /// Starts the sinks. All known sinks accept records when this returns.
     pub async fn start(
         settings: &SinkSettings,
-        (catalog, nodes): (&Arc<CatalogStore>, &Arc<dyn Nodes>),
+        catalog: &Arc<CatalogStore>,
+        nodes: &Arc<dyn Nodes>,
         broker: &Arc<Broker>,
         kv: WeakKvStore,
         clock: &Arc<dyn Clock>,

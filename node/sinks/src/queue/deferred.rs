@@ -265,8 +265,11 @@ impl Queue {
         }
 
         *self.spooled.lock() = numbers;
-        let total = (count, bytes + spools.deferred.bytes());
-        self.stats.spooled(total, spools.dead_letters.waiting().0);
+        self.stats.spooled(
+            count,
+            bytes + spools.deferred.bytes(),
+            spools.dead_letters.waiting().0,
+        );
         let ids = spools.deferred.ids();
         if *self.deferred_ids.borrow() != ids {
             self.deferred_ids.send_replace(ids);

@@ -219,7 +219,7 @@ impl Spool {
         }
 
         if self.head.bytes >= segment_bytes(limit) {
-            self.roll()?;
+            self.rotate()?;
         }
         if let Err(error) = self.file.write_all_at(frames, self.head.bytes) {
             self.file.set_len(self.head.bytes)?;
@@ -412,7 +412,7 @@ impl Spool {
     }
 
     /// Starts a new segment. The head must not be empty, or both would have the same name.
-    fn roll(&mut self) -> io::Result<()> {
+    fn rotate(&mut self) -> io::Result<()> {
         let head = files::open_head(&self.dir, self.next)?;
         self.closed.push_back(self.head);
         self.head = Segment {
@@ -426,7 +426,7 @@ impl Spool {
 
     fn delete_front(&mut self) -> io::Result<()> {
         if self.closed.is_empty() {
-            self.roll()?;
+            self.rotate()?;
         }
         let front = self.front();
         files::remove(&files::path(&self.dir, front.first))?;

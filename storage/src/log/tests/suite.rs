@@ -30,7 +30,7 @@ impl CrashableLog for Memory {
 struct Disk {
     log: Option<Log>,
     home: tempfile::TempDir,
-    life: u32,
+    boot_count: u32,
 }
 
 impl Disk {
@@ -40,7 +40,7 @@ impl Disk {
         Self {
             log: Some(log),
             home,
-            life: 0,
+            boot_count: 0,
         }
     }
 }
@@ -51,9 +51,9 @@ impl CrashableLog for Disk {
     }
 
     fn crash(&mut self) {
-        let old = self.home.path().join(self.life.to_string());
-        self.life += 1;
-        let new = self.home.path().join(self.life.to_string());
+        let old = self.home.path().join(self.boot_count.to_string());
+        self.boot_count += 1;
+        let new = self.home.path().join(self.boot_count.to_string());
         copy(&old, &new);
         self.log = Some(Log::open(&options(&new)).expect("opens again"));
         std::fs::remove_dir_all(&old).expect("removed");

@@ -38,7 +38,7 @@ impl CrashableState for Memory {
 struct Disk {
     store: Option<StateStore>,
     home: tempfile::TempDir,
-    life: u32,
+    boot_count: u32,
 }
 
 impl Disk {
@@ -48,12 +48,12 @@ impl Disk {
         Self {
             store,
             home,
-            life: 0,
+            boot_count: 0,
         }
     }
 
     fn dir(&self) -> PathBuf {
-        self.home.path().join(self.life.to_string())
+        self.home.path().join(self.boot_count.to_string())
     }
 }
 
@@ -64,7 +64,7 @@ impl CrashableState for Disk {
 
     fn crash(&mut self) {
         let old = self.dir();
-        self.life += 1;
+        self.boot_count += 1;
         copy(&old, &self.dir());
         self.store = Some(open(&self.dir()));
         std::fs::remove_dir_all(&old).expect("removed");

@@ -179,11 +179,11 @@ proptest! {
     fn acknowledged_writes_survive_every_restart(steps in steps()) {
         let runtime = Builder::new_current_thread().enable_all().build().expect("runtime");
         runtime.block_on(async {
-            let mut life = Simulation::begin().await;
+            let mut simulation = Simulation::begin().await;
             for step in steps {
-                life.step(step).await;
+                simulation.step(step).await;
             }
-            life.restart_and_verify(life.node.crashed()).await;
+            simulation.restart_and_verify(simulation.node.crashed()).await;
         });
     }
 }

@@ -120,7 +120,7 @@ async fn store_ca(
                 "template": args.template,
                 "description": args.description,
             });
-            commands::users::put_ca(&args.asker, name, &spec).await
+            commands::users::put_ca(&args.client, name, &spec).await
         },
         Err(error) => {
             print_error(error_chain(&error));

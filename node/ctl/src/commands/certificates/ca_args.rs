@@ -42,7 +42,7 @@ pub struct CatalogCaArgs {
     pub description: Option<String>,
     /// Connection and output options.
     #[command(flatten)]
-    pub asker: ClientArgs,
+    pub client: ClientArgs,
 }
 
 /// Subcommands of `umbel ca`.

@@ -66,7 +66,7 @@ pub enum UserCommand {
 pub struct TokenArgs {
     /// Connection and output options.
     #[command(flatten)]
-    pub asker: ClientArgs,
+    pub client: ClientArgs,
     /// Subcommand to run.
     #[command(subcommand)]
     pub command: TokenCommand,
@@ -125,10 +125,10 @@ pub fn user(args: &ClientArgs, command: UserCommand) -> Exit<'_> {
 /// Runs an `umbel token` command.
 pub fn token(args: TokenArgs) -> Exit<'static> {
     Box::pin(async move {
-        let style = style(args.asker.output);
+        let style = style(args.client.output);
         let task = async {
             run_token_command(
-                &Client::from_args(&args.asker.connection)?,
+                &Client::from_args(&args.client.connection)?,
                 args.command,
                 style,
             )

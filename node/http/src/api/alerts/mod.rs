@@ -32,7 +32,7 @@ use super::{
 };
 use crate::{
     audit,
-    problem::{Kind as Trouble, Problem},
+    problem::{Kind as ProblemKind, Problem},
 };
 
 /// Maximum duration of a silence. For anything longer, change the rule.
@@ -282,7 +282,7 @@ async fn unsilence(
     PathParams(AlertPath { alert: id }): PathParams<AlertPath>,
 ) -> Result<StatusCode, Problem> {
     let alert = context.services.alerts.find_for_update(&scope, id).await?;
-    let conflict = |detail: String| Problem::new(Trouble::Conflict).with_detail(detail);
+    let conflict = |detail: String| Problem::new(ProblemKind::Conflict).with_detail(detail);
     let active_silence = alert.silenced_by.as_ref().and_then(|name| {
         let stored = read(&context, |catalog| {
             catalog.get(Kind::Silence, name).cloned()

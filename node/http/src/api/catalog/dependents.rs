@@ -15,7 +15,7 @@ use umbel_pki::certificate_id;
 use umbel_services::access::Scope;
 
 use super::{super::Context, read};
-use crate::problem::{Dependent, Kind as Trouble, Problem};
+use crate::problem::{Dependent, Kind as ProblemKind, Problem};
 
 const DEVICE: &str = "device";
 const CERTIFICATE: &str = "certificate";
@@ -93,7 +93,7 @@ async fn policy_holders(context: &Context, group: &Name) -> Result<Vec<Dependent
     }
     let query = Query::parse(&format!("group:\"{group}\""))
         .and_then(|query| context.services.catalog.resolve_query(&query))
-        .map_err(|error| Problem::new(Trouble::Internal).with_detail(error.to_string()))?;
+        .map_err(|error| Problem::new(ProblemKind::Internal).with_detail(error.to_string()))?;
     let filter = DeviceFilter {
         query: Some(query),
         ..DeviceFilter::default()
@@ -190,7 +190,7 @@ pub(super) fn conflict(
         "{kind} `{name}` is in use by {users}. Change or remove these first, or force the deletion with \
          `--force` or `?force=true`"
     );
-    let mut problem = Problem::new(Trouble::Conflict).with_detail(detail);
+    let mut problem = Problem::new(ProblemKind::Conflict).with_detail(detail);
     problem.dependents = dependents;
     problem
 }

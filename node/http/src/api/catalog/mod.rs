@@ -45,7 +45,7 @@ use super::{
 };
 use crate::{
     etag::{self, Preconditions},
-    problem::{Kind as Trouble, Problem},
+    problem::{Kind as ProblemKind, Problem},
 };
 
 /// Lists the routes of all kinds except sessions, which have routes of their own.
@@ -211,7 +211,7 @@ async fn get(
         let location = configured::describe_location(&context, kind, &name);
         location.map_or_else(
             || unknown(kind, &name),
-            |detail| Problem::new(Trouble::NotFound).with_detail(detail),
+            |detail| Problem::new(ProblemKind::NotFound).with_detail(detail),
         )
     })?;
     let stored = queries::visible(&context.services, &scope, kind, &name, stored).await?;
@@ -385,7 +385,7 @@ fn resource_at_revision(
     let older = older.ok().flatten().unwrap_or_default();
     let matching = older.into_iter().find(has_revision).map(Arc::new);
     matching.ok_or_else(|| {
-        Problem::new(Trouble::OutcomeUnknown)
+        Problem::new(ProblemKind::OutcomeUnknown)
             .with_detail("the change was applied, but another request has changed the resource since: read it again")
     })
 }
@@ -415,23 +415,23 @@ pub(super) fn problem(error: Refused, conditions: &Conditions) -> Problem {
                 let pointer = format!("#{}", invalid.pointer);
                 return Problem::invalid(pointer, "invalid", invalid.detail);
             },
-            ChangeError::TooLarge { .. } => Trouble::TooLarge,
+            ChangeError::TooLarge { .. } => ProblemKind::TooLarge,
             ChangeError::InUse { by, .. } => {
-                let mut problem = Problem::new(Trouble::Conflict).with_detail(detail);
+                let mut problem = Problem::new(ProblemKind::Conflict).with_detail(detail);
                 problem.dependents = dependents::of_resources(by);
                 return problem;
             },
             ChangeError::Exists(..)
             | ChangeError::Full { .. }
             | ChangeError::State(_)
-            | ChangeError::TooOld { .. } => Trouble::Conflict,
+            | ChangeError::TooOld { .. } => ProblemKind::Conflict,
         },
-        Refused::Forbidden(_) => Trouble::Forbidden,
-        Refused::NoQuorum => Trouble::NoQuorum,
-        Refused::StorageFull => Trouble::StorageFull,
-        Refused::Unknown => Trouble::OutcomeUnknown,
-        Refused::Busy(_) => Trouble::Overloaded,
-        Refused::Internal(_) => return Problem::new(Trouble::Internal),
+        Refused::Forbidden(_) => ProblemKind::Forbidden,
+        Refused::NoQuorum => ProblemKind::NoQuorum,
+        Refused::StorageFull => ProblemKind::StorageFull,
+        Refused::Unknown => ProblemKind::OutcomeUnknown,
+        Refused::Busy(_) => ProblemKind::Overloaded,
+        Refused::Internal(_) => return Problem::new(ProblemKind::Internal),
     };
 
     Problem::new(problem_kind).with_detail(detail)

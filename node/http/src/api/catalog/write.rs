@@ -33,7 +33,7 @@ use crate::{
         rollouts::count_targets,
     },
     etag,
-    problem::{Kind as Trouble, Problem},
+    problem::{Kind as ProblemKind, Problem},
 };
 
 /// Author of a change that has no principal.
@@ -61,7 +61,7 @@ impl<S: Send + Sync> FromRequestParts<S> for ChangeContext {
             .to_owned();
 
         Ok(Self {
-            kind: kind.ok_or_else(|| Problem::new(Trouble::Internal))?,
+            kind: kind.ok_or_else(|| Problem::new(ProblemKind::Internal))?,
             author,
             permissions,
             dry_run: Parameters::from_request_parts(parts, state)
@@ -147,7 +147,7 @@ impl ChangeContext {
             let detail = format!(
                 "the certificate {holder} has this policy, or a deleted one: detach it first"
             );
-            return Err(Problem::new(Trouble::Conflict).with_detail(detail));
+            return Err(Problem::new(ProblemKind::Conflict).with_detail(detail));
         }
         if self.dry_run {
             let request = self.into_request(policy, Verb::Delete, conditions);
@@ -236,7 +236,7 @@ async fn keep_attachments_effective(context: &Context, change: &Change) -> Resul
         let detail = format!(
             "forcing the deletion of `{NO_PERMISSIONS_POLICY}` could give its certificates the device policy: detach it, then delete it without `force`"
         );
-        return Err(Problem::new(Trouble::Conflict).with_detail(detail));
+        return Err(Problem::new(ProblemKind::Conflict).with_detail(detail));
     }
 
     let result = policies::ensure_placeholder(services, &change.by).await;

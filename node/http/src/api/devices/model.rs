@@ -173,7 +173,7 @@ impl LastHeartbeat {
     pub(crate) fn new(payload: HeartbeatPayload) -> Option<Self> {
         Some(Self {
             at: payload.at.into(),
-            said: RawValue::from_string(payload.said).ok()?,
+            said: RawValue::from_string(payload.json).ok()?,
         })
     }
 }

@@ -109,7 +109,7 @@ pub(super) async fn put(
 ) -> Result<Response, Problem> {
     let device = context.services.devices.get(&path.id).await?;
     device.ok_or_else(|| Problem::not_found("device", path.id.as_str()))?;
-    let url = attach(&context, path, (&headers, body), u64::MAX).await?;
+    let url = attach(&context, path, &headers, body, u64::MAX).await?;
     Ok((Extension(Change::Nothing), Json(Attached { url })).into_response())
 }
 
@@ -129,7 +129,8 @@ pub(crate) fn content_type(headers: &HeaderMap) -> String {
 pub(crate) async fn attach(
     context: &Context,
     AttachmentPath { id, event, name }: AttachmentPath,
-    (headers, body): (&HeaderMap, Body),
+    headers: &HeaderMap,
+    body: Body,
     bytes_max: u64,
 ) -> Result<String, Problem> {
     let events = events(context)?;

@@ -183,7 +183,7 @@ pub(super) async fn media(
         event,
         name: name.to_owned(),
     };
-    let url = attach(&context, path, (&headers, body), bytes_max as u64).await?;
+    let url = attach(&context, path, &headers, body, bytes_max as u64).await?;
     let response = FaceFileTaken {
         success: true,
         image_ref: (name == "image").then(|| url.clone()),

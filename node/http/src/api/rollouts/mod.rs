@@ -132,9 +132,9 @@ macro_rules! order {
             State(context): State<Context>,
             Extension(principal): Extension<Principal>,
             PathParams(ResourcePath { name }): PathParams<ResourcePath>,
-            JsonBody(said): JsonBody<RolloutOrder>,
+            JsonBody(body): JsonBody<RolloutOrder>,
         ) -> Result<Json<RolloutStatus>, Problem> {
-            control_rollout(&context, &principal, name, $order, said).await
+            control_rollout(&context, &principal, name, $order, body).await
         }
     };
 }

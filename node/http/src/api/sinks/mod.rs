@@ -26,7 +26,7 @@ use super::{
 use crate::{
     audit,
     json::to_fields,
-    problem::{Kind as Trouble, Problem},
+    problem::{Kind as ProblemKind, Problem},
 };
 
 pub(super) fn routes() -> Vec<Route> {
@@ -137,7 +137,7 @@ async fn test_unsaved(
     JsonBody(request): JsonBody<SinkTestRequest>,
 ) -> Result<(Extension<audit::Change>, Json<SinkTest>), Problem> {
     let name = request.name.or_else(|| read(&context, unused_name));
-    let name = name.ok_or_else(|| Problem::new(Trouble::Internal))?;
+    let name = name.ok_or_else(|| Problem::new(ProblemKind::Internal))?;
     let resource = unsaved::validate(&context, &principal, Kind::Sink, &name, request.spec).await?;
 
     let services = &context.services;

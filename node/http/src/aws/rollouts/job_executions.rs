@@ -81,7 +81,7 @@ async fn of_either_plane(call: Call, request: JobsDataRequest) -> Result<Respons
         .filter(|_| execution.status == Status::InProgress);
     let extra_fields = json!({
         "forceCanceled": (execution.status == Status::Canceled).then_some(execution.started_at.is_some()),
-        "statusDetails": { "detailsMap": Some(&execution.details).filter(|said| !said.is_empty()) },
+        "statusDetails": { "detailsMap": Some(&execution.details).filter(|details| !details.is_empty()) },
         "versionNumber": execution.version,
         "approximateSecondsBeforeTimedOut": deadline.map(|at| at.since(call.services.clock.wall()).as_secs()),
     });

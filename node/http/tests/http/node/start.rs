@@ -89,7 +89,7 @@ async fn start(policy: Policy) -> TestNode {
         LocalMedia::start(media, &fleet, SHARDS, &nodes, &clock).expect("media");
     let adopted = watch::Sender::new(0);
     let kv = fleet.weak_kv();
-    let sinks = SinkRunner::start(&sinks, (&catalog, &nodes), &broker, kv, &clock, adopted).await;
+    let sinks = SinkRunner::start(&sinks, &catalog, &nodes, &broker, kv, &clock, adopted).await;
     let local = LocalNode {
         backups: umbel_services::backup::ScheduleState::default(),
         rules: RuleEngine::new(&broker, &sinks.sinks),

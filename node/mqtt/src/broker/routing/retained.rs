@@ -377,8 +377,12 @@ impl RetainedStore {
             return Ok(());
         };
         let own_entry = existing.filter(|entry| entry.holder.as_ref() == Some(&holder));
-        let sizes = (bytes, own_entry.map(|entry| entry.bytes));
-        inner.usage.admit(&holder, sizes, self.quota.client)
+        inner.usage.admit(
+            &holder,
+            bytes,
+            own_entry.map(|entry| entry.bytes),
+            self.quota.client,
+        )
     }
 
     /// Removes up to `PURGE_MAX` expired messages. Returns the number of further ones that it found.

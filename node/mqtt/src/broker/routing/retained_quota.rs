@@ -75,7 +75,8 @@ impl Usage {
     pub(super) fn admit(
         &self,
         holder: &ClientId,
-        (bytes, replaced): (u64, Option<u64>),
+        bytes: u64,
+        replaced: Option<u64>,
         max: Amount,
     ) -> Result<(), RetainQuotaError> {
         let used = self.0.get(holder).copied().unwrap_or_default();

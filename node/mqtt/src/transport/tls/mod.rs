@@ -204,7 +204,8 @@ pub async fn read_client_hello<S: AsyncRead + AsyncWrite + Unpin>(
 /// Runs one handshake.
 pub(crate) async fn accept<S: Stream>(
     stream: S,
-    (handle, record_bytes_max): (&TlsHandle, Option<usize>),
+    handle: &TlsHandle,
+    record_bytes_max: Option<usize>,
     limiter: &HandshakeLimiter,
     idle_timer: &IdleTimer,
     has_backlog: impl Fn() -> bool,

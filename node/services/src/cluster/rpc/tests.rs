@@ -175,7 +175,7 @@ fn response_encoding_is_stable() {
     };
     let event = r#"{"at_ms":6,"client":"a","change":"{}"}"#;
     let events = EventBatch {
-        told: vec![serde_json::from_str(event).expect("an event")],
+        events: vec![serde_json::from_str(event).expect("an event")],
         next: 7,
         has_gap: false,
     };
@@ -218,8 +218,8 @@ fn response_encoding_is_stable() {
 #[test]
 fn diagnostics_encoding_is_stable() {
     use diagnostics::{
-        Backlog, DiagnosticsRequest as Asked, DiagnosticsResponse as Told, NodeTrace, TraceEntry,
-        TraceEvent, TraceSettings,
+        Backlog, DiagnosticsRequest, DiagnosticsResponse, NodeTrace, TraceEntry, TraceEvent,
+        TraceSettings,
     };
     let recording = TraceSettings {
         started_at: NOW,
@@ -227,13 +227,16 @@ fn diagnostics_encoding_is_stable() {
         has_payloads: true,
     };
     for (request, golden) in [
-        (Asked::StartTrace(client(), recording), "000161060601"),
-        (Asked::StopTrace(client()), "010161"),
         (
-            Asked::ReadTrace(client(), vec![(NodeId(2), 3)]),
+            DiagnosticsRequest::StartTrace(client(), recording),
+            "000161060601",
+        ),
+        (DiagnosticsRequest::StopTrace(client()), "010161"),
+        (
+            DiagnosticsRequest::ReadTrace(client(), vec![(NodeId(2), 3)]),
             "020161010203",
         ),
-        (Asked::Backlogs, "03"),
+        (DiagnosticsRequest::Backlogs, "03"),
     ] {
         assert_encoding(
             &NodeRequest::Diagnose(Diagnose(request)),
@@ -258,15 +261,18 @@ fn diagnostics_encoding_is_stable() {
 
     for (response, golden) in [
         (
-            Told::Trace(Some(NodeTrace {
+            DiagnosticsResponse::Trace(Some(NodeTrace {
                 recording,
                 entries,
                 overwritten: 4,
             })),
             "00010606010103060a0174016401017004",
         ),
-        (Told::Full, "01"),
-        (Told::Backlogs(vec![backlog]), "02010161010203"),
+        (DiagnosticsResponse::Full, "01"),
+        (
+            DiagnosticsResponse::Backlogs(vec![backlog]),
+            "02010161010203",
+        ),
     ] {
         assert_encoding(&NodeResponse::Diagnosis(response), &format!("0a{golden}"));
     }
