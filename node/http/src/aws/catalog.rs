@@ -15,7 +15,8 @@ use umbel_core::{
     time::Timestamp,
 };
 use umbel_services::{
-    catalog::Refused,
+    access::Scope,
+    catalog::{Refused, queries},
     devices::{
         arn::{THING_GROUP, THING_TYPE, resource_id},
         registry_events::change_catalog,
@@ -118,6 +119,18 @@ impl AwsResourceType {
         resource
             .map(|resource| (name, resource))
             .ok_or_else(|| self.unknown(text))
+    }
+
+    /// Like [`Self::require`], but reports a resource outside the scope as not found.
+    pub(super) async fn require_visible(
+        self,
+        call: &Call,
+        scope: &Scope,
+        text: &str,
+    ) -> Result<Named, AwsError> {
+        let name = parse_name(text)?;
+        let resource = queries::find_unredacted(&call.services, scope, self.kind, &name).await?;
+        Ok((name, resource.ok_or_else(|| self.unknown(text))?))
     }
 
     pub(super) fn unknown(self, name: &str) -> AwsError {

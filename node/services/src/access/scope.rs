@@ -114,15 +114,15 @@ impl Scope {
             AccessScope::Nothing => Vec::new(),
             AccessScope::Everything => all,
             AccessScope::Devices(_) => {
-                let asked = all.iter().map(|one| self.includes(router, name(one)));
-                let asked: Vec<_> = asked.collect();
-                let included: Vec<_> = stream::iter(asked)
+                let lookups = all.iter().map(|item| self.includes(router, name(item)));
+                let lookups: Vec<_> = lookups.collect();
+                let included: Vec<_> = stream::iter(lookups)
                     .buffered(LOOKUP_CONCURRENCY)
                     .collect()
                     .await;
-                let both = all.into_iter().zip(included);
-                let those = both.filter_map(|(one, included)| included.then_some(one));
-                those.collect()
+                let pairs = all.into_iter().zip(included);
+                let in_scope = pairs.filter_map(|(item, included)| included.then_some(item));
+                in_scope.collect()
             },
         }
     }

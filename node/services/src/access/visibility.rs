@@ -51,7 +51,7 @@ pub async fn hidden(
 }
 
 /// Returns `true` if the resource is visible in the scope.
-pub async fn is_visible(
+pub(crate) async fn is_visible(
     services: &Services,
     scope: &Scope,
     kind: Kind,

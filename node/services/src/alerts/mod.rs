@@ -9,6 +9,7 @@ mod metrics;
 mod records;
 mod sender;
 mod service;
+pub mod silences;
 mod sources;
 
 use umbel_cluster::meta::CatalogStore;

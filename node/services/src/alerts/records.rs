@@ -57,7 +57,11 @@ impl AlertService {
     }
 
     /// Like [`Self::find`], but rejects an alert that the caller can only read.
-    pub async fn find_for_update(&self, scope: &Scope, id: u64) -> Result<Alert, ServiceError> {
+    pub(crate) async fn find_for_update(
+        &self,
+        scope: &Scope,
+        id: u64,
+    ) -> Result<Alert, ServiceError> {
         let alert = self.find(scope, id).await?;
         if !alert.is_within(&scope.0, true) {
             let detail = "this alert is about the cluster: use credentials without a device scope";

@@ -185,7 +185,7 @@ impl Sources {
 
     async fn rollout_failures(
         &self,
-        open: &BTreeSet<String>,
+        open_groups: &BTreeSet<String>,
         state: &mut RuleState,
     ) -> Result<Evaluation, Refused> {
         self.reload_rollouts(state);
@@ -208,7 +208,7 @@ impl Sources {
             .iter()
             .map(|rollout| state.failures.finding(rollout, now));
         Ok(findings
-            .filter(|finding| finding.level != Level::Clear || open.contains(&finding.group))
+            .filter(|finding| finding.level != Level::Clear || open_groups.contains(&finding.group))
             .collect())
     }
 

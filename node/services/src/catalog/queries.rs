@@ -63,17 +63,55 @@ pub async fn find(
     kind: Kind,
     name: &Name,
 ) -> Result<Option<Arc<Resource>>, Refused> {
+    let Some(stored) = find_unredacted(services, scope, kind, name).await? else {
+        return Ok(None);
+    };
+    Ok(Some(
+        visibility::redacted(services, scope, kind, stored).await,
+    ))
+}
+
+/// Like [`find`], but the spec can name devices outside the scope. Do not return it whole.
+pub async fn find_unredacted(
+    services: &Services,
+    scope: &Scope,
+    kind: Kind,
+    name: &Name,
+) -> Result<Option<Arc<Resource>>, Refused> {
     let stored = services
         .catalog
         .read(|catalog| catalog.get(kind, name).cloned());
     let Some(stored) = stored else {
         return Ok(None);
     };
-    visible(services, scope, kind, name, stored).await
+    let is_visible = visibility::is_visible(services, scope, kind, name, &stored).await?;
+    Ok(is_visible.then_some(stored))
+}
+
+/// Lists the visible revisions before `revision`, newest first. The inner error is a failed catalog read.
+pub async fn revisions_before(
+    services: &Services,
+    scope: &Scope,
+    kind: Kind,
+    name: &Name,
+    revision: u64,
+) -> Result<Result<Vec<Arc<Resource>>, super::Refused>, Refused> {
+    let mut stored = match services.catalog.older(kind, name) {
+        Ok(stored) => stored.unwrap_or_default(),
+        Err(error) => return Ok(Err(error)),
+    };
+    // The resource may have changed since the caller read `revision`.
+    stored.retain(|resource| resource.revision < revision);
+
+    let mut revisions = Vec::new();
+    for resource in stored {
+        revisions.extend(visible(services, scope, kind, name, Arc::new(resource)).await?);
+    }
+    Ok(Ok(revisions))
 }
 
 /// Returns the part of a revision that the scope shows, if any.
-pub async fn visible(
+async fn visible(
     services: &Services,
     scope: &Scope,
     kind: Kind,

@@ -111,7 +111,7 @@ async fn enable(services: &Services, actor: &str) -> Result<(), catalog::Refused
 }
 
 /// Attaches or replaces a policy that has passed [`check_inline_policy`]. Idempotent.
-pub async fn put(
+pub(crate) async fn put(
     services: &Services,
     id: CertificateId,
     name: &Name,
@@ -137,7 +137,7 @@ pub async fn put(
 
 /// Moves an unused catalog policy into a certificate, if `policy.inline` matches its name. Returns `None` if the policy
 /// stays in the catalog, and the caller must attach it.
-pub async fn move_from_catalog(
+pub(crate) async fn move_from_catalog(
     services: &Services,
     certificate: &Certificate,
     name: &Name,

@@ -22,6 +22,7 @@ pub(crate) mod policy_updates;
 mod records;
 mod retire;
 pub mod revocations;
+mod scoped;
 mod settings;
 mod site_ca;
 mod site_sync;
@@ -57,6 +58,7 @@ pub use self::{
     issuer::CertificateIssuer,
     parse::parse_certificate_record,
     records::{AgePage, Refused, Registration, StatusChange},
+    scoped::ScopedCertificate,
     settings::{CertificateSettings, IssuerSettings, ValiditySettings},
     site_ca::{LINK_CA_PREFIX, RETIRED_CA_PREFIX},
 };

@@ -39,7 +39,7 @@ const TEMPLATE_AUTHOR_PREFIX: &str = "template:";
 pub type PolicyUpdate = (Certificate, Certificate);
 
 /// Attaches a catalog policy to a certificate. It replaces an inline policy of its name. Idempotent.
-pub async fn attach(
+pub(crate) async fn attach(
     services: &Services,
     id: CertificateId,
     policy: &Name,
@@ -67,7 +67,7 @@ pub async fn attach(
 }
 
 /// Like [`detach`], but a certificate that loses its last policy has no permissions, as on AWS.
-pub async fn detach_without_default(
+pub(crate) async fn detach_without_default(
     services: &Services,
     certificate: &Certificate,
     policy: &Name,
@@ -148,7 +148,7 @@ pub async fn ensure_placeholder(services: &Services, actor: &str) -> Result<(), 
 }
 
 /// Detaches a policy from a certificate. Without policies, it has the default device policy. Idempotent.
-pub async fn detach(
+pub(crate) async fn detach(
     services: &Services,
     id: CertificateId,
     policy: &Name,

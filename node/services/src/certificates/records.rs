@@ -14,7 +14,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use super::CertificateService;
+use super::{CertificateService, ScopedCertificate};
 use crate::{
     access::{FleetScope, Scope},
     catalog,
@@ -159,10 +159,14 @@ impl CertificateService {
         &'a self,
         scope: &'a Scope,
         id: CertificateId,
-    ) -> BoxFuture<'a, Result<Option<Certificate>, Refused>> {
+    ) -> BoxFuture<'a, Result<Option<ScopedCertificate>, Refused>> {
         Box::pin(async move {
             let found = Vec::from_iter(self.get(id).await?);
-            Ok(self.filter_by_scope(scope, found).await.pop())
+            Ok(self
+                .filter_by_scope(scope, found)
+                .await
+                .pop()
+                .map(ScopedCertificate))
         })
     }
 

@@ -78,11 +78,11 @@ impl Sinks {
     /// Returns a check for whether all current records have left the spools of these sinks.
     pub fn delivery_check(&self, sinks: &[Name]) -> impl Fn() -> bool + Send + Sync + use<> {
         let queues = sinks.iter().filter_map(|sink| self.queue(sink).ok());
-        let ends: Vec<_> = queues
+        let spool_ends: Vec<_> = queues
             .map(|queue| (Arc::downgrade(&queue), queue.spooled.lock().end))
             .collect();
         move || {
-            ends.iter().all(|(queue, end)| {
+            spool_ends.iter().all(|(queue, end)| {
                 queue
                     .upgrade()
                     .is_none_or(|queue| queue.spooled.lock().start >= *end)

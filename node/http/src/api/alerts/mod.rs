@@ -11,29 +11,29 @@ use serde_json::json;
 use tokio::time::sleep;
 use umbel_core::{
     alerts::{self, AlertListQuery},
-    catalog::{Change, Conditions, Kind, RevisionMatch, Verb},
+    catalog::{Conditions, Kind},
     ids::Name,
     json::members,
-    time::{Timestamp, parse_span},
+    time::parse_span,
 };
 use umbel_services::{
     access::{Principal, Scope},
-    alerts::AcknowledgedAlert,
+    alerts::{
+        AcknowledgedAlert,
+        silences::{self, CreatedSilence, SilenceError},
+    },
 };
 
 use self::model::{Acknowledgement, Alert, Alerts, Deliveries, Delivery, NewSilence, RuleProblem};
 use super::{
     Context,
     body::JsonBody,
-    catalog::{ResourcePath, problem, read},
+    catalog::{ResourcePath, problem},
     input::{Paging, Parameters, PathParams},
     openapi::problems::{ChangeErrors, CommonErrors, ResourceErrors},
     routes::{Route, routes},
 };
-use crate::{
-    audit,
-    problem::{Kind as ProblemKind, Problem},
-};
+use crate::{audit, problem::Problem};
 
 /// Maximum duration of a silence. For anything longer, change the rule.
 const SILENCE_MAX: Duration = Duration::from_hours(366 * 24);
@@ -223,26 +223,16 @@ async fn silence(
             "must be like `30m`, `2h` or `7d`, and at most one year",
         )
     })?;
-    let mut alert = context.services.alerts.find_for_update(&scope, id).await?;
-    let end = (context.services.clock.shared() + duration)
-        .millis()
-        .next_multiple_of(1000);
-    let spec = json!({
-        "rule": alert.rule,
-        "group": alert.by.as_ref().map(|_| &alert.group),
-        "ends_at": Timestamp::from_millis(end).rfc3339(),
-        "comment": body.comment.filter(|comment| !comment.trim().is_empty()),
-    });
 
-    let change = Change {
-        kind: Kind::Silence,
-        name: Name::parse(&format!("alert-{id}")).expect("the silence name is valid"),
-        verb: Verb::Replace(spec.to_string()),
-        conditions: Conditions::default(),
-        by: principal.name.to_string(),
-    };
-    let result = context.services.catalog.change(change).await;
-    result.map_err(|error| problem(error, &Conditions::default()))?;
+    let creation = silences::create(
+        &context.services,
+        &scope,
+        id,
+        duration,
+        body.comment,
+        &principal.name,
+    );
+    let CreatedSilence { mut alert, spec } = creation.await.map_err(silence_problem)?;
 
     for _ in 0..SILENCE_POLLING.1 {
         if !matches!(
@@ -281,44 +271,15 @@ async fn unsilence(
     scope: Scope,
     PathParams(AlertPath { alert: id }): PathParams<AlertPath>,
 ) -> Result<StatusCode, Problem> {
-    let alert = context.services.alerts.find_for_update(&scope, id).await?;
-    let conflict = |detail: String| Problem::new(ProblemKind::Conflict).with_detail(detail);
-    let active_silence = alert.silenced_by.as_ref().and_then(|name| {
-        let stored = read(&context, |catalog| {
-            catalog.get(Kind::Silence, name).cloned()
-        })?;
-        Some((
-            alerts::Silence::from_resource(name, &stored)?,
-            stored.revision,
-        ))
-    });
-    let (silence, revision) =
-        active_silence.ok_or_else(|| conflict("the alert is not silenced".to_owned()))?;
+    let deletion = silences::delete(&context.services, &scope, id, &principal.name);
+    deletion.await.map_err(silence_problem)?;
+    Ok(StatusCode::NO_CONTENT)
+}
 
-    let group = alert.by.as_ref().map(|_| &alert.group);
-    if silence.rule.as_ref() != Some(&alert.rule) || silence.group.as_ref() != group {
-        return Err(conflict(format!(
-            "the silence `{}` also covers other alerts: delete it by its name",
-            silence.name
-        )));
-    }
-
-    let change = Change {
-        kind: Kind::Silence,
-        name: silence.name,
-        verb: Verb::Delete,
-        conditions: Conditions {
-            matches: Some(RevisionMatch::OneOf(vec![revision])),
-            differs: None,
-        },
-        by: principal.name.to_string(),
-    };
-    match context.services.catalog.change(change).await {
-        Ok(_) => Ok(StatusCode::NO_CONTENT),
-        Err(umbel_services::catalog::Refused::Rejected(_)) => Err(conflict(
-            "another request changed the silence: read it again".to_owned(),
-        )),
-        Err(error) => Err(problem(error, &Conditions::default())),
+fn silence_problem(error: SilenceError) -> Problem {
+    match error {
+        SilenceError::Alert(error) => error.into(),
+        SilenceError::Catalog(error) => problem(error, &Conditions::default()),
     }
 }
 

@@ -206,16 +206,18 @@ async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let conditions = Preconditions::read(&headers)?;
-    let stored = read(&context, |catalog| catalog.get(kind, &name).cloned());
+    let stored = queries::find(&context.services, &scope, kind, &name).await?;
     let stored = stored.ok_or_else(|| {
+        let is_hidden = read(&context, |catalog| catalog.get(kind, &name).is_some());
+        if is_hidden {
+            return unknown(kind, &name);
+        }
         let location = configured::describe_location(&context, kind, &name);
         location.map_or_else(
             || unknown(kind, &name),
             |detail| Problem::new(ProblemKind::NotFound).with_detail(detail),
         )
     })?;
-    let stored = queries::visible(&context.services, &scope, kind, &name, stored).await?;
-    let stored = stored.ok_or_else(|| unknown(kind, &name))?;
 
     let revision = Some(stored.revision);
     if conditions
@@ -353,18 +355,14 @@ async fn revisions(
     let current = queries::find(&context.services, &scope, kind, &name).await?;
     let current = current.ok_or_else(|| unknown(kind, &name))?;
 
-    let older = context.services.catalog.older(kind, &name);
+    let older =
+        queries::revisions_before(&context.services, &scope, kind, &name, current.revision).await?;
     let older = older.map_err(|error| problem(error, &Conditions::default()))?;
-    // The resource may have changed between the two reads.
-    let older = older.into_iter().flatten();
-    let older = older.filter(|older| older.revision < current.revision);
 
-    let mut items = vec![AnyResource::new(kind, &name, &current)];
-    for older in older.collect::<Vec<_>>() {
-        let older =
-            queries::visible(&context.services, &scope, kind, &name, Arc::new(older)).await?;
-        items.extend(older.map(|older| AnyResource::new(kind, &name, &older)));
-    }
+    let items = std::iter::once(current)
+        .chain(older)
+        .map(|resource| AnyResource::new(kind, &name, &resource))
+        .collect();
     Ok(Json(AnyRevisions { items }))
 }
 

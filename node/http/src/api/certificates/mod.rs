@@ -20,7 +20,7 @@ use umbel_core::{
 };
 use umbel_services::{
     access::{Grantor, Principal, Scope},
-    certificates::StatusChange,
+    certificates::{ScopedCertificate, StatusChange},
     time::Moment,
 };
 
@@ -188,7 +188,8 @@ pub(super) async fn get(
     scope: Scope,
     PathParams(path): PathParams<CertificatePath>,
 ) -> Result<Json<Shown>, Problem> {
-    Ok(Json(find_in_scope(&context, &scope, &path).await?.into()))
+    let certificate = find_in_scope(&context, &scope, &path).await?;
+    Ok(Json(certificate.into_record().into()))
 }
 
 /// Register a certificate.
@@ -359,7 +360,7 @@ pub(super) async fn delete(
     PathParams(path): PathParams<CertificatePath>,
 ) -> Result<Response, Problem> {
     let certificate = find_in_scope(&context, &scope, &path).await?;
-    context.services.certificates.delete(certificate.id).await?;
+    certificate.delete(&context.services).await?;
     let change = Change::deleted(&audit_fields(&certificate));
     Ok((StatusCode::NO_CONTENT, Extension(change)).into_response())
 }
@@ -434,7 +435,7 @@ pub(super) async fn find_in_scope(
     context: &Context,
     scope: &Scope,
     path: &CertificatePath,
-) -> Result<Certificate, Problem> {
+) -> Result<ScopedCertificate, Problem> {
     let certificate = context
         .services
         .certificates

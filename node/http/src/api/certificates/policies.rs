@@ -15,10 +15,7 @@ use umbel_core::{
 };
 use umbel_services::{
     access::{Grantor, Principal, Scope},
-    certificates::{
-        inline_policies,
-        policies::{self, PolicyUpdate},
-    },
+    certificates::policies::{self, PolicyUpdate},
 };
 
 use super::{CertificatePath, find_in_scope, model::Certificate as Shown};
@@ -61,7 +58,7 @@ pub(crate) async fn attach(
 ) -> Result<Response, Problem> {
     let certificate = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
     Grantor::new(&context.services, &caller.permissions).check_attachment(&certificate, &policy)?;
-    let update = policies::attach(&context.services, certificate.id, &policy, &caller.name);
+    let update = certificate.attach_policy(&context.services, &policy, &caller.name);
     Ok(policy_change_response(update.await?))
 }
 
@@ -107,7 +104,7 @@ pub(crate) async fn put_inline(
     check_inline_policy(&policy, &document)
         .map_err(|error| Problem::invalid("#", "invalid", error.to_string()))?;
 
-    let update = inline_policies::put(services, certificate.id, &policy, &document, &caller.name);
+    let update = certificate.put_inline_policy(services, &policy, &document, &caller.name);
     Ok(policy_change_response(update.await?))
 }
 
@@ -134,9 +131,10 @@ pub(crate) async fn detach(
     let certificate = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
     Grantor::new(&context.services, &caller.permissions).check_detachment(&certificate, &policy)?;
     let update = if policies::may_restore_default(&context.services, &certificate, &policy) {
-        policies::detach(&context.services, certificate.id, &policy).await
+        certificate.detach_policy(&context.services, &policy).await
     } else {
-        policies::detach_without_default(&context.services, &certificate, &policy, &caller.name)
+        certificate
+            .detach_without_default(&context.services, &policy, &caller.name)
             .await
     };
     Ok(policy_change_response(update?))

@@ -131,7 +131,7 @@ pub(super) async fn of_fleet(
     let metric = input::metric(&parameters)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::aggregate_step(&parameters, range)?;
-    let (range, runs) = input::split_into_steps(&parameters, range, step)?;
+    let (range, step_runs) = input::split_into_steps(&parameters, range, step)?;
 
     let registry = DevicePager::bounded(services, filter, &scope).await?;
     let mut pager =
@@ -143,7 +143,7 @@ pub(super) async fn of_fleet(
         count += devices.len();
         check_count(pager.count)?;
         let metrics = [metric.clone()];
-        add_runs(&mut reader, &mut result, &devices, &metrics, &runs).await?;
+        add_runs(&mut reader, &mut result, &devices, &metrics, &step_runs).await?;
     }
 
     let series = Series {

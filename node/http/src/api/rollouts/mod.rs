@@ -10,7 +10,8 @@ use umbel_core::{
     rollouts::{Cancel, Rollout, RolloutControl, RolloutOperation},
 };
 use umbel_services::{
-    access::{Principal, Scope, visibility::is_visible},
+    access::{Principal, Scope},
+    catalog::queries::find_unredacted,
     rollouts::queries,
 };
 
@@ -245,10 +246,8 @@ fn find(context: &Context, name: &Name) -> Result<Rollout, Problem> {
 }
 
 async fn find_visible(context: &Context, scope: &Scope, name: &Name) -> Result<Rollout, Problem> {
-    let stored = read(context, |catalog| catalog.get(Kind::Rollout, name).cloned());
-    if let Some(stored) = stored
-        && !is_visible(&context.services, scope, Kind::Rollout, name, &stored).await?
-    {
+    let stored = find_unredacted(&context.services, scope, Kind::Rollout, name).await?;
+    if stored.is_none() {
         return Err(Problem::not_found("rollout", name.as_str()));
     }
     find(context, name)

@@ -77,7 +77,7 @@ impl Me {
             csrf: csrf.map(str::to_owned),
             ends_at: expires_at.map(Moment),
             key_file: None,
-            rights: rights(&principal.permissions),
+            rights: scopes_by_permission(&principal.permissions),
         }
     }
 
@@ -90,7 +90,7 @@ impl Me {
     }
 }
 
-fn rights(permissions: &Permissions) -> BTreeMap<String, BTreeMap<String, String>> {
+fn scopes_by_permission(permissions: &Permissions) -> BTreeMap<String, BTreeMap<String, String>> {
     let scope_text = |area, verb| match permissions.scope(area, verb) {
         AccessScope::Nothing => None,
         AccessScope::Devices(devices) => Some(devices.to_string()),

@@ -26,7 +26,7 @@ use umbel_core::{
 use umbel_pki::SigningRequest;
 use umbel_services::{
     access::Scope,
-    certificates::{Refused, UnattachedCertificate},
+    certificates::{Refused, ScopedCertificate, UnattachedCertificate},
     devices::arn::arn,
     json::merge_objects,
 };
@@ -217,7 +217,7 @@ async fn describe(
     Extension(scope): Extension<Scope>,
     Segment(id): Segment,
 ) -> Result<Response, AwsError> {
-    let certificate = find_certificate(&call, &scope, &id).await?;
+    let certificate = find_certificate(&call, &scope, &id).await?.into_record();
     let details = json!({
         "caCertificateId": certificate.issuer.map(|issuer| issuer.to_string()),
         "certificatePem": Some(&certificate.pem).filter(|pem| !pem.is_empty()),
@@ -271,10 +271,7 @@ async fn update(
         parse_settable_status(status.ok_or_else(|| AwsError::invalid("newStatus is missing"))?)?;
 
     let certificate = find_certificate(&call, &scope, &id).await?;
-    let update = call
-        .services
-        .certificates
-        .set_status(certificate.id, status);
+    let update = certificate.set_status(&call.services, status);
     update.await.map_err(refused)?;
 
     let updated = Certificate {
@@ -311,7 +308,7 @@ async fn delete(
         return Err(AwsError::new(Exception::DeleteConflict, message));
     }
 
-    let deletion = call.services.certificates.delete(certificate.id);
+    let deletion = certificate.delete(&call.services);
     deletion.await.map_err(refused)?;
     let change = Change::deleted(&audit_fields(&certificate));
     Ok((Extension(change), json_response(json!({}))).into_response())
@@ -364,7 +361,7 @@ pub(super) async fn find_certificate(
     call: &Call,
     scope: &Scope,
     id: &str,
-) -> Result<Certificate, AwsError> {
+) -> Result<ScopedCertificate, AwsError> {
     let unknown = || AwsError::not_found(format!("The certificate given ID {id} was not found."));
     let id: CertificateId =
         id.parse()

@@ -276,7 +276,7 @@ async fn principal(
             format!("{arn} is not the ARN of a certificate: other principals are not supported");
         return Err(AwsError::invalid(message));
     };
-    find_certificate(call, scope, id).await
+    Ok(find_certificate(call, scope, id).await?.into_record())
 }
 
 async fn assign(

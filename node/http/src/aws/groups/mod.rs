@@ -114,7 +114,7 @@ async fn create(call: Call, Segment(name): Segment, body: Bytes) -> Result<Respo
         let (_, parent) = GROUPS.require(&call, parent)?;
         check_group_type(&parent, false)?;
     }
-    make(&call, &name, &request, None).await
+    create_group(&call, &name, &request, None).await
 }
 
 /// `CreateDynamicThingGroup`.
@@ -126,10 +126,10 @@ async fn create_dynamic(
     let request: ThingGroupRequest = parse_body(&body)?;
     let query = request.query()?;
     let query = query.ok_or_else(|| AwsError::invalid("queryString is missing"))?;
-    make(&call, &name, &request, Some(query)).await
+    create_group(&call, &name, &request, Some(query)).await
 }
 
-async fn make(
+async fn create_group(
     call: &Call,
     name: &str,
     request: &ThingGroupRequest,

@@ -12,14 +12,10 @@ use umbel_actors::CertificateError;
 use umbel_core::{
     access::{Area, Verb},
     catalog::Kind,
-    certificates::{Certificate, CertificateConflict, CertificateId, Filter},
+    certificates::{CertificateConflict, CertificateId, Filter},
     time::Timestamp,
 };
-use umbel_services::certificates::{
-    Refused,
-    inline_policies::move_from_catalog,
-    policies::{self, PolicyUpdate},
-};
+use umbel_services::certificates::{Refused, ScopedCertificate, policies::PolicyUpdate};
 
 use super::{find_policy, name, policy_list_response};
 use crate::{
@@ -175,7 +171,7 @@ async fn attach_policy(call: &Call, policy: &str, target: &str) -> Result<Respon
         // A retry finds the policy in the certificate.
         let is_inline = record.inline_policies.contains_key(&policy);
         return is_inline
-            .then(|| change_response(&(record.clone(), record)))
+            .then(|| change_response(&(record.clone(), record.into_record())))
             .ok_or(error);
     }
     call.grantor().check_attachment(&record, &policy)?;
@@ -186,12 +182,12 @@ async fn attach_policy(call: &Call, policy: &str, target: &str) -> Result<Respon
         .authorize(Verb::Delete, Area::Catalog(Kind::Policy))
         .is_ok()
     {
-        let moved = Box::pin(move_from_catalog(services, &record, &policy, actor)).await;
+        let moved = record.move_policy_inline(services, &policy, actor).await;
         if let Some(update) = moved.map_err(refused)? {
             return Ok(change_response(&update));
         }
     }
-    let update = Box::pin(policies::attach(services, record.id, &policy, actor)).await;
+    let update = record.attach_policy(services, &policy, actor).await;
     update
         .map(|update| change_response(&update))
         .map_err(refused)
@@ -204,9 +200,9 @@ async fn detach_policy(call: &Call, policy: &str, target: &str) -> Result<Respon
     let record = certificate(call, Verb::Write, target).await?;
     let policy = name(policy)?;
     call.grantor().check_detachment(&record, &policy)?;
-    let update =
-        policies::detach_without_default(&call.services, &record, &policy, &call.principal.name)
-            .await;
+    let update = record
+        .detach_without_default(&call.services, &policy, &call.principal.name)
+        .await;
     update
         .map(|update| change_response(&update))
         .map_err(refused)
@@ -252,7 +248,7 @@ async fn holders(
 }
 
 /// The certificate that an ARN names.
-async fn certificate(call: &Call, verb: Verb, target: &str) -> Result<Certificate, AwsError> {
+async fn certificate(call: &Call, verb: Verb, target: &str) -> Result<ScopedCertificate, AwsError> {
     let scope = call.authorize(verb, Area::Certificates)?;
     let Some((_, id)) = target.split_once(":cert/") else {
         let message = format!(

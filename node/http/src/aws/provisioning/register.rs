@@ -195,7 +195,9 @@ async fn origin(call: &Call, source: &Source) -> Result<Origin, AwsError> {
     let certificates = &call.services.certificates;
 
     match source {
-        Source::Id(id) => Ok(Origin::Recorded(find_certificate(call, &scope, id).await?)),
+        Source::Id(id) => Ok(Origin::Recorded(
+            find_certificate(call, &scope, id).await?.into_record(),
+        )),
         Source::Csr(csr) => SigningRequest::read(csr.as_bytes())
             .map(Origin::Request)
             .map_err(|error| AwsError::invalid(format!("CertificateSigningRequest: {error}"))),
@@ -216,7 +218,9 @@ async fn origin(call: &Call, source: &Source) -> Result<Origin, AwsError> {
                 return Ok(Origin::Unrecorded(parsed));
             }
             Ok(Origin::Recorded(
-                find_certificate(call, &scope, &parsed.id.to_string()).await?,
+                find_certificate(call, &scope, &parsed.id.to_string())
+                    .await?
+                    .into_record(),
             ))
         },
     }

@@ -16,11 +16,7 @@ use umbel_core::{
     rollouts::{Cancel, Rollout, RolloutControl, RolloutOperation, State},
     time::Timestamp,
 };
-use umbel_services::{
-    access::{Scope, visibility},
-    json::merge_objects,
-    rollouts::queries,
-};
+use umbel_services::{access::Scope, json::merge_objects, rollouts::queries};
 
 use super::{
     executions::authorize_thing,
@@ -181,10 +177,7 @@ impl Job {
     pub(super) async fn find_visible(call: &Call, id: &str) -> Result<Self, AwsError> {
         let services = &call.services;
         let scope = call.authorize(Read, Area::Catalog(JOBS.kind))?;
-        let (name, resource) = JOBS.require(call, id)?;
-        if !visibility::is_visible(services, &scope, JOBS.kind, &name, &resource).await? {
-            return Err(JOBS.unknown(id));
-        }
+        let (name, resource) = JOBS.require_visible(call, &scope, id).await?;
 
         let mut job =
             Self::from_resource(call, &name, &resource).ok_or_else(|| JOBS.unknown(id))?;

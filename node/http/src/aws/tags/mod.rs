@@ -15,7 +15,7 @@ use umbel_core::{
     catalog,
     ids::{self, DeviceId},
 };
-use umbel_services::{access::visibility::is_visible, json::spec_fields};
+use umbel_services::json::spec_fields;
 
 use super::{
     call::Call,
@@ -190,10 +190,7 @@ async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> 
         },
         TagTarget::InSpec(resource_type, name) => {
             let scope = call.authorize(Verb::Read, Area::Catalog(resource_type.kind))?;
-            let (id, resource) = resource_type.require(&call, &name)?;
-            if !is_visible(&call.services, &scope, resource_type.kind, &id, &resource).await? {
-                return Err(resource_type.unknown(&name));
-            }
+            let (_, resource) = resource_type.require_visible(&call, &scope, &name).await?;
 
             let pointer = if is_annotated(resource_type) {
                 "/annotations/tags"

@@ -308,7 +308,7 @@ impl Sessions {
             return;
         };
 
-        let mut rowless = Vec::new();
+        let mut clients_without_mailbox = Vec::new();
         let mut unreadable = 0;
         let mut will_checks = Vec::new();
         self.each_row(shard, Table::Device, &mut unreadable, |key, value| {
@@ -322,7 +322,7 @@ impl Sessions {
             if record.session.is_some_and(|session| session.durable)
                 && self.durable.get(&client).is_none()
             {
-                rowless.push(client);
+                clients_without_mailbox.push(client);
             }
             true
         });
@@ -333,7 +333,7 @@ impl Sessions {
             drop(tokio::spawn(all_checks));
         }
 
-        for client in rowless {
+        for client in clients_without_mailbox {
             let mut mailboxes = self.durable.lock(&client);
             // The session may have ended since the scan. If it ends later, this mailbox is removed
             // with it.
