@@ -11,7 +11,7 @@ use super::{
     Refused, StatusChange, inline_policies,
     policies::{self, PolicyUpdate},
 };
-use crate::Services;
+use crate::{Services, access::FleetScope};
 
 /// A certificate that has passed the scope check of [`super::CertificateService::find`].
 pub struct ScopedCertificate(pub(super) Certificate);
@@ -71,9 +71,11 @@ impl ScopedCertificate {
         .await
     }
 
+    /// Also requires an unrestricted permission to write policies.
     pub async fn put_inline_policy(
         &self,
         services: &Services,
+        _policy_scope: FleetScope,
         policy: &Name,
         document: &str,
         actor: &str,

@@ -8,7 +8,7 @@ use axum::{
 use serde::Deserialize;
 use serde_json::Value;
 use umbel_core::{
-    access::{AccessScope, Area, Verb},
+    access::{Area, Verb},
     catalog::Kind,
     ids::Name,
     policy::check_inline_policy,
@@ -22,7 +22,7 @@ use super::{CertificatePath, find_in_scope, model::Certificate as Shown};
 use crate::{
     api::{Context, body::JsonBody, input::PathParams, openapi::problems::WriteErrors},
     audit::{AuditedDevice, policy_change},
-    problem::{self, Problem},
+    problem::Problem,
 };
 
 /// The path of a policy attachment.
@@ -88,14 +88,13 @@ pub(crate) async fn put_inline(
     let document = document.to_string();
     let certificate = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
 
-    if caller
-        .permissions
-        .scope(Area::Catalog(Kind::Policy), Verb::Write)
-        != AccessScope::Everything
-    {
-        let detail = "an inline policy needs the permission to write policies";
-        return Err(Problem::new(problem::Kind::Forbidden).with_detail(detail));
-    }
+    let policy_scope = Scope(
+        caller
+            .permissions
+            .scope(Area::Catalog(Kind::Policy), Verb::Write),
+    );
+    let policy_scope =
+        policy_scope.require_fleet("an inline policy needs the permission to write policies")?;
     Grantor::new(services, &caller.permissions).check_inline_attachment(
         &certificate,
         &policy,
@@ -104,7 +103,8 @@ pub(crate) async fn put_inline(
     check_inline_policy(&policy, &document)
         .map_err(|error| Problem::invalid("#", "invalid", error.to_string()))?;
 
-    let update = certificate.put_inline_policy(services, &policy, &document, &caller.name);
+    let update =
+        certificate.put_inline_policy(services, policy_scope, &policy, &document, &caller.name);
     Ok(policy_change_response(update.await?))
 }
 
