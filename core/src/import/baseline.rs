@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::{Failure, PolicyEdit, SourceId};
+use super::{Failure, PolicyEdit, SourceId, withdrawals::Withdrawals};
 
 /// Sources that can share one identical item.
 const SOURCES_MAX: usize = 32;
@@ -29,6 +29,8 @@ pub struct Baseline {
     /// By policy name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) edits: BTreeMap<String, PolicyEdit>,
+    #[serde(default, skip_serializing_if = "Withdrawals::is_empty")]
+    pub(super) withdrawals: Withdrawals,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -57,6 +59,10 @@ impl Baseline {
 
     pub fn has_source(&self) -> bool {
         !self.sources.is_empty()
+    }
+
+    pub fn field_names(&self) -> Vec<String> {
+        self.hashes.keys().cloned().collect()
     }
 
     pub fn is_shared(&self) -> bool {
@@ -111,6 +117,7 @@ impl Baseline {
     pub fn overwrite(&mut self, source: &SourceId, local: Option<&Fields>) {
         self.hashes.clear();
         self.edits.clear();
+        self.withdrawals = Withdrawals::default();
         if let Some(local) = local {
             self.set_all(local);
         }

@@ -3,6 +3,7 @@
 mod baseline;
 mod limits;
 mod rotation;
+mod withdrawals;
 
 use std::{collections::BTreeMap, fmt};
 
@@ -12,6 +13,7 @@ pub use self::{
     baseline::{Baseline, Fields, Merged, names_in},
     limits::{LimitUse, limit_uses},
     rotation::PolicyEdit,
+    withdrawals::AccessGain,
 };
 use crate::{certificates::Status, policy::ArnScope};
 
@@ -22,6 +24,8 @@ pub const CERTIFICATE: &str = "certificate";
 
 /// The set of a certificate's policies in its [`Fields`].
 pub const POLICY: &str = "policy";
+/// The field with a certificate's status.
+pub const STATUS: &str = "status";
 
 /// An account in one region.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -170,6 +174,9 @@ pub struct CertificateCopy {
     /// The edits of certificates that this one may replace.
     #[serde(default)]
     pub edits: Vec<PolicyEdit>,
+    /// The operator accepts access that another certificate of its things has lost in Umbel.
+    #[serde(default)]
+    pub accepts_rotation: bool,
 }
 
 /// The reason why an item is not imported.

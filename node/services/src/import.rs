@@ -4,6 +4,7 @@
 
 mod certificates;
 mod resources;
+mod rotations;
 mod run;
 mod shadows;
 mod things;

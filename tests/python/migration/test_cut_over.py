@@ -394,6 +394,25 @@ def test_a_rotation_restores_no_detached_policy(node):
     assert [policies(one) for one in [new, new_app]] == [{connect}, {connect, admin}]
 
 
+def test_a_rotation_after_a_withdrawal_needs_acceptance(node):
+    account = Account(node, 41)
+    connect = account.policy("rw-connect", CONNECT)
+    wide, renamed = (account.policy(name, EVERYTHING) for name in ["rw-wide", "rw-renamed"])
+    old = [account.device(name, connect, wide) for name in ["rw-a", "rw-b"]]
+    account.migrate()
+    for one in old:
+        node.api("DELETE", f"certificates/{one.id}/policies/{wide}")
+
+    account.certificates = {}
+    same, other = account.device("rw-a", connect, wide), account.device("rw-b", connect, renamed)
+    for flags in [("--delete", "--overwrite", "certificate"), ()]:
+        assert f"certificate {other.id}" in subjects(account.migrate(*flags, code=3))
+        assert node.api("GET", f"certificates/{same.id}")["policies"] == [connect]
+        assert node.connect("rw-b", other).code != 0
+    account.migrate("--ignore", f"rotation/{other.id}")
+    assert node.api("GET", f"certificates/{other.id}")["status"] == "active"
+
+
 def test_a_deletion_keeps_a_used_certificate_without_a_thing(node):
     account = Account(node, 13)
     used, unused = (account.certificate([], [account.policy("k-wide", EVERYTHING)]) for _ in range(2))

@@ -10,7 +10,7 @@ use umbel_core::{
     },
     ids::{DeviceId, Name},
     import::{
-        Baseline, CertificateCopy, Failure, Fields, Key, POLICY, PolicyEdit, Report, THING,
+        Baseline, CertificateCopy, Failure, Fields, Key, POLICY, PolicyEdit, Report, STATUS, THING,
         names_in,
     },
     policy::{NO_PERMISSIONS_POLICY, check_inline_policy},
@@ -26,9 +26,8 @@ use crate::{
     certificates::{Refused, policies},
 };
 
-const STATUS: &str = "status";
-/// The certificates of one thing that are searched for a restored policy.
-const SIBLINGS_MAX: usize = 1_000;
+/// The certificates of one thing that are searched for a withdrawal or a restored policy.
+pub(super) const SIBLINGS_MAX: usize = 1_000;
 
 impl Importer<'_> {
     pub(super) async fn copy_certificate(&self, key: &Key, source: &CertificateCopy) -> ItemResult {
@@ -53,7 +52,7 @@ impl Importer<'_> {
         let local = current.as_ref().map(local_fields);
         let remote = source_fields(source);
         if let Some(current) = current.as_ref().filter(|_| loaded.is_stored()) {
-            track_edits(&mut loaded.baseline, current);
+            self.track_changes(&mut loaded.baseline, current);
         }
         self.claim(&mut loaded, local.as_ref(), &remote)?;
 
@@ -75,11 +74,20 @@ impl Importer<'_> {
             loaded.baseline.set(&active, STATUS);
         }
 
-        if !self.overwrites(key) {
+        // A new certificate has no changes of its own that `--overwrite` could discard.
+        if current.is_none() || !self.overwrites(key) {
             loaded
                 .baseline
                 .inherit_edits(source, local.as_ref(), &mut report);
         }
+        Box::pin(self.check_rotation(
+            &key.name,
+            source,
+            local.as_ref(),
+            &mut loaded.baseline,
+            &mut report,
+        ))
+        .await?;
 
         let next = self.with_fields(parsed, &report.fields)?;
         check_skipped_things(current.as_ref(), &next, &source.skipped_things)?;
@@ -103,11 +111,11 @@ impl Importer<'_> {
         let mut report = Report::default();
         let mut loaded = self.load(key).await?;
         let is_foreign = loaded.baseline.has_source() && !loaded.baseline.is_from(&self.run.source);
-        if !loaded.is_stored() || is_foreign || self.overwrites(key) {
+        if !loaded.is_stored() || is_foreign {
             return Ok(report);
         }
         if let Some(current) = self.certificate(key).await? {
-            track_edits(&mut loaded.baseline, &current);
+            self.track_changes(&mut loaded.baseline, &current);
         }
 
         for mut edit in loaded.baseline.into_edits() {
@@ -249,7 +257,7 @@ impl Importer<'_> {
         let Some(current) = self.certificate(key).await? else {
             return Ok(());
         };
-        track_edits(baseline, &current);
+        self.track_changes(baseline, &current);
         let before = local_fields(&current);
         let mut after = before.clone();
         after.retain(|name, _| !name.starts_with(POLICY));
@@ -273,7 +281,7 @@ impl Importer<'_> {
         Ok(current.is_some_and(|current| current.status == Status::Active))
     }
 
-    async fn certificate(&self, key: &Key) -> ItemResult<Option<Certificate>> {
+    pub(super) async fn certificate(&self, key: &Key) -> ItemResult<Option<Certificate>> {
         let id: CertificateId = key.name.parse().map_err(invalid)?;
         self.services.certificates.get(id).await.map_err(item_error)
     }
@@ -373,11 +381,6 @@ impl Importer<'_> {
     }
 }
 
-fn track_edits(baseline: &mut Baseline, current: &Certificate) {
-    let id = current.id.to_string();
-    baseline.track_edits(&id, &local_fields(current), current.changed_at);
-}
-
 /// Fails if a thing that this run has skipped would gain an active certificate.
 fn check_skipped_things(
     current: Option<&Certificate>,
@@ -456,7 +459,7 @@ fn source_fields(source: &CertificateCopy) -> Fields {
     fields
 }
 
-fn local_fields(certificate: &Certificate) -> Fields {
+pub(super) fn local_fields(certificate: &Certificate) -> Fields {
     let policies = certificate.attached_policies().map(|name| {
         let document = certificate.inline_policies.get(name);
         (
@@ -473,6 +476,7 @@ fn local_fields(certificate: &Certificate) -> Fields {
         policies: policies.collect(),
         deny_policies: Vec::new(),
         edits: Vec::new(),
+        accepts_rotation: false,
     })
 }
 

@@ -230,6 +230,7 @@ impl Import {
                 .filter_map(|policy| self.inherited_edit(id, &certificate.things, policy))
                 .collect(),
             deny_policies: self.deny_policies(&policies),
+            accepts_rotation: self.accepts_rotation(id),
             policies,
         }))
     }

@@ -59,7 +59,7 @@ impl Import {
         if let Some(edit) = shared.max_by_key(|edit| edit.at) {
             return Some(edit.clone());
         }
-        if Key::new("rotation", certificate).is_selected_by(&self.options.ignore) {
+        if self.accepts_rotation(certificate) {
             return None;
         }
 
@@ -70,6 +70,10 @@ impl Import {
             NO_THING
         };
         self.policy_edit(policy, thing).cloned()
+    }
+
+    pub(super) fn accepts_rotation(&self, certificate: &str) -> bool {
+        Key::new("rotation", certificate).is_selected_by(&self.options.ignore)
     }
 
     fn policy_edit(&self, policy: &str, thing: &str) -> Option<&PolicyEdit> {
