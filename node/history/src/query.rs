@@ -278,7 +278,7 @@ impl QueryResult {
     }
 
     /// Removes the samples and entries that `other` has too. A report that Umbel retries across a
-    /// switch of backends is in both, with the same arrival time.
+    /// switch of backends is in both. A report that the device resends has a new arrival time.
     #[must_use]
     pub fn without_copies_in(mut self, other: &Self) -> Self {
         self.samples.retain(|sample| !other.has_sample(sample));
@@ -287,13 +287,16 @@ impl QueryResult {
     }
 
     pub fn has_sample(&self, sample: &Sample) -> bool {
+        let key = |one: &Sample| (one.position.device, one.position.at);
         let first = self
             .samples
-            .partition_point(|known| known.position < sample.position);
+            .partition_point(|known| key(known) < key(sample));
         let later = self.samples.iter().skip(first);
         later
-            .take_while(|known| known.position == sample.position)
-            .any(|known| known == sample)
+            .take_while(|known| key(known) == key(sample))
+            .any(|known| {
+                known.metric == sample.metric && known.value.to_bits() == sample.value.to_bits()
+            })
     }
 
     /// Adds a name to the result of [`Query::Devices`]. The names are the keys of `first_changes`,

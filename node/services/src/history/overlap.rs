@@ -14,13 +14,20 @@ const NARROWING_STEPS: [u64; 2] = [3_600_000, 60_000];
 type BothResults<'a> = BoxFuture<'a, Option<[QueryResult; 2]>>;
 
 /// Subtracts the copies from the buckets of `remote`, which must then be merged with `embedded`.
-/// Reads nothing unless both have the same bucket. Cancellation keeps the corrections so far.
+/// Also removes the raw copies whose original is on another page.
+/// For buckets, reads nothing unless both have the same bucket. Cancellation keeps the corrections so far.
 pub(super) async fn subtract_copies<'a>(
     query: &Query,
     embedded: &QueryResult,
     remote: &mut QueryResult,
     read_both: &(dyn Fn(Query) -> BothResults<'a> + Sync),
 ) -> Option<()> {
+    if matches!(query, Query::Samples { .. }) {
+        let boundary = boundary_originals(query, embedded, remote, read_both).await?;
+        remote.samples.retain(|sample| !boundary.has_sample(sample));
+        return Some(());
+    }
+
     let Query::Series {
         devices,
         metrics,
@@ -65,11 +72,12 @@ pub(super) async fn subtract_copies<'a>(
             after,
             limit: PAGE,
         };
-        let [originals, candidates] = read_both(page).await?;
+        let [originals, candidates] = read_both(page.clone()).await?;
+        let boundary = boundary_originals(&page, &originals, &candidates, read_both).await?;
         after = originals.cut.into_iter().chain(candidates.cut).min();
         for sample in &candidates.samples {
-            // Both pages have the sample, so the next page starts after it.
-            if originals.has_sample(sample) {
+            let is_on_page = after.is_none_or(|cut| sample.position <= cut);
+            if is_on_page && (originals.has_sample(sample) || boundary.has_sample(sample)) {
                 subtract(remote, sample, range.from, *step, *by_device);
             }
         }
@@ -77,6 +85,57 @@ pub(super) async fn subtract_copies<'a>(
             return Some(());
         }
     }
+}
+
+/// Reads the embedded samples at both ends of a page, because a page can end between two copies.
+async fn boundary_originals<'a>(
+    page: &Query,
+    embedded: &QueryResult,
+    remote: &QueryResult,
+    read_both: &(dyn Fn(Query) -> BothResults<'a> + Sync),
+) -> Option<QueryResult> {
+    let Query::Samples {
+        devices,
+        metrics,
+        after,
+        ..
+    } = page
+    else {
+        return None;
+    };
+
+    let mut originals = QueryResult::default();
+    for end in [*after, embedded.cut] {
+        let Some(end) = end else { continue };
+        if !remote
+            .samples
+            .iter()
+            .any(|sample| (sample.position.device, sample.position.at) == (end.device, end.at))
+        {
+            continue;
+        }
+
+        let instant = Query::Samples {
+            devices: devices
+                .get(end.device as usize)
+                .cloned()
+                .into_iter()
+                .collect(),
+            metrics: metrics.clone(),
+            range: TimeRange {
+                from: end.at,
+                to: Timestamp::from_millis(end.at.millis().saturating_add(1)),
+            },
+            after: None,
+            limit: PAGE,
+        };
+        let [found, _] = read_both(instant).await?;
+        for mut sample in found.samples {
+            sample.position.device = end.device;
+            originals.samples.push(sample);
+        }
+    }
+    Some(originals)
 }
 
 /// The extremes stay valid, because the original has the same value.
@@ -145,7 +204,8 @@ mod tests {
             let position = Position {
                 device: 0,
                 at,
-                received: at,
+                // Each store has other arrival times, as after a resend.
+                received: Timestamp::from_millis(time + times[0]),
             };
             let mut one = QueryResult::default();
             match query {
