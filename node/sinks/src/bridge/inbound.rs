@@ -103,6 +103,7 @@ struct Session<'a> {
     target: &'a Bridge,
     cluster: &'a str,
     filters: &'a [Filter],
+    added_filters: Vec<Filter>,
     /// The position of `filters` in `groups`.
     index: usize,
     groups: &'a [Vec<Filter>],
@@ -210,6 +211,7 @@ async fn run_connections(
         }
     }
     first.has_siblings.store(links.len() > 1, Ordering::Relaxed);
+    let added = history.added_filters(&groups);
     history.push(groups.clone());
 
     let unconfirmed = AtomicUsize::new(groups.iter().filter(|group| !group.is_empty()).count());
@@ -221,6 +223,7 @@ async fn run_connections(
             target: &target,
             cluster: &cluster,
             filters,
+            added_filters: added.get(index).cloned().unwrap_or_default(),
             index,
             groups: &groups,
             history: &history,
@@ -297,6 +300,7 @@ impl Session<'_> {
         sender: mpsc::Sender<Publish>,
     ) -> Result<Infallible, String> {
         let mut retained = RetainedTopics::new(self.target);
+        retained.added_filters.clone_from(&self.added_filters);
         loop {
             let event = events.poll().await.inspect_err(|_| {
                 let first = self.first;

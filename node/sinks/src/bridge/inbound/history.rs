@@ -62,6 +62,19 @@ impl FilterHistory {
         }
     }
 
+    /// Returns the filters that an edit adds to each connection. Runs before [`Self::push`].
+    pub(super) fn added_filters(&self, groups: &[Vec<Filter>]) -> Generation {
+        let mut added = groups.to_vec();
+        for (index, group) in added.iter_mut().enumerate() {
+            group.retain(|filter| {
+                self.0
+                    .last()
+                    .is_some_and(|last| last.get(index).is_none_or(|known| !known.contains(filter)))
+            });
+        }
+        added
+    }
+
     /// Returns the number of remote sessions that may hold messages.
     pub(super) fn connections(&self) -> usize {
         self.0.iter().map(Vec::len).max().unwrap_or_default()

@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use umbel_core::{
     message::Message,
     sinks::{Bridge, MqttVersion},
+    topic::Filter,
 };
 
 use crate::host::Host;
@@ -47,6 +48,8 @@ pub(super) struct RetainedTopics {
     topics: HashMap<u64, TopicState>,
     is_v311: bool,
     expects_replay: bool,
+    /// New subscriptions, which get a replay in any case.
+    pub(super) added_filters: Vec<Filter>,
     pub(super) is_subscribed: bool,
     /// The number of messages before the SUBACK.
     backlog: usize,
@@ -58,6 +61,7 @@ impl RetainedTopics {
             topics: HashMap::new(),
             is_v311: bridge.version == MqttVersion::V311,
             expects_replay: replays_at_each_connect(bridge),
+            added_filters: Vec::new(),
             is_subscribed: false,
             backlog: 0,
         }
@@ -65,11 +69,15 @@ impl RetainedTopics {
 
     /// Detects a replay. Also restores the retain flag, which MQTT 3.1.1 sets only in a replay.
     pub(super) fn classify(&mut self, packet: &mut Publish) -> Disposition {
-        if !self.expects_replay {
+        self.backlog += usize::from(!self.is_subscribed);
+        let is_added = self
+            .added_filters
+            .iter()
+            .any(|filter| str::from_utf8(&packet.topic).is_ok_and(|topic| filter.matches(topic)));
+        if !self.expects_replay && !is_added {
             return Disposition::Publish;
         }
 
-        self.backlog += usize::from(!self.is_subscribed);
         if !self.is_v311 && !packet.retain {
             return Disposition::Publish;
         }

@@ -261,6 +261,29 @@ fn only_an_unchanged_replay_is_skipped() {
 }
 
 #[test]
+fn an_edit_expects_a_replay_only_for_the_added_filter() {
+    let mut history = FilterHistory::default();
+    history.push(subscription_groups(&bridge(0, &["a/b", "c"]).inbound));
+    let edited = bridge(0, &["+/+", "c"]);
+    let mut topics = RetainedTopics::new(&edited);
+    topics.added_filters = history
+        .added_filters(&subscription_groups(&edited.inbound))
+        .concat();
+    topics.is_subscribed = true;
+
+    for (topic, expected) in [
+        ("a/b", Disposition::SkipIfStored),
+        ("a/b", Disposition::Publish),
+        ("c", Disposition::Publish),
+    ] {
+        assert_eq!(
+            topics.classify(&mut incoming(topic, "toggle", true)),
+            expected
+        );
+    }
+}
+
+#[test]
 fn without_a_refresh_no_retained_command_is_skipped() {
     for (refresh_retained, filter) in [(false, "#"), (true, "$aws/#")] {
         let mut topics = RetainedTopics::new(&Bridge {
