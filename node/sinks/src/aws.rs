@@ -245,6 +245,19 @@ pub(crate) fn describe_error(response: &WebResponse) -> String {
         .map_or_else(|| error.to_string(), |code| format!("{code}, {error}"))
 }
 
+/// Names the cause and the function or queue, because one sink can serve many.
+pub(crate) fn failure_suffix(
+    target: &AwsTarget,
+    resource: Option<&str>,
+    response: &WebResponse,
+) -> String {
+    let cause = describe_error(response);
+    select_resource(target, resource).map_or_else(
+        |_| format!(" ({cause})"),
+        |name| format!(" ({cause}) for `{name}`"),
+    )
+}
+
 /// Evaluates the response to [`RequestBuilder::test`]. AWS checks the signature before the resource.
 pub(crate) fn test_result(target: &AwsTarget, response: &WebResponse) -> Result<String, String> {
     let error = AwsError::of(response);
@@ -324,6 +337,7 @@ mod tests {
             is_truncated: false,
         };
         assert_eq!(describe_error(&response), "KmsDisabled, the request failed");
+        assert!(failure_suffix(&target(None), Some("orders"), &response).ends_with("for `orders`"));
     }
 
     #[test]

@@ -108,7 +108,7 @@ impl Endpoint {
                     continue;
                 },
                 Ok(response) => {
-                    let (class, failure) = self.classify(&response);
+                    let (class, failure) = self.classify(&response, aws::resource_of(&item.record));
                     (class, failure, self.body_excerpt(&response))
                 },
                 Err(error) => {
@@ -135,13 +135,13 @@ impl Endpoint {
         Ok(())
     }
 
-    fn classify(&self, response: &WebResponse) -> (ErrorClass, SendError) {
+    fn classify(&self, response: &WebResponse, resource: Option<&str>) -> (ErrorClass, SendError) {
         let (class, cause) = match self.target.aws() {
             Some(target) => {
                 let error = AwsError::of(response);
                 (
                     error.class(target),
-                    format!(" ({})", aws::describe_error(response)),
+                    aws::failure_suffix(target, resource, response),
                 )
             },
             None => (ErrorClass::from_http(response.status), String::new()),
