@@ -149,9 +149,9 @@ pub struct InitArgs {
     /// Write free ports to the configuration instead of the usual ones.
     #[arg(long)]
     pub any_port: bool,
-    /// Key type of the CA and the server: `p-256`, `p-384` or `rsa-2048`.
-    #[arg(long, value_name = "KIND", default_value_t)]
-    pub key_type: KeyKind,
+    /// Key type of the CA and the server: `p-256`, `p-384` or `rsa-2048`. Default: `p-256`.
+    #[arg(long, value_name = "KIND")]
+    pub key_type: Option<KeyKind>,
     /// Prepare the node, but do not start it.
     #[arg(long)]
     pub no_start: bool,

@@ -175,3 +175,43 @@ fn a_joined_node_accepts_the_devices_of_the_first_node() {
     assert!(!second.path("ca.key").exists());
     second.publish_as("door-7", &first.path("door-7"));
 }
+
+#[test]
+fn a_repeated_init_signs_an_existing_key_and_rejects_changed_flags() {
+    let node = Installation::new();
+    let arguments = ["localhost", "--no-start", "--key-type", "p-256"];
+    succeeds(node.init(&arguments));
+    let key = node.read("server.key");
+    fs::remove_file(node.path("server.pem")).unwrap();
+    succeeds(node.init(&arguments));
+    assert_eq!(node.read("server.key"), key);
+
+    fails(
+        &node.init(&["localhost", "--key-type", "rsa-2048"]),
+        "--key-type",
+    );
+    let edited = node.read("umbel.toml").replace("127.0.0.1", "127.0.0.2");
+    fs::write(node.path("umbel.toml"), edited).unwrap();
+    fails(&node.init(&arguments), "--bind contradicts");
+}
+
+#[test]
+fn a_repeated_import_saves_the_keys_that_an_earlier_one_holds() {
+    let node = Installation::new();
+    succeeds(node.init(&["localhost"]));
+    fs::write(node.path("fleet.csv"), "id\ndoor-8\n").unwrap();
+    // The first download fails, because the device's directory cannot be created.
+    fs::create_dir_all(node.path("broken")).unwrap();
+    std::os::unix::fs::symlink("door-8", node.path("broken/door-8")).unwrap();
+    let import = ["device", "import", "fleet.csv", "--certificates"];
+    let mut command = Command::new(program("umbel"));
+    command
+        .args(["ctl", "--server", &node.address("[http]").to_string()])
+        .args(import)
+        .args(["--out", "broken"])
+        .current_dir(node.path(""));
+    assert!(outcome(&mut command, "").error.contains("cannot save"));
+
+    node.ctl(&import);
+    node.publish_as("door-8", node.path("devices/door-8"));
+}

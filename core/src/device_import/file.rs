@@ -161,7 +161,16 @@ impl DeviceFile {
         if is_summary_label(id) {
             return Err("this looks like a summary row: delete it".to_owned());
         }
-        let device = DeviceId::parse(id).map_err(|error| format!("invalid device ID: {error}"))?;
+        let device = DeviceId::parse(id).map_err(|error| {
+            let invalid = id
+                .chars()
+                .find(|c| DeviceId::parse(&c.to_string()).is_err());
+            let reason = invalid.map_or_else(
+                || error.to_string(),
+                |c| format!("it contains {c:?}. Use only A-Z, a-z, 0-9, `:`, `_` and `-`"),
+            );
+            format!("invalid device ID: {reason}")
+        })?;
         let patch = self.columns.patch(cells)?.into();
         let first = *self.first_lines.entry(device.clone()).or_insert(line);
         if first != line {

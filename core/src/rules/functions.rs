@@ -262,7 +262,9 @@ fn count<'a>(count: usize) -> Option<Value<'a>> {
     i64::try_from(count).ok().map(Value::from)
 }
 
-fn topic<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
+// Rule warnings recognize this function by its address.
+#[inline(never)]
+pub(super) fn topic<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
     let topic = call.input.topic();
     if call.arguments.is_empty() {
         call.input.taint.read_topic();

@@ -6,6 +6,7 @@ use super::{
     Rule,
     budget::Budget,
     evaluate::apply,
+    functions::{Function, topic},
     syntax::{Expression, Operator},
     value::Value,
 };
@@ -27,12 +28,26 @@ impl Rule {
         let budget = Budget::without_clock(usize::MAX);
         budget.start_rule();
         let condition = self.select.condition.as_ref();
-        let reason =
-            condition.and_then(|condition| check(condition, &mut Vec::new(), &budget).err());
+        let mut required = Vec::new();
+        let reason = condition.and_then(|condition| check(condition, &mut required, &budget).err());
         if let Some(reason) = reason.filter(|_| budget.result().is_ok()) {
             return Some(format!(
                 "The rule cannot match: its `WHERE` clause {reason}."
             ));
+        }
+
+        if let Some(filter) = &self.filter {
+            let pattern = filter.pattern();
+            if required.iter().any(|term| term.excludes_filter(pattern)) {
+                return Some(format!(
+                    "The rule cannot match: its `WHERE` clause excludes every topic of `{pattern}`. The first level is `topic(1)`."
+                ));
+            }
+            if pattern.contains('*') {
+                return Some(format!(
+                    "`*` in `{pattern}` is not a wildcard. Use `+` for one level, or `#` for all remaining levels."
+                ));
+            }
         }
 
         self.actions.is_empty().then(|| {
@@ -49,6 +64,34 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
+    /// Finds a comparison of `topic()` or `topic(N)` that fails for every topic of a filter.
+    fn excludes_filter(&self, pattern: &str) -> bool {
+        let (
+            Expression::Call(function, arguments, _),
+            Operator::Equal(is_equal),
+            Value::Text(text),
+        ) = (self.field, self.operator, &self.value)
+        else {
+            return false;
+        };
+        let topic_function: Function = topic;
+        if !std::ptr::fn_addr_eq(*function, topic_function) {
+            return false;
+        }
+        let [Expression::Number(number)] = arguments.as_slice() else {
+            return arguments.is_empty() && is_equal && !crate::topic::matches(pattern, text);
+        };
+
+        let index = number
+            .to_i64()
+            .and_then(|level| usize::try_from(level).ok()?.checked_sub(1));
+        match index.and_then(|index| pattern.split('/').nth(index)) {
+            Some("+" | "#") => false,
+            Some(level) => (*text == level) != is_equal,
+            None => is_equal && !pattern.ends_with('#'),
+        }
+    }
+
     /// Not symmetric: the caller tries both orders.
     fn excludes(&self, other: &Self, budget: &Budget<'_>) -> bool {
         let holds = |operator| {
@@ -204,6 +247,23 @@ mod tests {
             ("a > 30 -- celsius", false),
         ] {
             let sql = format!("SELECT * FROM 't' WHERE {condition}");
+            let spec = json!({"sql": sql, "actions": [{"type": "republish", "topic": "u"}]});
+            assert_eq!(rule(&spec).unwrap().warning().is_some(), warns, "{sql}");
+        }
+    }
+
+    #[test]
+    fn a_filter_that_excludes_the_condition_or_has_a_star_has_a_warning() {
+        for (source, warns) in [
+            ("'a/*'", true),
+            ("'a/+' WHERE topic(1) = 'b'", true),
+            ("'a/+' WHERE topic(3) = 'b'", true),
+            ("'a/+' WHERE topic() = 'b/c'", true),
+            ("'a/+' WHERE topic(2) = 'b'", false),
+            ("'a/#' WHERE topic(3) = 'b'", false),
+            ("'a/+' WHERE topic(1) = 'b' OR c", false),
+        ] {
+            let sql = format!("SELECT * FROM {source}");
             let spec = json!({"sql": sql, "actions": [{"type": "republish", "topic": "u"}]});
             assert_eq!(rule(&spec).unwrap().warning().is_some(), warns, "{sql}");
         }

@@ -90,6 +90,20 @@ impl CertificateAuthority {
         Self::save(folder, Signer::create_with(name, kind, now)?)
     }
 
+    /// Creates a CA for 40 years, so that it can issue 30-year certificates during its first ten.
+    pub fn create_long_lived(
+        folder: &Path,
+        name: &str,
+        kind: KeyKind,
+        now: Timestamp,
+    ) -> Result<Self, PkiError> {
+        Self::ensure_absent(folder)?;
+        Self::save(
+            folder,
+            Signer::create_valid_for(name, kind, TEN_YEARS * 4, now)?,
+        )
+    }
+
     /// Creates an intermediate CA in a directory that has no CA.
     pub fn intermediate(
         &self,
@@ -216,10 +230,34 @@ impl CertificateAuthority {
         kind: KeyKind,
         now: Timestamp,
     ) -> Result<CertificateWithKey, PkiError> {
+        self.issue_server_for(names, NewKey::generate(kind)?, now)
+    }
+
+    /// Returns a server certificate in PEM for an existing key file.
+    pub fn sign_server_key(
+        &self,
+        names: &[String],
+        path: &Path,
+        now: Timestamp,
+    ) -> Result<String, PkiError> {
+        let bytes = files::read(path)?;
+        let key =
+            keys::read_key(&String::from_utf8_lossy(&bytes)).map_err(|error| PkiError::Parse {
+                path: path.to_owned(),
+                detail: error.to_string(),
+            })?;
+        Ok(self.issue_server_for(names, NewKey(key), now)?.certificate)
+    }
+
+    fn issue_server_for(
+        &self,
+        names: &[String],
+        key: NewKey,
+        now: Timestamp,
+    ) -> Result<CertificateWithKey, PkiError> {
         let common_name = names.first().map_or("umbel", String::as_str);
         let alt_names = names.iter().map(|name| alternative_name(name));
         let alt_names = alt_names.collect::<Result<_, _>>()?;
-        let key = NewKey::generate(kind)?;
         let issued = self
             .signer
             .issue_server(alt_names, common_name, key, SERVER_VALIDITY, now);
@@ -452,5 +490,13 @@ mod tests {
         assert!(
             CertificateIdentity::from_certificate(&CertificateDer::from(vec![1, 2, 3])).is_err()
         );
+    }
+
+    #[test]
+    fn a_long_lived_ca_outlasts_the_longest_certificate() {
+        let folder = tempfile::tempdir().unwrap();
+        let ca = CertificateAuthority::create_long_lived(folder.path(), "test", KeyKind::P256, NOW)
+            .unwrap();
+        assert!(ca.signer().period().expires_at() > NOW + TEN_YEARS * 3);
     }
 }

@@ -6,7 +6,7 @@ use umbel_core::certificates::KeyKind;
 use crate::{csr::SigningRequest, keys, signer::SignerError};
 
 /// A newly generated key. Has no `Debug`, so that the key cannot be logged.
-pub struct NewKey(KeyPair);
+pub struct NewKey(pub(crate) KeyPair);
 
 impl NewKey {
     /// Generates a key. RSA blocks for much of a second, and sometimes for several.

@@ -135,9 +135,18 @@ impl Signer {
 
     /// Creates a root CA with the given key type.
     pub fn create_with(name: &str, kind: KeyKind, now: Timestamp) -> Result<Self, SignerError> {
+        Self::create_valid_for(name, kind, TEN_YEARS, now)
+    }
+
+    pub(crate) fn create_valid_for(
+        name: &str,
+        kind: KeyKind,
+        validity: Duration,
+        now: Timestamp,
+    ) -> Result<Self, SignerError> {
         let key = keys::generate_key(kind)?;
         let mut params = ca_params(name, 1);
-        set_validity_and_serial(&mut params, now, TEN_YEARS);
+        set_validity_and_serial(&mut params, now, validity);
         let certificate = params.self_signed(&key)?;
         Self::new(certificate.into(), key)
     }

@@ -6,13 +6,14 @@ use anyhow::{Context as _, Result, bail, ensure};
 use rustls::pki_types::{CertificateDer, DnsName, pem::PemObject as _};
 use serde_json::{Value, json};
 use umbel_actors::ports::Clock as _;
+use umbel_core::certificates::KeyKind;
 use umbel_ctl::{
     commands::client::{Client, Method},
     output::print_error,
     ownership::{Reader, create_folder, grant_read},
 };
 use umbel_pki::{
-    CERTIFICATE_FILE, CertificateAuthority, KEY_FILE, load_certificates, server_names,
+    CERTIFICATE_FILE, CertificateAuthority, KEY_FILE, load_certificates, public_key, server_names,
     write_certificate,
 };
 
@@ -39,6 +40,10 @@ pub(super) fn create_missing(layout: &Layout, names: &[String], args: &InitArgs)
     let directory = &layout.directory;
     let certificate = directory.join("server.pem");
     let key = directory.join("server.key");
+    check_key_type(&certificate, args)?;
+    if args.ca_dir.is_none() {
+        check_key_type(&directory.join(CERTIFICATE_FILE), args)?;
+    }
     if is_present(&certificate) {
         check_names(&certificate, names)?;
         if !is_present(&directory.join(CERTIFICATE_FILE)) {
@@ -46,20 +51,42 @@ pub(super) fn create_missing(layout: &Layout, names: &[String], args: &InitArgs)
         }
         return Ok(());
     }
-    ensure!(
-        !is_present(&key),
-        "{} exists without server.pem: add the certificate, or move the key away",
-        key.display()
-    );
 
     let mut all_names = names.to_vec();
     let local_names = LOCAL_NAMES.into_iter().map(str::to_owned);
     all_names.extend(local_names.filter(|name| !names.contains(name)));
-    open_ca(directory, args)?
-        .issue_server_with(&all_names, args.key_type, SystemClock::start().wall())?
-        .write(directory, "server")?;
+    let ca = open_ca(directory, args)?;
+    let now = SystemClock::start().wall();
+    if is_present(&key) {
+        write_certificate(&certificate, &ca.sign_server_key(&all_names, &key, now)?)?;
+    } else {
+        ca.issue_server_with(&all_names, args.key_type.unwrap_or_default(), now)?
+            .write(directory, "server")?;
+    }
     grant_read(Reader::Server, &certificate)?;
-    Ok(grant_read(Reader::Server, &key)?)
+    grant_read(Reader::Server, &key)?;
+    check_key_type(&certificate, args)
+}
+
+fn check_key_type(certificate: &Path, args: &InitArgs) -> Result<()> {
+    let Some(kind) = args.key_type.filter(|_| is_present(certificate)) else {
+        return Ok(());
+    };
+    // The DER encoding of a public key has a different length for each type.
+    let length = match kind {
+        KeyKind::P256 => 91,
+        KeyKind::P384 => 120,
+        KeyKind::Rsa2048 => 294,
+    };
+    let chain = load_certificates(certificate)?;
+    ensure!(
+        chain
+            .first()
+            .is_some_and(|first| public_key(first).len() == length),
+        "--key-type {kind} does not match {}: omit the flag, or move that file and its key away",
+        certificate.display()
+    );
+    Ok(())
 }
 
 fn check_names(certificate: &Path, names: &[String]) -> Result<()> {
@@ -106,7 +133,8 @@ fn open_ca(directory: &Path, args: &InitArgs) -> Result<CertificateAuthority> {
         ca
     } else {
         let now = SystemClock::start().wall();
-        let ca = CertificateAuthority::create_with(directory, "Umbel CA", args.key_type, now)?;
+        let kind = args.key_type.unwrap_or_default();
+        let ca = CertificateAuthority::create_long_lived(directory, "Umbel CA", kind, now)?;
         // Without a start there is no API to send the key to, so the node must import the file.
         let reader = if args.no_start {
             Reader::Server

@@ -20,6 +20,7 @@ use crate::cli::InitArgs;
 const HEADER: &str = "# Created by `umbel init`.";
 const SHIPPED: &str = include_str!("../../deploy/umbel.toml");
 const SHIPPED_BACKUP: &str = "umbel.toml.before-init";
+const API_PORT: u16 = 8444;
 const CLUSTER_PORT: u16 = 7400;
 
 /// The configuration file before the command runs.
@@ -58,6 +59,39 @@ impl Existing {
         );
         Ok(Self::Shipped)
     }
+}
+
+/// Rejects flags that would have no effect, because the file of an earlier run is kept.
+pub(super) fn check_flags(path: &Path, args: &InitArgs) -> Result<()> {
+    let context = || path.display().to_string();
+    let text = text_file::read(path).with_context(context)?;
+    let settings: Table = toml::from_str(&text).with_context(context)?;
+    let setting = |section: &str, key: &str| settings.get(section)?.get(key)?.as_str();
+    let differs = |key: &str, flag: Option<&str>| flag.is_some() && flag != setting("cluster", key);
+    let api = setting("api", "bind").and_then(|bind| bind.parse::<SocketAddr>().ok());
+
+    for (flag, conflicts) in [
+        (
+            "--bind",
+            args.bind.is_some() && args.bind != api.map(|api| api.ip()),
+        ),
+        (
+            "--any-port",
+            args.any_port && api.is_some_and(|api| api.port() == API_PORT),
+        ),
+        (
+            "--advertise",
+            differs("advertise", args.advertise.as_deref()),
+        ),
+        ("--zone", differs("zone", args.zone.as_deref())),
+    ] {
+        ensure!(
+            !conflicts,
+            "nothing was changed: {flag} contradicts {}: omit the flag, edit that file, or move it away",
+            path.display()
+        );
+    }
+    Ok(())
 }
 
 pub(super) fn write(layout: &Layout, existing: Existing, text: &str) -> Result<()> {
@@ -104,7 +138,7 @@ pub(super) fn render(layout: &Layout, data: &Path, host: &str, args: &InitArgs) 
         certificate = quoted(&layout.directory.join("server.pem")),
         key = quoted(&layout.directory.join("server.key")),
         http = address(local, 8080)?,
-        api = address(public, 8444)?,
+        api = address(public, API_PORT)?,
         aws = address(public, 8443)?,
         mqtts = address(public, 8883)?,
         apps = address(public, 8884)?,
@@ -134,7 +168,7 @@ fn cluster_section(bind: SocketAddr, host: &str, args: &InitArgs) -> Result<Stri
     // Debian maps a machine's own name to 127.0.1.1.
     ensure!(
         bind.ip().is_loopback() || addresses.all(|address| !address.ip().is_loopback()),
-        "`{advertise}` is a loopback address on this machine: {hint}"
+        "`{advertise}` is a loopback address on this machine: {hint}. For a cluster on one machine, add --bind 127.0.0.1"
     );
 
     let seeds = Vec::from_iter(args.join.as_deref().map(seed_address));

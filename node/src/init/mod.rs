@@ -8,7 +8,7 @@ mod layout;
 mod service;
 mod summary;
 
-use std::{path::PathBuf, time::Duration};
+use std::{fs, path::PathBuf, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
@@ -21,7 +21,7 @@ use umbel_ctl::{
 };
 
 use self::{config_file::Existing, layout::Layout, service::Service};
-use crate::{cli::InitArgs, config::Config, membership, preflight, private};
+use crate::{cli::InitArgs, config::Config, datadir, membership, preflight, private};
 
 const READY_TIMEOUT: Duration = Duration::from_mins(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -39,6 +39,7 @@ pub(crate) async fn run(args: &InitArgs) -> Result<String> {
 
     let path = layout.config();
     if existing == Existing::Generated {
+        config_file::check_flags(&path, args)?;
         certificates::create_missing(&layout, &names, args)?;
         print_error(format_args!(
             "note: {} exists and is kept: to change a setting, edit that file",
@@ -64,16 +65,32 @@ pub(crate) async fn run(args: &InitArgs) -> Result<String> {
     let hint = || format!("correct {}, then run this command again", path.display());
     let loaded = preflight::load_and_check(Some(&path)).with_context(hint)?;
     let config = &loaded.config;
-    Box::pin(preflight::check_environment(&loaded, Some(&path)))
-        .await
-        .with_context(hint)?;
-    Box::pin(enter_cluster(config, &layout, args)).await?;
+    let entered = match Box::pin(preflight::check_environment(&loaded, Some(&path))).await {
+        Ok(_) => Box::pin(enter_cluster(config, &layout, args)).await,
+        Err(error) => Err(error.into()),
+    };
+    // Without the new file, the next run can apply other flags.
+    if entered.is_err() && existing == Existing::Absent && !datadir::is_in_use(&layout.data) {
+        fs::remove_file(&path).with_context(|| path.display().to_string())?;
+        entered.context("no configuration was saved: correct the cause or the flags (--any-port selects free ports), then run this command again")?;
+    } else {
+        entered.with_context(hint)?;
+    }
     if args.no_start {
         return Ok(summary::prepared(&layout, host));
     }
 
     let http = config.http.as_ref().context("`http.bind` is off");
     let server = format!("http://{}", http.with_context(hint)?.bind);
+    let deadline = Instant::now() + READY_TIMEOUT;
+    while service.is_starting(&config.node.data_dir) {
+        ensure!(
+            Instant::now() < deadline,
+            "the node of an earlier run does not start: stop the process in {}",
+            layout.pid_file.display()
+        );
+        sleep(POLL_INTERVAL).await;
+    }
     service.start(&config.node.data_dir)?;
     let client = Box::pin(wait_until_ready(&server, &mut service)).await?;
     Box::pin(certificates::enable_issuing(&client, &layout, args)).await?;

@@ -48,6 +48,16 @@ impl<'a> Service<'a> {
         Ok(())
     }
 
+    /// Returns whether the node of an earlier run is alive, but has not locked its data yet.
+    pub(super) fn is_starting(&self, data: &Path) -> bool {
+        // The arguments rule out a reused process ID.
+        let arguments = format!("node\0--config\0{}\0", self.layout.config().display());
+        !datadir::is_in_use(data)
+            && fs::read_to_string(&self.layout.pid_file)
+                .and_then(|pid| fs::read(format!("/proc/{}/cmdline", pid.trim())))
+                .is_ok_and(|command| command.ends_with(arguments.as_bytes()))
+    }
+
     /// Starts the node unless it runs.
     pub(super) fn start(&mut self, data: &Path) -> Result<()> {
         if datadir::is_in_use(data) {

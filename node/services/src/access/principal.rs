@@ -35,6 +35,15 @@ pub enum AuthMethod {
 }
 
 impl Principal {
+    /// Identifies the owner of private data. The local admin token shares its `name` with local callers that have no token.
+    pub fn owner_name(&self) -> &str {
+        if self.auth_method == AuthMethod::Local && *self.permissions == Permissions::all() {
+            "local/admin"
+        } else {
+            &self.name
+        }
+    }
+
     pub fn author(&self) -> Author {
         match &self.auth_method {
             AuthMethod::Session(_) | AuthMethod::Local => Author::new(AuthorKind::User, &self.name),

@@ -126,6 +126,13 @@ impl Signers {
         }
     }
 
+    /// Returns the expiry of the CA that signs for a site. No certificate outlasts its CA.
+    pub(crate) fn ca_expiry(&self, site: Option<&str>) -> Option<Timestamp> {
+        let cas = self.catalog_cas();
+        let is_trusted = |certificate: &CertificateDer<'_>| self.trusted_cas.contains(certificate);
+        select_ca(&cas, None, site, self.now(), &is_trusted).map(|ca| ca.period.expires_at())
+    }
+
     /// Signs a certificate for a device.
     pub fn sign(&self, request: &IssueRequest<'_>) -> Result<IssuedCertificate, SignError> {
         let now = self.clock.wall();

@@ -41,7 +41,7 @@ pub(super) struct Plan {
     /// `None` if the device does not exist.
     revision: Option<u64>,
     patch: String,
-    site: Option<String>,
+    pub(super) site: Option<String>,
     csr: Option<SigningRequest>,
 }
 
@@ -213,22 +213,26 @@ impl<'a> RowImporter<'a> {
         };
         let certificates = Box::pin(self.services.fleet.certificates_of(id)).await?;
         let now = self.services.clock.wall();
-        let has_valid = certificates.iter().any(|certificate| {
-            certificate.status == Status::Active
-                && certificate.not_after > now
-                && (certificate.origin != ORIGIN
-                    || enrolled_with(&device.record, &certificate.id.to_string()))
+        let mut active = certificates.iter().filter(|certificate| {
+            certificate.status == Status::Active && certificate.not_after > now
         });
-
         let is_blocked = certificates
             .iter()
             .any(|certificate| matches!(certificate.status, Status::Revoked | Status::Inactive));
-        if is_blocked && !has_valid {
+        if !is_blocked {
+            return Ok(active.any(|certificate| {
+                certificate.origin != ORIGIN
+                    || enrolled_with(&device.record, &certificate.id.to_string())
+            }));
+        }
+
+        // The marker names only the latest certificate. Only `--reissue` replaces a blocked one.
+        if active.next().is_none() {
             return Err(invalid(
                 "the device's certificate is revoked or inactive: remove the row, or import it separately with --reissue (certificates=all)",
             ));
         }
-        Ok(has_valid)
+        Ok(true)
     }
 
     /// `uncertain` keeps the plan of an attempt with an unknown outcome, which a retry would find unchanged.

@@ -11,6 +11,7 @@ use umbel_actors::{caller::RequestContext, ports::BoxFuture};
 use umbel_core::{
     access::Permissions,
     device_import::{DeviceFile, DeviceRow},
+    time::Timestamp,
 };
 
 use super::{
@@ -44,6 +45,7 @@ pub fn preview(
         let importer = RowImporter::new(services, rights, options);
         let mut counts = DeviceImportCounts::default();
         let mut rows = Vec::new();
+        let mut ca_expiry: Option<Timestamp> = None;
         while let Some(batch) = next_batch(&mut file).await {
             let plans: Vec<_> = batch
                 .iter()
@@ -54,7 +56,11 @@ pub fn preview(
             for (row, plan) in batch.into_iter().zip(plans) {
                 let row = match plan {
                     Ok(plan) => {
-                        counts.certificates += usize::from(plan.needs_certificate);
+                        if plan.needs_certificate {
+                            counts.certificates += 1;
+                            let expiry = services.issuer.signers.ca_expiry(plan.site.as_deref());
+                            ca_expiry = ca_expiry.into_iter().chain(expiry).min();
+                        }
                         report(row, plan.status, plan.difference.after.unwrap_or_default())
                     },
                     Err(error) if is_outage(&error) => return Err(error),
@@ -70,6 +76,10 @@ pub fn preview(
                 rows.extend(is_listed.then_some(row));
             }
         }
+
+        file.notes.extend(skipped_note(counts, options));
+        file.notes
+            .extend(ca_expiry.map(|expiry| expiry_note(services, options, expiry)));
         Ok(DeviceImportPreview {
             total: file.total,
             counts,
@@ -77,6 +87,27 @@ pub fn preview(
             rows,
         })
     })
+}
+
+/// The server cannot know whether the keys of an earlier import were saved.
+fn skipped_note(counts: DeviceImportCounts, options: ImportOptions) -> Option<String> {
+    let skipped = counts.created + counts.updated + counts.unchanged - counts.certificates;
+    (options.certificates == CertificateMode::Missing && skipped > 0).then(|| {
+format!("Devices that already have a certificate and get no new key: {skipped}. If you do not have their keys, use --reissue (certificates=all).")
+})
+}
+
+fn expiry_note(services: &Services, options: ImportOptions, ca_expiry: Timestamp) -> String {
+    let validity = options.validity.unwrap_or(services.issuer.validity.device);
+    let requested = services.clock.wall() + validity;
+    if requested <= ca_expiry {
+        return format!("The new certificates expire at {}.", requested.rfc3339());
+    }
+    format!(
+        "Warning: certificates expire with their CA at {}, not at {}. For the full validity, import a CA that expires later.",
+        ca_expiry.rfc3339(),
+        requested.rfc3339()
+    )
 }
 
 /// Starts an import, which continues after the request has ended.

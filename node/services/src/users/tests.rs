@@ -422,6 +422,7 @@ async fn local_admin_token_has_more_permissions_than_local_callers() {
     };
     let owner = house.people.token(&house.key).unwrap();
     let local = house.people.local();
+    assert_ne!(owner.owner_name(), local.owner_name());
     assert_eq!(
         (may(&owner, Kind::User), may(&owner, Kind::Site)),
         (true, true)

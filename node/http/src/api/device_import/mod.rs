@@ -104,7 +104,7 @@ async fn list(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
 ) -> Result<Json<DeviceImports>, Problem> {
-    let store = ImportStore::new(&context.services, &principal.name);
+    let store = ImportStore::new(&context.services, principal.owner_name());
     let items = store.list().await?;
     Ok(Json(DeviceImports { items }))
 }
@@ -124,7 +124,7 @@ async fn get(
     Extension(principal): Extension<Principal>,
     PathParams(ImportPath { import_id }): PathParams<ImportPath>,
 ) -> Result<Json<DeviceImport>, Problem> {
-    let store = ImportStore::new(&context.services, &principal.name);
+    let store = ImportStore::new(&context.services, principal.owner_name());
     Ok(Json(store.get(&import_id).await?))
 }
 
@@ -144,7 +144,7 @@ async fn failures(
     PathParams(ImportPath { import_id }): PathParams<ImportPath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let store = ImportStore::new(&context.services, &principal.name);
+    let store = ImportStore::new(&context.services, principal.owner_name());
     let page = store.failures(&import_id, position(&parameters)?).await?;
     let next = page.next.map(|next| next.to_string());
     Ok(
@@ -174,7 +174,7 @@ async fn certificates(
     PathParams(ImportPath { import_id }): PathParams<ImportPath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let store = ImportStore::new(&context.services, &principal.name);
+    let store = ImportStore::new(&context.services, principal.owner_name());
     let mut page = store
         .certificates(&import_id, position(&parameters)?)
         .await?;
@@ -218,7 +218,7 @@ async fn cancel(
     PathParams(ImportPath { import_id }): PathParams<ImportPath>,
     JsonBody(Plain {}): JsonBody<Plain>,
 ) -> Result<Json<DeviceImport>, Problem> {
-    let store = ImportStore::new(&context.services, &principal.name);
+    let store = ImportStore::new(&context.services, principal.owner_name());
     Ok(Json(store.cancel(&import_id).await?))
 }
 
@@ -240,7 +240,7 @@ async fn delete(
     Extension(principal): Extension<Principal>,
     PathParams(ImportPath { import_id }): PathParams<ImportPath>,
 ) -> Result<StatusCode, Problem> {
-    let store = ImportStore::new(&context.services, &principal.name);
+    let store = ImportStore::new(&context.services, principal.owner_name());
     store.delete(&import_id).await?;
     Ok(StatusCode::NO_CONTENT)
 }

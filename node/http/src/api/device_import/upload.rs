@@ -193,7 +193,7 @@ pub(super) async fn start(
         })?;
     let file = upload.decode().await?;
 
-    let store = ImportStore::new(&context.services, &principal.name);
+    let store = ImportStore::new(&context.services, principal.owner_name());
     let caller = Caller {
         credential,
         permissions: principal.permissions,

@@ -304,3 +304,38 @@ async fn keys_stored_after_an_interruption_are_issued_again() {
     let repeated = admin.counts("certificates=missing", "id\na").await;
     assert_eq!(repeated["certificates"], 1);
 }
+
+#[tokio::test]
+async fn a_preview_names_skipped_devices_a_shortened_validity_and_invalid_characters() {
+    let api = SecureApi::new().await;
+    let admin = User::new(&api, "admin", role("admin"));
+    admin.create_ca().await;
+    admin.counts("certificates=missing", "id\na").await;
+
+    let path = "device-import-preview?certificates=missing&valid_for=30y";
+    let response = admin.send("POST", path, "id\na\nb\nc.d").await;
+    let preview = response.json().to_string();
+    for expected in ["no new key: 1.", "expire with their CA", "contains '.'"] {
+        assert!(preview.contains(expected), "{preview}");
+    }
+}
+
+#[tokio::test]
+async fn a_device_with_an_older_active_certificate_is_updated_without_a_new_one() {
+    let api = SecureApi::new().await;
+    let admin = User::new(&api, "admin", role("admin"));
+    admin.create_ca().await;
+    admin.counts("certificates=missing", "id\na").await;
+    let path = admin.start("certificates=all", "id\na").await;
+    admin.wait(&path).await;
+    let issued = admin.get(&format!("{path}/certificates")).await;
+    let id = issued["items"][0]["id"].as_str().unwrap();
+    let response = admin
+        .send("POST", &format!("certificates/{id}/revoke"), "{}")
+        .await;
+    assert!(response.status < 300, "{response:?}");
+
+    let counts = admin.counts("certificates=missing", "id,site\na,hq").await;
+    assert_eq!(counts["updated"], 1);
+    assert_eq!(counts["certificates"], 0);
+}

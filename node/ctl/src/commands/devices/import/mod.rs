@@ -67,7 +67,9 @@ pub(super) async fn run(
     if let Some(id) = &args.follow {
         // Report a wrong server or ID at once, without retries.
         client.get(&path(id), &[]).await?;
-        return Box::pin(follow(client, id, &args.out, style)).await;
+        return Box::pin(follow(client, id, &args.out, style))
+            .await
+            .map_err(|error| with_follow_hint(error, id));
     }
     if let Some(id) = &args.cancel {
         post(client, &subpath(id, "cancel"), json!({})).await?;
@@ -103,14 +105,15 @@ async fn upload(
         query.push(("certificates", mode.to_owned()));
     }
 
-    // A repeated import skips the devices whose keys an earlier one holds.
     let earlier = client.get(&IMPORTS, &[]).await?;
-    for import in items(&earlier, "items").filter(|import| count(import, "certificates") > 0) {
-        print_error(format!(
-            "an earlier import still holds {} certificates: save them with `umbel ctl device import --follow {}`",
-            count(import, "certificates"),
-            field(import, "id")
-        ));
+    let saves_earlier_keys = args.certificates && !args.reissue && !args.dry_run;
+    for import in items(&earlier, "items") {
+        if !saves_earlier_keys && count(import, "certificates") > 0 {
+            print_error(format!(
+                "an earlier import still holds certificates: save them with `umbel ctl device import --follow {}`",
+                field(import, "id")
+            ));
+        }
     }
 
     let preview = client
@@ -135,6 +138,9 @@ async fn upload(
     if args.certificates {
         files::prepare(&args.out).map_err(file_error(&args.out))?;
     }
+    if saves_earlier_keys {
+        Box::pin(save_earlier_keys(client, &earlier, &args.out)).await?;
+    }
     let id = field(
         &client
             .send_file(Method::POST, &IMPORTS, &query, body)
@@ -144,7 +150,57 @@ async fn upload(
     print_error(format!(
         "the import runs on the server. If this command ends early, use `umbel ctl device import --follow {id}`"
     ));
-    Box::pin(follow(client, &id, &args.out, style)).await
+    Box::pin(follow(client, &id, &args.out, style))
+        .await
+        .map_err(|error| with_follow_hint(error, &id))
+}
+
+/// A repeated import skips the devices whose keys an earlier one holds.
+async fn save_earlier_keys(
+    client: &Client,
+    earlier: &Value,
+    out: &Path,
+) -> Result<(), CommandError> {
+    let ids: Vec<_> = items(earlier, "items")
+        .map(|import| field(import, "id"))
+        .collect();
+    for id in ids.iter().rev() {
+        let import = wait(client, id).await?;
+        if count(&import, "certificates") > 0 {
+            print_error(format!(
+                "saving the certificates of the earlier import {id} in {}",
+                out.display()
+            ));
+            save_certificates(client, id, out).await?;
+            delete_saved(client, id).await;
+        }
+    }
+    Ok(())
+}
+
+async fn delete_saved(client: &Client, id: &str) {
+    if let Err(error) = client
+        .send(Method::DELETE, &path(id), &[], None, None)
+        .await
+    {
+        print_error(format!(
+            "the keys are saved, but the server still has them: {error}. Use `umbel ctl device import --delete {id}`"
+        ));
+    }
+}
+
+/// A node that restarts replaces its local admin token, which a new command reads.
+fn with_follow_hint(mut error: CommandError, id: &str) -> CommandError {
+    if let CommandError::Refused {
+        status: 401,
+        detail,
+    } = &mut error
+    {
+        *detail = format!(
+            "{detail}. If the node restarted, continue with `umbel ctl device import --follow {id}`"
+        );
+    }
+    error
 }
 
 async fn wait(client: &Client, id: &str) -> Result<Value, CommandError> {
@@ -198,14 +254,7 @@ async fn follow(
     let has_certificates = count(&import, "certificates") > 0;
     if has_certificates {
         save_certificates(client, id, out).await?;
-        if let Err(error) = client
-            .send(Method::DELETE, &path(id), &[], None, None)
-            .await
-        {
-            print_error(format!(
-                "the keys are saved, but the server still has them: {error}. Use `umbel ctl device import --delete {id}`"
-            ));
-        }
+        delete_saved(client, id).await;
     }
     if let Value::Object(fields) = &mut import {
         fields.insert("rows".to_owned(), rows.into());
@@ -249,7 +298,7 @@ async fn save_certificates(client: &Client, id: &str, out: &Path) -> Result<(), 
         }
         saved += page.items.len();
         withheld += page.withheld;
-        progress.update(format!("saved {saved} certificates"));
+        progress.update(format!("certificates saved: {saved}"));
         cursor = page.next;
         if cursor.is_none() {
             break;
@@ -260,12 +309,12 @@ async fn save_certificates(client: &Client, id: &str, out: &Path) -> Result<(), 
 
     if renamed > 0 {
         print_error(format!(
-            "{renamed} devices already had other files: their new files are in numbered directories, such as ID.2"
+            "devices that already had other files: {renamed}. Their new files are in numbered directories, such as ID.2"
         ));
     }
     if withheld > 0 {
         return Err(CommandError::Incomplete(format!(
-            "saved {saved} certificates; {withheld} more belong to devices that you may no longer change"
+            "certificates saved: {saved}. Withheld, because you may no longer change their devices: {withheld}. To discard those, use `umbel ctl device import --delete {id}`"
         )));
     }
     Ok(())
@@ -340,4 +389,22 @@ fn show_list(list: &Value, style: Style) -> String {
             .collect()
     });
     columns(&head, rows.collect(), style.is_colored)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rejected_token_names_the_command_that_continues_the_import() {
+        let error = CommandError::Refused {
+            status: 401,
+            detail: "old key".to_owned(),
+        };
+        assert!(
+            with_follow_hint(error, "5f")
+                .to_string()
+                .contains("--follow 5f")
+        );
+    }
 }
