@@ -213,5 +213,5 @@ fn a_repeated_import_saves_the_keys_that_an_earlier_one_holds() {
     assert!(outcome(&mut command, "").error.contains("cannot save"));
 
     node.ctl(&import);
-    node.publish_as("door-8", node.path("devices/door-8"));
+    node.publish_as("door-8", &node.path("devices/door-8"));
 }

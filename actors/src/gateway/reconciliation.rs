@@ -216,7 +216,7 @@ async fn run_reconciler(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
             Ok(()) = owner_changes.changed() => {},
             () = inner.wakeup.notified() => {},
             Some(done) = reconciler.tasks.join_next() => reconciler.on_task_done(done),
-            changed = stopped.changed() => if changed.is_err() { return },
+            result = stopped.changed() => if result.is_err() { return },
         }
     }
 }

@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::time::sleep;
 use umbel_core::{
     alerts::{self, AlertListQuery},
-    catalog::{Conditions, Kind},
+    catalog::Conditions,
     ids::Name,
     json::members,
     time::parse_span,
