@@ -26,15 +26,20 @@ mod settings;
 mod trace;
 mod world;
 
-use std::{process::ExitCode, sync::mpsc, thread, time::Duration};
+use std::{
+    process::ExitCode,
+    sync::mpsc::{self, Receiver, RecvTimeoutError},
+    thread,
+    time::Duration,
+};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Result, bail, ensure};
 use clap::Parser;
 use tracing_subscriber::{filter::Targets, fmt, prelude::*};
 use umbel_storage::simulation::Bug;
 
 /// Real time. A deadlock or a busy loop stops the simulated clock.
-const RUN_TIMEOUT: Duration = Duration::from_mins(3);
+const STALL_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Simulate a cluster under faults, and check its guarantees.
 #[derive(Parser)]
@@ -60,6 +65,23 @@ enum Command {
         /// Default: all except `stale-cache`.
         bugs: Vec<Bug>,
     },
+}
+
+/// Waits while the simulated clock advances, so that a busy machine fails no seed.
+/// Each phase of the scenario has its own limit in simulated time.
+fn wait_for_report(result: &Receiver<trace::Report>) -> Result<trace::Report> {
+    loop {
+        let before = trace::now();
+        match result.recv_timeout(STALL_TIMEOUT) {
+            Ok(report) => return Ok(report),
+            Err(RecvTimeoutError::Timeout) => {
+                ensure!(trace::now() > before, "the run hangs at {before:?}")
+            },
+            Err(RecvTimeoutError::Disconnected) => {
+                bail!("the run has panicked at {:?}", trace::now())
+            },
+        }
+    }
 }
 
 fn main() -> Result<ExitCode> {
@@ -95,9 +117,7 @@ fn main() -> Result<ExitCode> {
             thread::Builder::new()
                 .stack_size(64 << 20)
                 .spawn(move || drop(sender.send(scenario::run(seed))))?;
-            let report = result.recv_timeout(RUN_TIMEOUT);
-            let report = report
-                .with_context(|| format!("the run hangs or has panicked at {:?}", trace::now()))?;
+            let report = wait_for_report(&result)?;
             if json {
                 println!("{}", serde_json::to_string(&report)?);
             } else {
