@@ -229,7 +229,7 @@ impl Run {
             self.catch_up(cycle * OPERATIONS_PER_FAULT).await;
             sleep(Duration::from_millis(rng.random_range(BETWEEN_FAULTS))).await;
             if let Some(status) = self.node.exit_status()? {
-                bail!("the node ended by itself: {status}");
+                bail!("the node exited unexpectedly: {status}");
             }
             self.inject_fault(disk).await?;
         }

@@ -229,7 +229,7 @@ fn device_errors_tell_the_technician_what_to_do() {
         &format!("{} {}", faketime_prefix("-40y"), register("cam-1")),
     );
     assert!(early.error.contains("set the clock"), "{early:?}");
-    let unregistered = shell(&node, "umbel device --dir nobody renew");
+    let unregistered = shell(&node, "umbel device --dir unregistered renew");
     assert_eq!(unregistered.code, Some(3), "{unregistered:?}");
     assert!(
         unregistered.error.contains("umbel device register"),

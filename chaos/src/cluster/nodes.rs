@@ -219,7 +219,7 @@ impl Nodes {
             if let Some(node) = node
                 && let Some(status) = node.exit_status()?
             {
-                bail!("node {n} ended by itself: {status}");
+                bail!("node {n} exited unexpectedly: {status}");
             }
         }
         Ok(())

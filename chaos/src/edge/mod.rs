@@ -138,7 +138,7 @@ impl EdgeProcess {
         let status = self.0.try_wait()?;
         ensure!(
             status.is_none(),
-            "umbel-edge has ended by itself: {status:?}; see edge.log"
+            "umbel-edge exited unexpectedly: {status:?}; see edge.log"
         );
         Ok(())
     }

@@ -35,7 +35,7 @@ struct AcceptedConnection {
     epoch: SessionEpoch,
     will: String,
     /// `Some` after a graceful disconnect, with whether the owner recorded it immediately.
-    farewell: Option<bool>,
+    graceful_disconnect: Option<bool>,
 }
 
 struct Run {
@@ -115,7 +115,7 @@ impl Run {
         connections.push(AcceptedConnection {
             epoch,
             will: topic,
-            farewell: None,
+            graceful_disconnect: None,
         });
     }
 
@@ -141,9 +141,9 @@ impl Run {
         } else {
             DisconnectReason::ConnectionLost
         };
-        let ended = self.net.disconnect(node, id.as_str(), epoch, reason).await;
+        let result = self.net.disconnect(node, id.as_str(), epoch, reason).await;
         self.log.push(format!(
-            "{id} leaves {node} farewell {is_graceful}: {ended:?}"
+            "{id} disconnects from {node} (graceful: {is_graceful}): {result:?}"
         ));
 
         let accepted = self
@@ -154,7 +154,7 @@ impl Run {
             .iter_mut()
             .find(|connection| connection.epoch == epoch)
             .expect("an accepted connection");
-        accepted.farewell = is_graceful.then_some(ended.is_ok());
+        accepted.graceful_disconnect = is_graceful.then_some(result.is_ok());
     }
 
     fn kill(&mut self) {
@@ -263,14 +263,14 @@ impl Run {
                     "{id}: will of a connected client: {connection:?}"
                 );
                 assert!(
-                    !(connection.farewell == Some(true) && count > 0),
+                    !(connection.graceful_disconnect == Some(true) && count > 0),
                     "{id}: will after a graceful disconnect: {connection:?}"
                 );
             }
 
             // An unacknowledged connect may have followed.
             let record = self.net.view(1, &id).await.expect("known").record;
-            if !is_connected && last.farewell.is_none() && record.epoch == last.epoch {
+            if !is_connected && last.graceful_disconnect.is_none() && record.epoch == last.epoch {
                 assert_eq!(self.net.count(&last.will), 1, "{id}: no will of {last:?}");
             }
         }

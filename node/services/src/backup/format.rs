@@ -390,9 +390,9 @@ mod tests {
     #[test]
     fn an_aborted_backup_reports_the_reason() {
         let mut bytes = encode_file_header(false, Extras::default(), false);
-        bytes.extend(encode_abort_frame("shard 3: nobody owns it"));
+        bytes.extend(encode_abort_frame("shard 3 has no leader"));
         let error = frames(&bytes).unwrap_err().to_string();
-        assert_eq!(error, "no backup was made: shard 3: nobody owns it");
+        assert_eq!(error, "no backup was made: shard 3 has no leader");
     }
 
     #[test]

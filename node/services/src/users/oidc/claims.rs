@@ -73,7 +73,7 @@ impl Claims {
         let is_shared = is_shared.is_some_and(|clients| clients.len() > 1);
         match self.text("azp") {
             Some(party) if party != client_id => invalid("it is for another client"),
-            None if is_shared => invalid("it does not say for which client it is"),
+            None if is_shared => invalid("it has several audiences but no `azp` claim"),
             Some(_) | None => Ok(()),
         }
     }
