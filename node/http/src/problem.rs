@@ -13,7 +13,10 @@ use umbel_actors::{EditError, Refused};
 use umbel_core::{escalation::EscalationError, provisioning::ProvisioningDeniedError};
 use umbel_media::MediaError;
 use umbel_services::{
-    certificates::IssuanceError, error::ServiceError, provisioning::enrolment::EnrolmentError,
+    catalog::dependents::{Dependent, InUse},
+    certificates::IssuanceError,
+    error::ServiceError,
+    provisioning::enrolment::EnrolmentError,
 };
 use utoipa::ToSchema;
 
@@ -28,15 +31,6 @@ pub(crate) struct FieldError {
     pub(crate) code: String,
     /// A human-readable error message.
     pub(crate) detail: String,
-}
-
-/// Something that refers to the resource that a request tried to delete.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub(crate) struct Dependent {
-    /// A resource kind in the singular, `device` or `certificate`.
-    pub(crate) kind: &'static str,
-    /// The name of the resource, or the ID of the device or certificate.
-    pub(crate) name: String,
 }
 
 /// An API error, which the middleware renders.
@@ -229,6 +223,15 @@ impl From<ServiceError> for Problem {
             dependents: Vec::new(),
             current_version: error.current_version,
             retry_after: error.retry_after,
+        }
+    }
+}
+
+impl From<InUse> for Problem {
+    fn from(in_use: InUse) -> Self {
+        Self {
+            dependents: in_use.dependents,
+            ..Self::new(Kind::Conflict).with_detail(in_use.detail)
         }
     }
 }

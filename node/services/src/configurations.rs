@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use serde_json::json;
 use tokio::task::spawn_blocking;
 use umbel_actors::{
     LocalFleet,
@@ -9,11 +10,20 @@ use umbel_actors::{
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
+    access::{self, Area},
     catalog::{Catalog, Change, ChangeError, Decision, InvalidField, Kind, Verb, decide},
-    configurations::{ConfigDelivery, ConfigPlan, Configuration, resources},
+    configurations::{ConfigDelivery, ConfigPlan, ConfigShadow, Configuration, VERSION, resources},
     contracts::Contracts,
+    ids::DeviceId,
+    json::Json,
+    shadow::{self, ShadowKind},
     time::Timestamp,
 };
+
+use crate::{Services, access::Principal};
+
+/// Longest reported version that is stored.
+const VERSION_BYTES_MAX: usize = 64;
 
 /// Runs configuration distribution and shadow reindexing until the handle is dropped.
 pub fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> [TaskHandle; 3] {
@@ -103,4 +113,44 @@ fn without_stored_versions(
         });
     }
     configuration
+}
+
+/// The caller that polls for a device's configuration.
+#[derive(Clone, Copy)]
+pub enum Reporter<'a> {
+    Device(&'a DeviceId),
+    User(&'a Principal),
+}
+
+/// Records the version that a device runs, if the reporter is that device or may write shadows.
+/// A failure is ignored, because the device polls again soon.
+pub async fn record_reported_version(
+    services: &Services,
+    reporter: Reporter<'_>,
+    id: &DeviceId,
+    current: &ConfigShadow,
+    version: &str,
+) {
+    let may_report = match reporter {
+        Reporter::Device(device) => device == id,
+        Reporter::User(user) => user.require(Area::Shadows, access::Verb::Write).is_ok(),
+    };
+    let is_unchanged = current.reported.get(VERSION).and_then(Json::as_str) == Some(version);
+    if !may_report || is_unchanged || version.len() > VERSION_BYTES_MAX {
+        return;
+    }
+    let Some(name) = services.devices.configurations().delivery().shadow.clone() else {
+        return;
+    };
+
+    let update = json!({ "state": { "reported": { VERSION: version } } });
+    let request = shadow::Request {
+        shadow: ShadowKind::Named(name),
+        verb: shadow::Verb::Update,
+        payload: update.to_string().into(),
+        origin: shadow::Origin::Http,
+    };
+    if let Err(error) = services.devices.shadow(id, request).await {
+        tracing::debug!(device = %id, %error, "cannot record the reported version");
+    }
 }

@@ -16,6 +16,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_actors::{CertificateError, ports::BoxFuture};
 use umbel_core::{
+    access::{Area, Verb},
+    catalog::Kind as ResourceKind,
     certificates::{Certificate, ClientIdScope, InlinePolicies, Status},
     cluster::Release,
     ids::{DeviceId, Name, ShadowName},
@@ -24,7 +26,9 @@ use umbel_core::{
 
 pub use self::run::Importer;
 use crate::{
-    Services, catalog,
+    Services,
+    access::{Grantor, Principal, Scope},
+    catalog,
     certificates::{Refused, inline_policies::prepare_import, policies},
     devices::{ensure_listed, validate_attributes},
     error::{Kind, ServiceError},
@@ -63,15 +67,21 @@ pub enum Item {
 pub fn store<'a>(
     services: &'a Services,
     items: Vec<Value>,
-    actor: &'a str,
+    caller: &'a Principal,
 ) -> BoxFuture<'a, Result<Vec<Option<String>>, ServiceError>> {
     Box::pin(async move {
+        let permissions = &caller.permissions;
+        Grantor::new(services, permissions).check_registration_without_ca()?;
+        if items.iter().any(has_inline_policy) {
+            Scope(permissions.scope(Area::Catalog(ResourceKind::Policy), Verb::Write))
+                .require_fleet("an inline policy needs the permission to write policies")?;
+        }
         if services.cluster.0.nodes.oldest_release() < Release::V0_3 {
             return Err(rejected("an import needs release 0.3 on every node"));
         }
 
         let results = stream::iter(items).map(|item| async move {
-            match Box::pin(store_item(services, item, actor)).await {
+            match Box::pin(store_item(services, item, &caller.name)).await {
                 Err(error)
                     if error.kind.status().is_server_error()
                         || error.kind == Kind::TooManyRequests =>
@@ -87,6 +97,12 @@ pub fn store<'a>(
         });
         results.buffered(CONCURRENCY).try_collect().await
     })
+}
+
+fn has_inline_policy(item: &Value) -> bool {
+    item.pointer("/certificate/inline_policies")
+        .and_then(Value::as_object)
+        .is_some_and(|policies| !policies.is_empty())
 }
 
 fn rejected(reason: impl std::fmt::Display) -> ServiceError {

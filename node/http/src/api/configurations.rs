@@ -11,7 +11,7 @@ use axum::{
 use bytes::Bytes;
 use umbel_actors::{DeviceView, Refused, caller::with_author};
 use umbel_core::{
-    access::{AccessScope, Area, Verb},
+    access::{Area, Verb},
     changes::Author,
     configurations::{
         ConfigAction, ConfigPlan, ConfigShadow, EffectiveConfig, Origin, VERSION,
@@ -22,7 +22,12 @@ use umbel_core::{
     json::{Json as Value, JsonObject},
     shadow::{self, Reply, Request, ShadowKind},
 };
-use umbel_services::{Services, access::Scope, time::Moment};
+use umbel_services::{
+    Services,
+    access::Scope,
+    configurations::{Reporter, record_reported_version},
+    time::Moment,
+};
 use utoipa::ToSchema;
 
 use super::{
@@ -40,8 +45,6 @@ use crate::{
 
 /// Maximum attempts under concurrent modification.
 const ATTEMPTS: usize = 4;
-/// Longest reported version that is stored.
-const VERSION_BYTES_MAX: usize = 64;
 
 pub(super) fn routes() -> Vec<Route> {
     routes![get, progress]
@@ -120,9 +123,10 @@ pub(super) async fn get(
     {
         // An unescaped `+` in the version is decoded as a space.
         let device_version = &device_version.replace(' ', "+");
-        if may_report(&auth) {
-            record_reported_version(&context.services, &id, &shadow, device_version).await;
-        }
+        let reporter = auth
+            .device()
+            .map_or(Reporter::User(&auth.principal), Reporter::Device);
+        record_reported_version(&context.services, reporter, &id, &shadow, device_version).await;
         if desired_version == Some(device_version.as_str()) && !with_origins {
             return Ok(StatusCode::NOT_MODIFIED.into_response());
         }
@@ -215,37 +219,6 @@ pub(super) async fn progress(
         }
     }
     Ok(Json(response))
-}
-
-/// Returns `true` if the caller is the device or may write its shadows.
-fn may_report(auth: &AuthContext) -> bool {
-    let permissions = &auth.principal.permissions;
-    auth.is_device() || permissions.scope(Area::Shadows, Verb::Write) != AccessScope::Nothing
-}
-
-/// Records the version that the device reports. A failure is ignored, because the device polls
-/// again soon.
-async fn record_reported_version(
-    services: &Services,
-    id: &DeviceId,
-    current: &ConfigShadow,
-    device_version: &str,
-) {
-    let reported_version = current.reported.get(VERSION).and_then(Value::as_str);
-    if reported_version == Some(device_version) || device_version.len() > VERSION_BYTES_MAX {
-        return;
-    }
-
-    let version = JsonObject::from_iter([(VERSION.into(), Value::Text(device_version.into()))]);
-    let reported = JsonObject::from_iter([("reported".into(), Value::Object(version))]);
-    let payload = Bytes::from(format!(r#"{{"state":{}}}"#, body::text(reported)));
-
-    let plan = services.devices.configurations();
-    if let Some(request) = request(&plan, shadow::Verb::Update, payload)
-        && let Err(error) = services.devices.shadow(id, request).await
-    {
-        tracing::debug!(device = %id, %error, "cannot record the reported version");
-    }
 }
 
 /// Reconciles the configuration shadow with the catalog, and returns it with the desired

@@ -4,8 +4,6 @@ use axum::{Extension, Json, extract::State};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use umbel_core::{
-    access::{AccessScope, Area, Verb},
-    catalog::Kind,
     import::{Action, Item, Report, Run},
     json,
 };
@@ -21,10 +19,7 @@ use super::{
     openapi::problems::ChangeErrors,
     routes::{Route, routes},
 };
-use crate::{
-    audit::Change,
-    problem::{self, Problem},
-};
+use crate::{audit::Change, problem::Problem};
 
 pub(super) fn routes() -> Vec<Route> {
     routes![store]
@@ -73,16 +68,10 @@ async fn store(
     JsonBody(batch): JsonBody<ImportBatch>,
 ) -> Result<(Option<Extension<Change>>, Json<ImportResult>), Problem> {
     let services = &context.services;
+    // Checked early, so that 403 takes precedence over invalid items.
     Grantor::new(services, &caller.permissions).check_registration_without_ca()?;
     let Some(run) = &batch.run else {
-        let scope = caller
-            .permissions
-            .scope(Area::Catalog(Kind::Policy), Verb::Write);
-        if scope != AccessScope::Everything && batch.items.iter().any(has_inline_policy) {
-            let detail = "an inline policy needs the permission to write policies";
-            return Err(Problem::new(problem::Kind::Forbidden).with_detail(detail));
-        }
-        let errors = import::store(services, batch.items, &caller.name).await?;
+        let errors = import::store(services, batch.items, &caller).await?;
         return Ok((
             None,
             Json(ImportResult {
@@ -120,12 +109,6 @@ async fn store(
         reports: Some(reports),
     };
     Ok((Some(Extension(change)), Json(result)))
-}
-
-fn has_inline_policy(item: &Value) -> bool {
-    item.pointer("/certificate/inline_policies")
-        .and_then(Value::as_object)
-        .is_some_and(|policies| !policies.is_empty())
 }
 
 fn audit_label(item: &Item) -> String {

@@ -7,7 +7,6 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use umbel_core::{
-    access::{AccessScope, Area, Verb},
     ids::ClientId,
     json::members,
     message::{Message, Qos},
@@ -26,10 +25,7 @@ use super::{
     openapi::problems::{ChangeErrors, ResourceErrors},
     routes::{Route, routes},
 };
-use crate::{
-    audit::Change,
-    problem::{self, Problem},
-};
+use crate::{audit::Change, problem::Problem};
 
 pub(super) fn routes() -> Vec<Route> {
     routes![statuses, test]
@@ -219,14 +215,7 @@ async fn test(
             ControlFlow::Continue(key) => key,
         };
 
-        if principal.permissions.scope(Area::Shadows, Verb::Read) != AccessScope::Everything {
-            let detail = "a test of get_thing_shadow() needs permission to read all shadows";
-            return Err(Problem::new(problem::Kind::Forbidden).with_detail(detail));
-        }
-        let document = engine
-            .read_shadow(&key)
-            .await
-            .map_err(|reason| Problem::new(problem::Kind::NoQuorum).with_detail(reason))?;
+        let document = engine.read_shadow_as(&principal, &key).await?;
         shadows.insert(key, document);
     }
 }

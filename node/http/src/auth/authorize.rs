@@ -166,16 +166,7 @@ impl AuthContext {
 
     /// Returns the device scope of a permission, or 403 if the caller lacks it.
     pub(crate) fn reach(&self, area: Area, verb: Verb) -> Result<AccessScope, Problem> {
-        match self.principal.permissions.scope(area, verb) {
-            AccessScope::Nothing => {
-                let name = &self.principal.name;
-                let verb = verb.as_str();
-                let area = area.as_str();
-                let detail = format!("{name} has no permission to {verb} {area}");
-                Err(Problem::new(Kind::Forbidden).with_detail(detail))
-            },
-            scope @ (AccessScope::Devices(_) | AccessScope::Everything) => Ok(scope),
-        }
+        Ok(self.principal.require(area, verb)?.0)
     }
 }
 

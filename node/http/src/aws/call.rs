@@ -11,7 +11,7 @@ use axum::{
 };
 use tokio::time::Instant;
 use umbel_core::{
-    access::{AccessScope, Area, Verb},
+    access::{Area, Verb},
     escalation::EscalationError,
 };
 use umbel_pki::sigv4::{Signature, SignatureError};
@@ -72,16 +72,7 @@ impl Call {
 
     /// Returns the caller's device scope for a permission, or fails if the caller lacks it.
     pub(super) fn authorize(&self, verb: Verb, area: Area) -> Result<Scope, AwsError> {
-        match self.principal.permissions.scope(area, verb) {
-            AccessScope::Nothing => {
-                let name = &self.principal.name;
-                let verb = verb.as_str();
-                let area = area.as_str();
-                let message = format!("{name} has no permission to {verb} {area}");
-                Err(AwsError::new(Exception::Forbidden, message))
-            },
-            scope @ (AccessScope::Devices(_) | AccessScope::Everything) => Ok(Scope(scope)),
-        }
+        Ok(self.principal.require(area, verb)?)
     }
 }
 

@@ -9,18 +9,14 @@ use umbel_core::{
     catalog::{
         Catalog, Change, ChangeError, Conditions, InvalidField, Kind, Resource, RevisionMatch, Verb,
     },
-    escalation::Grant,
     ids::Name,
     json::{Json, JsonObject, apply_merge_patch, members, write_value},
     time::Timestamp,
 };
 use umbel_services::{
     access::Scope,
-    catalog::{Refused, queries},
-    devices::{
-        arn::{THING_GROUP, THING_TYPE, resource_id},
-        registry_events::change_catalog,
-    },
+    catalog::{Refused, queries, writes},
+    devices::arn::{THING_GROUP, THING_TYPE, resource_id},
     json::spec_fields,
 };
 
@@ -211,7 +207,8 @@ impl AwsResourceType {
         verb: Verb,
         expected: Option<u64>,
     ) -> Result<u64, Refused> {
-        commit_change(call, self.build_change(call, name, verb, expected)).await
+        let change = self.build_change(call, name, verb, expected);
+        writes::commit(&call.services, &call.principal, change).await
     }
 
     fn build_change(self, call: &Call, name: &Name, verb: Verb, expected: Option<u64>) -> Change {
@@ -289,13 +286,6 @@ impl AwsResourceType {
             },
         }
     }
-}
-
-async fn commit_change(call: &Call, change: Change) -> Result<u64, Refused> {
-    call.grantor().check(Grant::Change(&change))?;
-    let prepared = call.services.catalog.prepare(change).await?;
-    let outcome = change_catalog(&call.services, prepared.change).await?;
-    Ok(outcome.revision())
 }
 
 /// Looks something up in the catalog.

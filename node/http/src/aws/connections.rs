@@ -11,9 +11,12 @@ use axum::{
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
-use umbel_core::policy::{Action, client_may_publish};
+use umbel_core::policy::client_may_publish;
 use umbel_mqtt::broker::Kick;
-use umbel_services::clients::Client;
+use umbel_services::{
+    access::data_plane::{DeleteConnection, GetConnection, ListSubscriptions, SendDirectMessage},
+    clients::Client,
+};
 
 use super::{
     data::DataCaller,
@@ -97,63 +100,47 @@ impl Connection {
 }
 
 pub(super) async fn get(
-    caller: DataCaller,
+    DataCaller(plane): DataCaller,
     Segment(client): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let client = input::client(&client)?;
-    caller
-        .authorize(Action::GetConnection, client.as_str())
-        .await?;
+    let operation = plane.authorize(GetConnection(client)).await?;
     let with_socket = parameters.flag("includeSocketInformation")?;
-    let details = caller
-        .services
-        .clients
-        .get(&client)
-        .await?
-        .ok_or_else(unknown)?;
+    let details = operation.execute().await?.ok_or_else(unknown)?;
     Ok(Json(Connection::new(details, with_socket)).into_response())
 }
 
 pub(super) async fn delete(
-    caller: DataCaller,
+    DataCaller(plane): DataCaller,
     Segment(client): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let client = input::client(&client)?;
-    caller
-        .authorize(Action::DeleteConnection, client.as_str())
-        .await?;
+    let operation = plane.authorize(DeleteConnection(client)).await?;
 
     let options = Kick {
         clean_session: parameters.flag("cleanSession")?,
         prevent_will: parameters.flag("preventWillMessage")?,
     };
-    if !caller.services.clients.kick(&client, options).await {
+    if !operation.execute(options).await {
         return Err(unknown());
     }
     Ok(Json(json!({})).into_response())
 }
 
 pub(super) async fn subscriptions(
-    caller: DataCaller,
+    DataCaller(plane): DataCaller,
     Segment(client): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let client = input::client(&client)?;
-    caller
-        .authorize(Action::ListSubscriptions, client.as_str())
-        .await?;
+    let operation = plane.authorize(ListSubscriptions(client)).await?;
     let limit = parameters.number("maxResults", SUBSCRIPTIONS_PAGE_DEFAULT, SUBSCRIPTIONS_PAGE)?;
     let limit = usize::try_from(limit).unwrap_or_default();
     let after = parameters.next_token()?;
 
-    let subscriptions = caller
-        .services
-        .clients
-        .subscriptions(&client)
-        .await
-        .ok_or_else(unknown)?;
+    let subscriptions = operation.execute().await.ok_or_else(unknown)?;
     let mut rest = subscriptions.into_iter().filter(|subscription| {
         after
             .as_ref()
@@ -179,7 +166,7 @@ pub(super) async fn subscriptions(
 
 /// `SendDirectMessage`: to one client, subscribed or not.
 pub(super) async fn send(
-    caller: DataCaller,
+    DataCaller(plane): DataCaller,
     Extension(request_id): Extension<RequestId>,
     Segment(client): Segment,
     parameters: Parameters,
@@ -187,9 +174,7 @@ pub(super) async fn send(
     payload: Bytes,
 ) -> Result<Response, AwsError> {
     let client = input::client(&client)?;
-    caller
-        .authorize(Action::SendDirectMessage, client.as_str())
-        .await?;
+    let operation = plane.authorize(SendDirectMessage(client)).await?;
 
     let topic = parameters
         .get("topic")
@@ -201,7 +186,7 @@ pub(super) async fn send(
 
     parameters.number("timeout", CONFIRMATION_DEFAULT, CONFIRMATION)?;
     let wants_confirmation = parameters.flag("confirmation")?;
-    let now = caller.services.clock.shared();
+    let now = plane.clock().shared();
     let message = publish::message(now, topic.to_owned(), &headers, &parameters, payload)?;
     if wants_confirmation {
         // Reject the request rather than confirm an unverified delivery.
@@ -210,7 +195,7 @@ pub(super) async fn send(
         ));
     }
 
-    if caller.services.clients.send_direct(&client, message).await {
+    if operation.execute(message).await {
         Ok(publish::accepted(&request_id))
     } else {
         Err(unknown())

@@ -1,4 +1,4 @@
-//! Routes and authorization of the data plane (`iot-data`).
+//! Routes and authentication of the data plane (`iot-data`).
 //!
 //! A signed request passes the middleware of the control plane, and has the permissions of its API token. Other requests have the
 //! policy of their certificate or authorizer. Each operation is authorized before any lookup, so an unauthorized caller cannot
@@ -13,21 +13,10 @@ use axum::{
     response::Response,
 };
 use umbel_actors::caller::with_author;
-use umbel_core::{
-    access::{AccessScope, Verb},
-    escalation::equivalent_permission,
-    ids::{DeviceId, ShadowName},
-    message::Message,
-    policy::{Action, client_may_publish},
-};
 use umbel_pki::sigv4::Signature;
 use umbel_services::{
     Services,
-    access::{
-        PolicyCaller,
-        permissions::require_in_scope,
-        topics::{authorize_topics, scoped_author},
-    },
+    access::data_plane::{Credential, DataPlane},
     identity::Source,
 };
 
@@ -105,14 +94,11 @@ pub(super) async fn divert(
             &parts,
         )
         .await?;
-    let caller = caller.ok_or_else(forbidden)?;
+    let caller = caller.ok_or_else(|| AwsError::new(Exception::Forbidden, "Forbidden"))?;
 
     let author = caller.author();
-    let authority = Authority::Policy(caller);
-    parts.extensions.insert(DataCaller {
-        services,
-        authority,
-    });
+    let plane = DataPlane::new(services, Credential::Policy(caller));
+    parts.extensions.insert(DataCaller(plane));
 
     let route = table
         .iter()
@@ -123,16 +109,7 @@ pub(super) async fn divert(
 }
 
 #[derive(Clone)]
-pub(crate) struct DataCaller {
-    pub(super) services: Arc<Services>,
-    authority: Authority,
-}
-
-#[derive(Clone)]
-enum Authority {
-    Policy(PolicyCaller),
-    Token(Call),
-}
+pub(crate) struct DataCaller(pub(super) DataPlane);
 
 impl<S: Send + Sync> FromRequestParts<S> for DataCaller {
     type Rejection = AwsError;
@@ -142,81 +119,7 @@ impl<S: Send + Sync> FromRequestParts<S> for DataCaller {
             return Ok(caller);
         }
         let call = Call::from_request_parts(parts, state).await?;
-        Ok(Self {
-            services: Arc::clone(&call.services),
-            authority: Authority::Token(call),
-        })
+        let credential = Credential::Token(call.principal);
+        Ok(Self(DataPlane::new(call.services, credential)))
     }
-}
-
-impl DataCaller {
-    /// `resource` is a thing, a client ID or a topic, depending on the action.
-    pub(super) async fn authorize(&self, action: Action, resource: &str) -> Result<(), AwsError> {
-        let call = match &self.authority {
-            Authority::Policy(caller) => return require(caller.policy.allows(action, resource)),
-            Authority::Token(call) => call,
-        };
-        if action == Action::GetRetainedMessage {
-            return Ok(
-                authorize_topics(&self.services, &call.principal, resource, Verb::Read).await?,
-            );
-        }
-
-        let (area, verb) = equivalent_permission(action).ok_or_else(forbidden)?;
-        if let AccessScope::Devices(scope) = call.authorize(verb, area)?.0 {
-            require(action != Action::ListRetainedMessages)?;
-            require_in_scope(&self.services, &scope, resource, false).await?;
-        }
-        Ok(())
-    }
-
-    pub(super) async fn authorize_shadow(
-        &self,
-        action: Action,
-        thing: &DeviceId,
-        shadow: Option<&ShadowName>,
-    ) -> Result<(), AwsError> {
-        match &self.authority {
-            Authority::Policy(caller) => {
-                require(caller.policy.allows_shadow(action, thing, shadow))
-            },
-            Authority::Token(_) => self.authorize(action, thing.as_str()).await,
-        }
-    }
-
-    pub(super) async fn authorize_publish(
-        &self,
-        topic: &str,
-        retain: bool,
-    ) -> Result<(), AwsError> {
-        require(client_may_publish(topic))?;
-        match &self.authority {
-            Authority::Policy(caller) => require(caller.policy.may_publish(topic, retain)),
-            Authority::Token(call) => {
-                Ok(authorize_topics(&self.services, &call.principal, topic, Verb::Write).await?)
-            },
-        }
-    }
-
-    /// Publishes an authorized message. It can report values only for the caller's devices.
-    pub(super) async fn publish(&self, message: Message) -> Result<(), AwsError> {
-        let author = match &self.authority {
-            Authority::Policy(caller) => Some(caller.clone()),
-            Authority::Token(call) => {
-                scoped_author(&self.services, &call.principal, &message).await?
-            },
-        };
-        Ok(match author {
-            Some(author) => self.services.clients.publish_as(message, &author).await,
-            None => self.services.clients.publish(message).await,
-        }?)
-    }
-}
-
-fn require(is_allowed: bool) -> Result<(), AwsError> {
-    is_allowed.then_some(()).ok_or_else(forbidden)
-}
-
-fn forbidden() -> AwsError {
-    AwsError::new(Exception::Forbidden, "Forbidden")
 }

@@ -22,7 +22,7 @@ use super::{
 use crate::{limits::PUBLISH_BYTES_MAX, server::layers::RequestId};
 
 pub(super) async fn publish(
-    caller: DataCaller,
+    DataCaller(plane): DataCaller,
     Extension(request_id): Extension<RequestId>,
     Segment(topic): Segment,
     parameters: Parameters,
@@ -31,26 +31,21 @@ pub(super) async fn publish(
 ) -> Result<Response, AwsError> {
     input::check_topic(&topic)?;
     let retain = parameters.flag("retain")?;
-    caller.authorize_publish(&topic, retain).await?;
+    let operation = plane.authorize_publish(&topic, retain).await?;
 
     let qos = match parameters.number("qos", 0, 0..=1)? {
         0 => Qos::AtMostOnce,
         _ => Qos::AtLeastOnce,
     };
     let draft = message(
-        caller.services.clock.shared(),
+        plane.clock().shared(),
         topic,
         &headers,
         &parameters,
         payload,
     )?;
-    let message = Message {
-        qos,
-        retain,
-        ..draft
-    };
 
-    caller.publish(message).await?;
+    operation.execute(Message { qos, ..draft }).await??;
     Ok(accepted(&request_id))
 }
 

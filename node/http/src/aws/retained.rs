@@ -9,7 +9,8 @@ use axum::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Serialize;
 use serde_json::{Map, Value};
-use umbel_core::{message::Message, policy::Action};
+use umbel_core::message::Message;
+use umbel_services::access::data_plane::{GetRetained, ListRetained};
 
 use super::{
     data::DataCaller,
@@ -53,11 +54,14 @@ struct Summary {
     last_modified_time: u64,
 }
 
-pub(super) async fn get(caller: DataCaller, Segment(topic): Segment) -> Result<Response, AwsError> {
+pub(super) async fn get(
+    DataCaller(plane): DataCaller,
+    Segment(topic): Segment,
+) -> Result<Response, AwsError> {
     input::check_topic(&topic)?;
-    caller.authorize(Action::GetRetainedMessage, &topic).await?;
+    let operation = plane.authorize(GetRetained(topic.clone())).await?;
 
-    let stored = caller.services.broker.retained_get(&topic).await?;
+    let stored = operation.execute().await?;
     let message = stored.ok_or_else(|| {
         AwsError::not_found(format!("No retained message exists for topic: '{topic}'"))
     })?;
@@ -72,14 +76,15 @@ pub(super) async fn get(caller: DataCaller, Segment(topic): Segment) -> Result<R
     Ok(Json(retained).into_response())
 }
 
-pub(super) async fn list(caller: DataCaller, parameters: Parameters) -> Result<Response, AwsError> {
-    caller.authorize(Action::ListRetainedMessages, "").await?;
+pub(super) async fn list(
+    DataCaller(plane): DataCaller,
+    parameters: Parameters,
+) -> Result<Response, AwsError> {
+    let operation = plane.authorize(ListRetained).await?;
     let limit = parameters.number("maxResults", PAGE_DEFAULT, PAGE)?;
     let limit = usize::try_from(limit).unwrap_or_default();
-    let page = caller
-        .services
-        .broker
-        .retained_list(parameters.next_token()?.as_deref(), limit)
+    let page = operation
+        .execute(parameters.next_token()?.as_deref(), limit)
         .await?;
 
     let retained_topics = page

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use serde::Serialize;
 use umbel_core::{
     ids::{DeviceId, ShadowName},
-    policy::Action,
     shadow::{self, Origin, Reply, ShadowKind, Verb},
 };
+use umbel_services::access::data_plane::{DataPlane, ListNamedShadows};
 
 use super::{
     data::DataCaller,
@@ -37,54 +37,43 @@ struct Names {
 }
 
 pub(super) async fn get(
-    caller: DataCaller,
+    DataCaller(plane): DataCaller,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
     let shadow = parameters.shadow()?;
-    caller
-        .authorize_shadow(Action::GetThingShadow, &thing, shadow.as_ref())
-        .await?;
-    call_shadow(&caller, &thing, shadow, Verb::Get, Bytes::new()).await
+    call_shadow(&plane, &thing, shadow, Verb::Get, Bytes::new()).await
 }
 
 pub(super) async fn update(
-    caller: DataCaller,
+    DataCaller(plane): DataCaller,
     Segment(thing): Segment,
     parameters: Parameters,
     payload: Bytes,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
     let shadow = parameters.shadow()?;
-    caller
-        .authorize_shadow(Action::UpdateThingShadow, &thing, shadow.as_ref())
-        .await?;
-    call_shadow(&caller, &thing, shadow, Verb::Update, payload).await
+    call_shadow(&plane, &thing, shadow, Verb::Update, payload).await
 }
 
 pub(super) async fn delete(
-    caller: DataCaller,
+    DataCaller(plane): DataCaller,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
     let shadow = parameters.shadow()?;
-    caller
-        .authorize_shadow(Action::DeleteThingShadow, &thing, shadow.as_ref())
-        .await?;
-    call_shadow(&caller, &thing, shadow, Verb::Delete, Bytes::new()).await
+    call_shadow(&plane, &thing, shadow, Verb::Delete, Bytes::new()).await
 }
 
 pub(super) async fn list_named(
-    caller: DataCaller,
+    DataCaller(plane): DataCaller,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
-    caller
-        .authorize(Action::ListNamedShadowsForThing, thing.as_str())
-        .await?;
+    let operation = plane.authorize(ListNamedShadows(thing)).await?;
 
     let limit = parameters.number("pageSize", PAGE_DEFAULT, PAGE)?;
     let after = parameters
@@ -94,21 +83,17 @@ pub(super) async fn list_named(
         .map_err(|_error| AwsError::invalid("Invalid nextToken"))?;
     let limit = usize::try_from(limit).unwrap_or_default();
 
-    let page = caller
-        .services
-        .devices
-        .named_shadows(&thing, after, limit)
-        .await?;
+    let page = operation.execute(after, limit).await?;
     let names = Names {
         results: page.names.into_iter().map(String::from).collect(),
-        timestamp: caller.services.clock.wall().seconds(),
+        timestamp: plane.clock().wall().seconds(),
         next_token: page.next.map(|name| cursor::encode(name.as_str())),
     };
     Ok(Json(names).into_response())
 }
 
 async fn call_shadow(
-    caller: &DataCaller,
+    plane: &DataPlane,
     thing: &DeviceId,
     name: Option<ShadowName>,
     verb: Verb,
@@ -121,7 +106,7 @@ async fn call_shadow(
         origin: Origin::Http,
     };
 
-    match caller.services.devices.shadow(thing, request).await? {
+    match plane.shadow(thing, request).await?? {
         Reply::Accepted(document) => {
             let json = HeaderValue::from_static("application/json");
             Ok(([(header::CONTENT_TYPE, json)], document).into_response())

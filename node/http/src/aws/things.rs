@@ -394,7 +394,7 @@ pub(super) async fn find_thing(
     device.ok_or_else(|| unknown(thing))
 }
 
-fn unknown(thing: &DeviceId) -> AwsError {
+pub(super) fn unknown(thing: &DeviceId) -> AwsError {
     AwsError::not_found(format!("Thing {thing} cannot be found."))
 }
 

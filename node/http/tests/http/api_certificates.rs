@@ -10,12 +10,14 @@ use umbel_core::{
 };
 use umbel_pki::{Signer, SigningRequest};
 use umbel_services::{
+    access::Scope,
     devices::registry_events::change_catalog,
     provisioning::enrolment::{CertificateSource, EnrolmentCredential, EnrolmentRequest, enrol},
 };
 
 use crate::{
     node::{NOW, device},
+    service_access::admin,
     support::{Api, JSON},
 };
 
@@ -376,7 +378,11 @@ async fn nodes_read_the_placeholder_of_a_renewed_certificate() {
         policies: vec![Name::parse(NOTHING).unwrap()],
         ..services.certificates.read(&old.pem).unwrap()
     };
-    services.certificates.register(record).await.unwrap();
+    let scope = Scope::UNRESTRICTED;
+    let registration = services
+        .certificates
+        .prepare_registration(&scope, record, Vec::new());
+    registration.await.unwrap().commit().await.unwrap();
 
     let request = EnrolmentRequest {
         device: device("lamp"),
@@ -415,7 +421,7 @@ async fn an_import_that_detaches_a_thing_allows_no_further_client_ids() {
         (None, false),
     ] {
         let item = json!({"certificate": {"pem": pem, "status": "ACTIVE", "thing": thing, "policies": []}});
-        let errors = umbel_services::import::store(services, vec![item], "test").await;
+        let errors = umbel_services::import::store(services, vec![item], &admin()).await;
         assert_eq!(errors.unwrap(), [None]);
         let stored = services.certificates.get(id).await.unwrap().unwrap();
         assert_eq!(stored.has_many_devices(), is_any);

@@ -14,6 +14,7 @@ use umbel_services::provisioning::enrolment::{
 
 use crate::{
     node::{NOW, device},
+    service_access::admin,
     support::{Api, JSON},
 };
 
@@ -37,7 +38,7 @@ async fn import(api: &Api, thing: &str, topic: &str) -> CertificateDer<'static> 
         "pem": certificate.pem, "status": "ACTIVE", "thing": thing,
         "policies": ["own"], "inline_policies": {"own": policy("Allow", topic).to_string()},
     }});
-    let errors = umbel_services::import::store(&api.node.services, vec![item], "test").await;
+    let errors = umbel_services::import::store(&api.node.services, vec![item], &admin()).await;
     assert_eq!(errors.expect("stored"), [None]);
     certificate.der
 }

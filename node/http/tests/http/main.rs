@@ -35,4 +35,5 @@ mod real;
 mod refusals;
 mod rules;
 mod servers;
+mod service_access;
 mod support;

@@ -3,6 +3,7 @@
 //! [`crate::users`] authenticates users and tokens. [`crate::identity`] authenticates devices and selects their MQTT policies.
 
 mod caller;
+pub mod data_plane;
 mod grants;
 pub mod permissions;
 mod principal;
@@ -11,7 +12,7 @@ mod rate_limit;
 mod scope;
 mod stream;
 pub mod topics;
-pub mod visibility;
+pub(crate) mod visibility;
 
 pub use self::{
     caller::{Caller, PolicyCaller},

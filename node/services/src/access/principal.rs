@@ -3,10 +3,13 @@
 use std::{fmt, sync::Arc};
 
 use umbel_core::{
-    access::Permissions,
+    access::{Area, Permissions, Verb},
     changes::{Author, AuthorKind},
     ids::{DeviceId, Name},
 };
+
+use super::Scope;
+use crate::error::{Kind, ServiceError};
 
 /// The caller of a request. It is stored in the request's extensions, and its name is recorded as
 /// `changed_by`.
@@ -35,6 +38,21 @@ pub enum AuthMethod {
 }
 
 impl Principal {
+    /// Returns the device scope of a permission, or 403 if the caller lacks it.
+    pub fn require(&self, area: Area, verb: Verb) -> Result<Scope, ServiceError> {
+        let scope = Scope(self.permissions.scope(area, verb));
+        if scope.is_empty() {
+            let detail = format!(
+                "{} has no permission to {} {}",
+                self.name,
+                verb.as_str(),
+                area.as_str()
+            );
+            return Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
+        }
+        Ok(scope)
+    }
+
     /// Identifies the owner of private data. The local admin token shares its `name` with local callers that have no token.
     pub fn owner_name(&self) -> &str {
         if self.auth_method == AuthMethod::Local && *self.permissions == Permissions::all() {

@@ -59,6 +59,11 @@ impl Scope {
         Ok(FleetScope(()))
     }
 
+    /// Returns `None` for a partial or empty scope.
+    pub fn fleet(&self) -> Option<FleetScope> {
+        self.is_unrestricted().then_some(FleetScope(()))
+    }
+
     /// Rejects a partial or empty scope with the given error message.
     pub fn require_fleet(&self, detail: &str) -> Result<FleetScope, ServiceError> {
         if !self.is_unrestricted() {

@@ -10,6 +10,7 @@ use umbel_core::{
     streams::Author,
     topic::device_scope,
 };
+use umbel_mqtt::broker::PublishError;
 
 use super::{PolicyCaller, Principal, Scope};
 use crate::{
@@ -57,8 +58,29 @@ pub async fn authorize_topics(
     Ok(())
 }
 
+/// Publishes on behalf of an API caller. The outer error is a failed authorization.
+pub async fn publish(
+    services: &Services,
+    principal: &Principal,
+    message: Message,
+) -> Result<Result<(), PublishError>, ServiceError> {
+    authorize_topics(services, principal, &message.topic, Verb::Write).await?;
+    publish_on_authorized_topic(services, principal, message).await
+}
+
+pub(super) async fn publish_on_authorized_topic(
+    services: &Services,
+    principal: &Principal,
+    message: Message,
+) -> Result<Result<(), PublishError>, ServiceError> {
+    Ok(match scoped_author(services, principal, &message).await? {
+        Some(author) => services.clients.publish_as(message, &author).await,
+        None => services.clients.publish(message).await,
+    })
+}
+
 /// For a caller with a device scope: the topic's device, with a policy for the other devices that the payload names.
-pub async fn scoped_author(
+async fn scoped_author(
     services: &Services,
     principal: &Principal,
     message: &Message,

@@ -25,7 +25,7 @@ const fn is_filtered(scope: &Scope, kind: Kind) -> bool {
 }
 
 /// Lists the resources of a kind that the scope hides.
-pub async fn hidden(
+pub(crate) async fn hidden(
     services: &Services,
     scope: &Scope,
     kind: Kind,
@@ -116,7 +116,7 @@ pub(crate) async fn is_visible(
 }
 
 /// Removes the devices outside the scope from the named targets of a rollout.
-pub async fn redacted(
+pub(crate) async fn redacted(
     services: &Services,
     scope: &Scope,
     kind: Kind,

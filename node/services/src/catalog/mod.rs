@@ -1,8 +1,10 @@
 //! Adapts the cluster's catalog for the HTTP API and for user authentication.
 
+pub mod dependents;
 mod encryption;
 pub mod queries;
 pub mod secrets;
+pub mod writes;
 
 use std::sync::Arc;
 

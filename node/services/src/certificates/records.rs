@@ -101,7 +101,7 @@ impl CertificateService {
     }
 
     /// Registers a certificate. Idempotent.
-    pub fn register(
+    pub(crate) fn register(
         &self,
         certificate: Certificate,
     ) -> BoxFuture<'_, Result<Certificate, Refused>> {
@@ -231,7 +231,7 @@ impl CertificateService {
 
     /// Sets the status. If the certificate is no longer active, its connections are closed on
     /// return.
-    pub fn set_status(
+    pub(crate) fn set_status(
         &self,
         id: CertificateId,
         status: Status,
@@ -293,7 +293,7 @@ impl CertificateService {
     }
 
     /// Replaces the devices of a certificate, if the record is unchanged since it was read.
-    pub fn assign(
+    pub(crate) fn assign(
         &self,
         mut certificate: Certificate,
         devices: Vec<DeviceId>,
@@ -359,7 +359,10 @@ impl CertificateService {
     }
 
     /// Deletes a certificate that can no longer authenticate.
-    pub fn delete(&self, id: CertificateId) -> BoxFuture<'_, Result<Option<Certificate>, Refused>> {
+    pub(crate) fn delete(
+        &self,
+        id: CertificateId,
+    ) -> BoxFuture<'_, Result<Option<Certificate>, Refused>> {
         Box::pin(async move {
             Ok(self
                 .router

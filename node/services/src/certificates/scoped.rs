@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use umbel_core::{
     certificates::{Certificate, Status},
-    ids::Name,
+    ids::{DeviceId, Name},
 };
 
 use super::{
@@ -39,6 +39,15 @@ impl ScopedCertificate {
 
     pub async fn delete(&self, services: &Services) -> Result<Option<Certificate>, Refused> {
         services.certificates.delete(self.id).await
+    }
+
+    /// Replaces the devices, if the record is unchanged since it was read.
+    pub async fn assign(
+        self,
+        services: &Services,
+        devices: Vec<DeviceId>,
+    ) -> Result<Certificate, Refused> {
+        services.certificates.assign(self.0, devices).await
     }
 
     pub async fn attach_policy(

@@ -4,13 +4,14 @@
 //! current device, so it excludes the data of an earlier device with that ID. The same holds for a
 //! device's own certificate.
 
-use umbel_actors::DeviceView;
+use umbel_actors::{DeviceView, Filter, Refused};
 use umbel_core::{
     access::{Area, Verb},
+    device::Presence,
     ids::DeviceId,
     time::Timestamp,
 };
-use umbel_history::Target;
+use umbel_history::{Devices, KeyRange, Target};
 
 use crate::{
     Services,
@@ -47,6 +48,46 @@ pub fn targets(devices: &[DeviceView], scope: &Scope) -> Vec<Target> {
         },
     });
     targets.collect()
+}
+
+/// A selection of all devices that does not list them.
+pub struct WholeFleet {
+    pub devices: Devices,
+    /// The number of devices that are offline now.
+    pub offline: u64,
+}
+
+/// Returns `None` if the scope or the filter can exclude a device.
+pub async fn whole_fleet(
+    services: &Services,
+    scope: &Scope,
+    filter: &Filter,
+) -> Result<Option<WholeFleet>, Refused> {
+    if !scope.is_unrestricted() || !selects_all(filter) {
+        return Ok(None);
+    }
+
+    let offline = Filter {
+        presences: vec![Presence::Offline],
+        ..Filter::default()
+    };
+    let response = services.devices.count_devices(scope, offline, None).await?;
+    if !response.missing.is_empty() {
+        return Err(Refused::Unavailable);
+    }
+    Ok(Some(WholeFleet {
+        devices: Devices::Share(KeyRange::ALL),
+        offline: response.tally.count,
+    }))
+}
+
+fn selects_all(filter: &Filter) -> bool {
+    let others = Filter {
+        query: None,
+        ..filter.clone()
+    };
+    let query = filter.query.as_ref();
+    others == Filter::default() && query.is_none_or(|query| query.to_string() == "*")
 }
 
 /// Proof that the caller may erase the history of any ID.

@@ -17,7 +17,7 @@ use umbel_core::{
 use super::{CONCURRENCY, rejected};
 use crate::{
     Services,
-    access::Principal,
+    access::{Grantor, Principal},
     certificates::policies::PreparedDeletions,
     error::{Kind, ServiceError},
 };
@@ -92,6 +92,8 @@ impl<'a> Importer<'a> {
     /// Returns a report for each item. Idempotent.
     pub fn execute(self, items: Vec<Item>) -> BoxFuture<'a, Result<Vec<Report>, ServiceError>> {
         Box::pin(async move {
+            Grantor::new(self.services, &self.caller.permissions)
+                .check_registration_without_ca()?;
             if self.services.cluster.0.nodes.oldest_release() < Release::V0_3 {
                 return Err(rejected("an import needs release 0.3 on every node"));
             }

@@ -28,7 +28,7 @@ use umbel_pki::SigningRequest;
 use super::renewal::{find_prior_enrolment, keep_placeholder_effective, own_key_id};
 use crate::{
     Services,
-    access::Grantor,
+    access::{Grantor, Principal, Scope},
     certificates::{PendingCertificate, RecentEnrolments, SignedCertificate, SigningOrder},
     devices,
     error::{Kind, ServiceError},
@@ -326,6 +326,11 @@ async fn write(
 }
 
 impl EnrolmentCredential {
+    /// Returns `None` if the request may write no device. [`enrol`] checks the requested device.
+    pub fn for_user(principal: &Principal, scope: &Scope) -> Option<Self> {
+        (!scope.is_empty()).then(|| Self::User(Arc::clone(&principal.permissions)))
+    }
+
     const fn to_core(&self) -> provisioning::EnrollmentCredential<'_> {
         match self {
             Self::Renewal(device, _) => provisioning::EnrollmentCredential::Own(device),
@@ -384,7 +389,7 @@ async fn try_record_enrolment(services: &Services, device: &DeviceId, marker: &s
 }
 
 /// Provisions the device, attaches the certificate, and returns its PEM.
-pub async fn assign(
+pub(super) async fn assign(
     services: &Arc<Services>,
     permissions: &Arc<Permissions>,
     device: DeviceId,
@@ -407,7 +412,7 @@ pub async fn assign(
 }
 
 /// Runs the checks of [`assign`] without changing anything.
-pub async fn check_assignment(
+pub(super) async fn check_assignment(
     services: &Services,
     permissions: &Arc<Permissions>,
     device: &DeviceId,

@@ -12,6 +12,7 @@ mod f2;
 mod first_connect;
 mod hook;
 mod rate_limit;
+pub mod registration;
 mod renewal;
 mod token;
 

@@ -4,6 +4,7 @@ mod alert_gate;
 mod driver;
 mod gates;
 pub mod queries;
+mod target;
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,8 +27,8 @@ use umbel_core::{
 use self::driver::Driver;
 use crate::{artifacts::availability, cluster::ClusterService};
 
-pub use self::driver::DRIVER_ACTOR;
 pub(crate) use self::driver::PROGRESS_BATCH_SIZE;
+pub use self::{driver::DRIVER_ACTOR, target::ExecutionTarget};
 
 /// Interval of the check for lost and recovered files, while a rollout needs any.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -16,6 +16,7 @@ use umbel_core::{
 use crate::{
     Services,
     access::{Scope, visibility},
+    catalog::queries::find_unredacted,
     error::{self, ServiceError},
 };
 
@@ -45,26 +46,51 @@ pub async fn resources(
     }))
 }
 
-/// Removes the named targets that are outside the scope.
-pub async fn redact_targets(services: &Services, scope: &Scope, rollout: &mut Rollout) {
+/// Returns a visible rollout and its resource, both without the named targets outside the scope.
+pub async fn find(
+    services: &Services,
+    scope: &Scope,
+    name: &Name,
+) -> Result<Option<(Rollout, Arc<Resource>)>, Refused> {
+    let Some(resource) = find_unredacted(services, scope, Kind::Rollout, name).await? else {
+        return Ok(None);
+    };
+    // Parse before the redaction, which can leave the spec without any target.
+    let rollout = services
+        .catalog
+        .read(|catalog| catalog.rollout_of(name, &resource));
+    let Some(mut rollout) = rollout else {
+        return Ok(None);
+    };
+
     let devices = &mut rollout.definition.targets.devices;
     let in_scope = scope.filter_items(services, Vec::from_iter(devices.clone()), |id| id.as_str());
     *devices = in_scope.await.into_iter().collect();
+    let resource = visibility::redacted(services, scope, Kind::Rollout, resource).await;
+    Ok(Some((rollout, resource)))
 }
 
-/// Returns one entry per rollout. Returns none if the scope is restricted or a shard is unavailable.
+/// Returns one entry per rollout, or none if the scope is restricted.
+pub async fn try_progress(
+    services: &Services,
+    scope: &Scope,
+    rollouts: &[&Rollout],
+) -> Result<Vec<RolloutProgress>, Refused> {
+    if !scope.is_unrestricted() || rollouts.is_empty() {
+        return Ok(Vec::new());
+    }
+    services.fleet.executions()?.progress(rollouts).await
+}
+
+/// Like [`try_progress`], but also returns none if a shard is unavailable.
 pub async fn progress(
     services: &Services,
     scope: &Scope,
     rollouts: &[&Rollout],
 ) -> Vec<RolloutProgress> {
-    if !scope.is_unrestricted() || rollouts.is_empty() {
-        return Vec::new();
-    }
-    let Ok(executions) = services.fleet.executions() else {
-        return Vec::new();
-    };
-    executions.progress(rollouts).await.unwrap_or_default()
+    try_progress(services, scope, rollouts)
+        .await
+        .unwrap_or_default()
 }
 
 /// Lists the executions on the devices of a scope.

@@ -4,7 +4,6 @@
 pub(super) mod built_in_policies;
 mod configured;
 mod counts;
-mod dependents;
 pub(super) mod form_hints;
 mod input;
 pub(super) mod kinds;
@@ -29,7 +28,7 @@ use umbel_core::{
 };
 use umbel_services::{
     access::Scope,
-    catalog::{Refused, queries},
+    catalog::{Refused, dependents, queries},
 };
 
 use self::{

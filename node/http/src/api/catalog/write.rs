@@ -17,14 +17,13 @@ use umbel_core::{
 };
 use umbel_services::{
     access::{Grantor, Principal},
-    catalog::{PreparedChange, queries},
+    catalog::{PreparedChange, dependents, queries},
     certificates::{Refused, policies},
     devices::{check_group_change, registry_events::change_catalog},
 };
 
 use super::{
-    Definition, ResourcePath, conditions, dependents, model::AnyResource, problem, read,
-    resource_at_revision,
+    Definition, ResourcePath, conditions, model::AnyResource, problem, read, resource_at_revision,
 };
 use crate::{
     api::{
@@ -102,12 +101,10 @@ impl ChangeContext {
     ) -> Result<Response, Problem> {
         let kind = self.kind;
         let permissions = self.permissions.clone();
-        let conflict =
-            |dependents| dependents::conflict(kind, &name, dependents, permissions.as_deref());
-        let in_shards = dependents::in_shards(context, kind, &name).await?;
-        if !in_shards.is_empty() {
-            let resources = dependents::in_catalog(context, kind, &name);
-            return Err(conflict([resources, in_shards].concat()));
+        let permissions = permissions.as_deref();
+        let conflict = dependents::find_conflict(&context.services, kind, &name, permissions);
+        if let Some(in_use) = conflict.await? {
+            return Err(in_use.into());
         }
 
         let result = if kind == Kind::Policy {
@@ -117,7 +114,9 @@ impl ChangeContext {
             request.execute(context).await
         };
         match result {
-            Err(problem) if !problem.dependents.is_empty() => Err(conflict(problem.dependents)),
+            Err(problem) if !problem.dependents.is_empty() => {
+                Err(dependents::conflict(kind, &name, problem.dependents, permissions).into())
+            },
             other => other,
         }
     }

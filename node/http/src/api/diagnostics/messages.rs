@@ -35,7 +35,7 @@ use umbel_services::{
     Services,
     access::{
         AuthMethod, Principal, Scope,
-        topics::{authorize_topics, scoped_author},
+        topics::{self, authorize_topics},
     },
     time::Moment,
 };
@@ -165,7 +165,6 @@ pub(super) async fn publish(
         .get(usize::from(body.qos))
         .ok_or_else(|| invalid("qos", "QoS must be 0, 1 or 2"))?;
 
-    authorize_topics(&context.services, &principal, &body.topic, Verb::Write).await?;
     // The payload may hold a secret, and stays out of the audit log.
     let change = Extension(Change::field(
         "topic",
@@ -181,10 +180,7 @@ pub(super) async fn publish(
         )
     };
 
-    let result = match scoped_author(&context.services, &principal, &message).await? {
-        Some(author) => context.services.clients.publish_as(message, &author).await,
-        None => context.services.clients.publish(message).await,
-    };
+    let result = topics::publish(&context.services, &principal, message).await?;
     result.map_err(|error| match error {
         PublishError::Topic(_) => invalid("topic", &error.to_string()),
         PublishError::Retain => invalid("retain", &error.to_string()),

@@ -6,15 +6,15 @@ use axum::{
     extract::State,
     response::{IntoResponse, Response},
 };
-use umbel_actors::{DeviceView, Filter};
+use umbel_actors::DeviceView;
 use umbel_core::{device::Presence, ids::DeviceId, time::Timestamp};
 use umbel_history::{
-    Devices, FirstChange, KeyRange, Outage, PresenceSnapshot, Query, QueryResult, TimeRange,
+    Devices, FirstChange, Outage, PresenceSnapshot, Query, QueryResult, TimeRange,
 };
 use umbel_services::{
     access::Scope,
     devices,
-    history::{HistoryReader, targets},
+    history::{HistoryReader, targets, whole_fleet},
 };
 
 use super::{
@@ -207,17 +207,9 @@ pub(super) async fn outages(
         .collect();
     let mut reader = HistoryReader::new(services);
     let mut offline = 0;
-    if scope.is_unrestricted() && selects_all(&filter) {
-        let filter = Filter {
-            presences: vec![Presence::Offline],
-            ..Filter::default()
-        };
-        let response = services.devices.count_devices(&scope, filter, None).await?;
-        if !response.missing.is_empty() {
-            return Err(umbel_actors::Refused::Unavailable.into());
-        }
-        offline = response.tally.count;
-        add_outages(&mut reader, &mut results, Devices::Share(KeyRange::ALL)).await?;
+    if let Some(fleet) = whole_fleet(services, &scope, &filter).await? {
+        offline = fleet.offline;
+        add_outages(&mut reader, &mut results, fleet.devices).await?;
     } else {
         let mut pager = DevicePager::bounded(services, filter, &scope).await?;
         while let Some(devices) = pager.next(services, &scope).await? {
@@ -258,15 +250,6 @@ async fn add_outages(
         changes.merge(reader.query(query.clone()).await?, &query);
     }
     Ok(())
-}
-
-fn selects_all(filter: &Filter) -> bool {
-    let others = Filter {
-        query: None,
-        ..filter.clone()
-    };
-    let query = filter.query.as_ref();
-    others == Filter::default() && query.is_none_or(|query| query.to_string() == "*")
 }
 
 /// Computes past offline counts by undoing each step's changes, starting from the current count.

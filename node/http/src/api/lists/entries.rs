@@ -10,11 +10,11 @@ use axum::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use umbel_actors::lists::{Changed, Entry};
-use umbel_core::access::{Area, Verb};
-use umbel_services::{access::Scope, time::Moment};
+use umbel_core::access::Verb;
+use umbel_services::{lists, time::Moment};
 use utoipa::ToSchema;
 
-use super::{ListNameParams, SiteList, check_site_scope, entry::Enrollment, validate_id};
+use super::{ListNameParams, SiteList, entry::Enrollment, validate_id};
 use crate::{
     api::{
         body,
@@ -22,7 +22,6 @@ use crate::{
         openapi::problems::{ResourceErrors, WriteErrors},
     },
     audit::Change,
-    auth::AuthContext,
     problem::{Kind, Problem},
 };
 
@@ -143,7 +142,6 @@ pub(super) async fn list(list: SiteList, parameters: Parameters) -> Result<Respo
 )]
 pub(super) async fn change(
     list: SiteList,
-    Extension(auth): Extension<AuthContext>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
@@ -153,10 +151,8 @@ pub(super) async fn change(
     } = body::parse_body_exact(&headers, &body)?;
 
     if !removals.is_empty() {
-        check_site_scope(
-            &Scope(auth.reach(Area::Enrollments, Verb::Delete)?),
-            &list.id.site,
-        )?;
+        // Checked early, so that 403 takes precedence over invalid entries.
+        lists::authorize(&list.principal, Verb::Delete, &list.id.site)?;
     }
     if additions.len() + removals.len() > CHANGES_MAX {
         return Err(Problem::invalid(
@@ -303,13 +299,12 @@ async fn commit(
         );
     }
 
-    let result = list.lists.change(&list.id, entries).await?;
     let Changed {
         version,
         added,
         replaced,
         removed,
-    } = result.map_err(|error| Problem::new(Kind::Conflict).with_detail(error))?;
+    } = lists::change(&list.lists, &list.principal, &list.id, entries).await?;
 
     let is_unchanged = added.is_empty() && replaced.is_empty() && removed.is_empty();
     let result = EnrollmentsChanged {

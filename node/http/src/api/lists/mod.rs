@@ -10,11 +10,11 @@ mod sync;
 
 use axum::{extract::FromRequestParts, http::request::Parts};
 use umbel_actors::Lists;
-use umbel_core::{
-    access::Verb,
-    lists::{FACES, ListId, check_id, check_name},
+use umbel_core::lists::{FACES, ListId, check_id, check_name};
+use umbel_services::{
+    access::{Principal, Scope},
+    lists::check_site_scope,
 };
-use umbel_services::access::Scope;
 
 pub(super) use self::status::is_in_dev_mode;
 use super::{
@@ -22,7 +22,10 @@ use super::{
     input::{Parameters, PathParams, SitePath},
     routes::{Route, routes},
 };
-use crate::problem::{Kind, Problem};
+use crate::{
+    auth::AuthContext,
+    problem::{Kind, Problem},
+};
 
 pub(super) fn routes() -> Vec<Route> {
     routes![
@@ -71,21 +74,11 @@ fn validate_id(pointer: &str, id: &str) -> Result<(), Problem> {
         .map_err(|reason| Problem::invalid(pointer, "invalid", format!("`{field}` {reason}")))
 }
 
-/// Requires a scope that covers every possible device of the site, even for reads. Otherwise
-/// `type:door` would expose the lists of all sites.
-fn check_site_scope(scope: &Scope, site: &str) -> Result<(), Problem> {
-    if scope.0.covers_site(Verb::Write, site) {
-        return Ok(());
-    }
-    let detail =
-        "to access the lists of a site, your device scope must include all devices of that site";
-    Err(Problem::new(Kind::Forbidden).with_detail(detail))
-}
-
 /// Extractor that resolves and authorizes the list in the request's path.
 struct SiteList {
     lists: Lists,
     id: ListId,
+    principal: Principal,
 }
 
 impl FromRequestParts<Context> for SiteList {
@@ -97,9 +90,13 @@ impl FromRequestParts<Context> for SiteList {
         validate_id("path:name", &site)?;
         check_site_scope(&Scope::from_request_parts(parts, context).await?, &site)?;
         let name = list_name(&Parameters::from_request_parts(parts, context).await?)?;
+
+        let auth = parts.extensions.get::<AuthContext>();
+        let auth = auth.ok_or_else(|| Problem::new(Kind::Internal))?;
         Ok(Self {
             lists: lists(context)?,
             id: ListId { site, name },
+            principal: auth.principal.clone(),
         })
     }
 }

@@ -1,8 +1,6 @@
 //! Context of an HTTPS provisioning request: identifies the caller for the provisioning log, and
 //! throttles repeated rejections.
 
-use std::sync::Arc;
-
 use axum::{
     extract::FromRequestParts,
     http::request::Parts,
@@ -76,10 +74,8 @@ impl EnrolmentContext {
         if let Some(device) = self.own_device.clone() {
             return Ok(EnrolmentCredential::Renewal(device, leaf));
         }
-        if !scope.is_empty() {
-            return Ok(EnrolmentCredential::User(Arc::clone(
-                &self.principal.permissions,
-            )));
+        if let Some(credential) = EnrolmentCredential::for_user(&self.principal, scope) {
+            return Ok(credential);
         }
 
         let problem = |kind, reason: String| Problem::new(kind).with_detail(reason);

@@ -67,7 +67,7 @@ pub(super) fn routes() -> Vec<Route> {
 
 /// `CreateKeysAndCertificate`. The private key is returned once and never stored.
 async fn create_with_keys(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
-    make(&call, &parameters, None).await
+    issue(&call, &parameters, None).await
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -95,22 +95,19 @@ async fn create_from_request(
             "certificateSigningRequest cannot be signed: {error}"
         ))
     })?;
-    make(&call, &parameters, Some(csr)).await
+    issue(&call, &parameters, Some(csr)).await
 }
 
-async fn make(
+async fn issue(
     call: &Call,
     parameters: &Parameters,
     csr: Option<SigningRequest>,
 ) -> Result<Response, AwsError> {
-    if !call
+    let message =
+        "a new certificate belongs to no device yet: use credentials without a device scope";
+    let scope = call
         .authorize(Verb::Write, Area::Certificates)?
-        .is_unrestricted()
-    {
-        let message =
-            "a new certificate belongs to no device yet: use credentials without a device scope";
-        return Err(AwsError::new(Exception::Forbidden, message));
-    }
+        .require_fleet(message)?;
 
     let status = if parameters.flag("setAsActive")? {
         Status::Active
@@ -122,7 +119,7 @@ async fn make(
     let csr = csr.map(|csr| csr.with_trusted_subject(is_fleet_wide));
     let client_ids = call.services.certificates.aws_client_ids(is_fleet_wide);
     let response = issuer
-        .make(csr, status, CERTIFICATE_ORIGIN, client_ids)
+        .issue_unattached(scope, csr, status, CERTIFICATE_ORIGIN, client_ids)
         .await;
     let UnattachedCertificate { certificate, keys } = response.map_err(map_signing_error)?;
 

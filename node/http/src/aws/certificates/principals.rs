@@ -13,7 +13,7 @@ use umbel_core::{
     certificates::{Certificate, Filter},
     ids::DeviceId,
 };
-use umbel_services::access::Scope;
+use umbel_services::{access::Scope, certificates::ScopedCertificate};
 
 use super::{attached, audit_fields, find_certificate, refused};
 use crate::{
@@ -137,7 +137,7 @@ async fn things_of_v2(
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    let certificate = principal(&call, &scope, &headers).await?;
+    let certificate = principal(&call, &scope, &headers).await?.into_record();
     let things = certificate
         .devices()
         .map(|thing| (thing.to_string(), attachment_type(&certificate)));
@@ -211,7 +211,7 @@ async fn things_of(
     Extension(scope): Extension<Scope>,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    let certificate = principal(&call, &scope, &headers).await?;
+    let certificate = principal(&call, &scope, &headers).await?.into_record();
     let things: Vec<_> = certificate.devices().collect();
     Ok(json_response(json!({ "things": things })))
 }
@@ -252,7 +252,7 @@ async fn resolve_thing_and_principal(
     call: &Call,
     thing: &str,
     headers: &HeaderMap,
-) -> Result<(DeviceId, Certificate), AwsError> {
+) -> Result<(DeviceId, ScopedCertificate), AwsError> {
     let scope = call.authorize(Verb::Write, Area::Certificates)?;
     let thing = input::thing(thing)?;
     things::find_thing(call, &call.authorize(Verb::Read, Area::Devices)?, &thing).await?;
@@ -264,7 +264,7 @@ async fn principal(
     call: &Call,
     scope: &Scope,
     headers: &HeaderMap,
-) -> Result<Certificate, AwsError> {
+) -> Result<ScopedCertificate, AwsError> {
     let arn = headers.get(PRINCIPAL).map(HeaderValue::to_str);
     let Some(Ok(arn)) = arn else {
         return Err(AwsError::invalid(format!(
@@ -276,20 +276,16 @@ async fn principal(
             format!("{arn} is not the ARN of a certificate: other principals are not supported");
         return Err(AwsError::invalid(message));
     };
-    Ok(find_certificate(call, scope, id).await?.into_record())
+    find_certificate(call, scope, id).await
 }
 
 async fn assign(
     call: &Call,
-    certificate: Certificate,
+    certificate: ScopedCertificate,
     devices: Vec<DeviceId>,
 ) -> Result<Response, AwsError> {
     let before = audit_fields(&certificate);
-    let stored = call
-        .services
-        .certificates
-        .assign(certificate, devices)
-        .await;
+    let stored = certificate.assign(&call.services, devices).await;
     let stored = stored.map_err(refused)?;
     Ok(change_response(Change::replaced(
         Some(&before),

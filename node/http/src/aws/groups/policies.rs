@@ -14,14 +14,14 @@ use umbel_core::{
     ids::Name,
     policy::NO_PERMISSIONS_POLICY,
 };
-use umbel_services::catalog::Refused;
+use umbel_services::catalog::{Refused, writes::set_group_policies};
 
 use crate::{
     audit::Change,
     aws::{
         call::Call,
         catalog::{GROUPS, read},
-        error::{AwsError, Exception},
+        error::AwsError,
         wire::json_response,
     },
     json::to_fields,
@@ -43,13 +43,10 @@ pub(crate) async fn set(
     is_attached: bool,
 ) -> Result<Response, AwsError> {
     GROUPS.authorize(call, Verb::Write)?;
-    if !call
+    let reason = "this group can contain any device: use credentials without a device scope";
+    let scope = call
         .authorize(Verb::Write, Area::Certificates)?
-        .is_unrestricted()
-    {
-        let reason = "this group can contain any device: use credentials without a device scope";
-        return Err(AwsError::new(Exception::Forbidden, reason));
-    }
+        .require_fleet(reason)?;
 
     let mut attempts = 0;
     loop {
@@ -59,14 +56,17 @@ pub(crate) async fn set(
             .iter()
             .filter(|attached| *attached != policy && attached.as_str() != NO_PERMISSIONS_POLICY);
         let after: BTreeSet<_> = others.chain(is_attached.then_some(policy)).collect();
-        let patch = json!({ "policies": Some(&after).filter(|all| !all.is_empty()) });
-        let verb = catalog::Verb::Merge(patch.to_string());
 
         attempts += 1;
-        let change = match GROUPS
-            .try_change(call, &name, verb, Some(current.revision))
-            .await
-        {
+        let update = set_group_policies(
+            &call.services,
+            &call.principal,
+            scope,
+            &name,
+            &after,
+            current.revision,
+        );
+        let change = match update.await {
             Err(Refused::Rejected(ChangeError::Condition { .. })) if attempts < ATTEMPTS => {
                 continue;
             },

@@ -21,7 +21,11 @@ use umbel_core::{
     },
     time::Timestamp,
 };
-use umbel_services::{devices::arn, json::merge_objects, rollouts::queries::ExecutionReader};
+use umbel_services::{
+    devices::arn,
+    json::merge_objects,
+    rollouts::{ExecutionTarget, queries::ExecutionReader},
+};
 
 use super::{
     command_parameters::TypedValue,
@@ -143,12 +147,7 @@ async fn start(call: &Call, request: StartCommandExecutionRequest) -> Result<Res
     };
 
     let id = id(call, request.client_token)?;
-    request_execution(
-        call,
-        &device,
-        Request::Invoke(id.clone(), Box::new(invocation)),
-    )
-    .await?;
+    request_execution(&device, Request::Invoke(id.clone(), Box::new(invocation))).await?;
 
     // For the audit log. Parameters may be secret.
     let location = [(header::LOCATION, format!("/command-executions/{id}"))];
@@ -156,7 +155,7 @@ async fn start(call: &Call, request: StartCommandExecutionRequest) -> Result<Res
     Ok((
         location,
         change,
-        audited_device(&device),
+        audited_device(device.id()),
         json_response(json!({ "executionId": id })),
     )
         .into_response())
@@ -179,12 +178,8 @@ async fn get(
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let (device, _) = target(&call, Verb::Read, parameters.get("targetArn")).await?;
-    let execution = request_execution(
-        &call,
-        &device,
-        Request::Get(Source::Command(parse_name(&id)?)),
-    )
-    .await?;
+    let execution =
+        request_execution(&device, Request::Get(Source::Command(parse_name(&id)?))).await?;
     let invocation = execution.invocation().ok_or_else(unknown)?;
 
     let with_result = parameters.flag("includeResult")?;
@@ -230,11 +225,16 @@ async fn delete(
         force: false,
     };
 
-    let no_change = match request_execution(&call, &device, request).await {
+    let no_change = match request_execution(&device, request).await {
         Err(error) if error.is(Exception::ResourceNotFound) => Some(Extension(Change::Nothing)),
         deleted => deleted.map(|_| None)?,
     };
-    Ok((no_change, audited_device(&device), json_response(json!({}))).into_response())
+    Ok((
+        no_change,
+        audited_device(device.id()),
+        json_response(json!({})),
+    )
+        .into_response())
 }
 
 async fn list(
@@ -244,7 +244,10 @@ async fn list(
 ) -> Result<Response, AwsError> {
     one_of("namespace", request.namespace.as_deref(), &[NAMESPACE])?;
     let scope = match &request.target_arn {
-        Some(arn) => ExecutionScope::CommandsOf(target(call, Verb::Read, Some(arn)).await?.0),
+        Some(arn) => {
+            let (device, _) = target(call, Verb::Read, Some(arn)).await?;
+            ExecutionScope::CommandsOf(device.id().clone())
+        },
         None => ExecutionScope::Commands,
     };
     let mut listing = listing(
@@ -308,13 +311,17 @@ async fn target(
     call: &Call,
     verb: Verb,
     arn: Option<&str>,
-) -> Result<(ClientId, Delivery), AwsError> {
+) -> Result<(ExecutionTarget, Delivery), AwsError> {
     let scope = call.authorize(verb, Area::Devices)?;
     let (thing, delivery) = match (name_of("client", None, arn), name_of("thing", None, arn)) {
-        (Ok(client), _) if scope.is_unrestricted() => {
-            return Ok((input::client(&client)?, Delivery::OnceToClient));
+        (Ok(client), _) => {
+            if let Some(fleet) = scope.fleet() {
+                let id = input::client(&client)?;
+                let target = ExecutionTarget::client(&call.services, fleet, id);
+                return Ok((target, Delivery::OnceToClient));
+            }
+            (client, Delivery::OnceToClient)
         },
-        (Ok(client), _) => (client, Delivery::OnceToClient),
         (_, Ok(thing)) => (thing, Delivery::OnceToThing),
         _ => {
             return Err(AwsError::invalid(

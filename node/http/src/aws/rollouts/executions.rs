@@ -3,13 +3,13 @@
 use umbel_actors::rollouts::{ExecutionScope, Listing};
 use umbel_core::{
     access::{Area, Verb},
-    ids::{ClientId, DeviceId},
+    ids::DeviceId,
     rollouts::execution::{Execution, Request, Status},
 };
-use umbel_services::rollouts::queries::ExecutionReader;
+use umbel_services::rollouts::{ExecutionTarget, queries::ExecutionReader};
 
 use crate::{
-    aws::{call::Call, error::AwsError, input::Parameters, pagination::limit, things::find_thing},
+    aws::{call::Call, error::AwsError, input::Parameters, pagination::limit, things},
     cursor,
 };
 
@@ -22,23 +22,18 @@ pub(super) async fn authorize_thing(
     call: &Call,
     verb: Verb,
     thing: &DeviceId,
-) -> Result<ClientId, AwsError> {
-    find_thing(call, &call.authorize(verb, Area::Devices)?, thing).await?;
-    Ok(thing.clone().into())
+) -> Result<ExecutionTarget, AwsError> {
+    let scope = call.authorize(verb, Area::Devices)?;
+    let target = ExecutionTarget::thing(&call.services, &scope, thing).await?;
+    target.ok_or_else(|| things::unknown(thing))
 }
 
 /// Sends a request and returns the resulting execution.
 pub(super) async fn request_execution(
-    call: &Call,
-    device: &ClientId,
+    target: &ExecutionTarget,
     request: Request,
 ) -> Result<Execution, AwsError> {
-    let mut reply = call
-        .services
-        .fleet
-        .executions()?
-        .request(device, request)
-        .await??;
+    let mut reply = target.request(request).await??;
     reply
         .executions
         .pop()

@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 use umbel_actors::rollouts::ExecutionScope;
 use umbel_core::{
     access::Verb::{Read, Write},
-    ids::{ClientId, Name},
+    ids::Name,
     rollouts::{
         execution::{Execution, Request, Source, Status, Task},
         jobs::details,
     },
     time::Timestamp,
 };
-use umbel_services::json::merge_objects;
+use umbel_services::{json::merge_objects, rollouts::ExecutionTarget};
 
 use super::{
     executions::{authorize_thing, listing, page, request_execution, unknown},
@@ -55,7 +55,7 @@ async fn of_either_plane(call: Call, request: JobsDataRequest) -> Result<Respons
     if call.is_for_jobs_data || verb == Write {
         // Responses include the job document.
         JOBS.authorize(&call, Read)?;
-        return request.execute(&call.services).await;
+        return request.execute(&device, call.services.clock.as_ref()).await;
     }
 
     let parameters = &request.parameters;
@@ -63,7 +63,7 @@ async fn of_either_plane(call: Call, request: JobsDataRequest) -> Result<Respons
         return list(
             &call,
             parameters,
-            ExecutionScope::RolloutsOf(device),
+            ExecutionScope::RolloutsOf(device.id().clone()),
             |execution| {
                 let namespace = parameters.get("namespaceId");
                 matches!(&execution.task, Task::Job(own) if own.as_ref().map(Name::as_str) == namespace)
@@ -123,7 +123,7 @@ async fn cancel(
         expected_version: options.expected_version,
         details: options.status_details.as_ref().map(details).transpose()?,
     };
-    request_execution(&call, &device, request).await?;
+    request_execution(&device, request).await?;
     Ok(json_response(json!({})))
 }
 
@@ -141,18 +141,18 @@ async fn delete(
             .source,
         force: parameters.flag("force")?,
     };
-    request_execution(&call, &device, request).await?;
+    request_execution(&device, request).await?;
     Ok(json_response(json!({})))
 }
 
 async fn find_execution(
     call: &Call,
-    device: &ClientId,
+    device: &ExecutionTarget,
     job: &str,
     number: Option<&str>,
 ) -> Result<Execution, AwsError> {
     let source = Source::Rollout(Job::find(call, job)?.rollout.id());
-    let execution = request_execution(call, device, Request::Get(source)).await?;
+    let execution = request_execution(device, Request::Get(source)).await?;
     let number_matches = number.is_none_or(|number| number.parse() == Ok(execution.number));
     number_matches.then_some(execution).ok_or_else(unknown)
 }

@@ -160,6 +160,10 @@ pub(super) struct Job {
 impl Job {
     fn from_resource(call: &Call, name: &Name, resource: &Resource) -> Option<Self> {
         let rollout = read(call, |catalog| catalog.rollout_of(name, resource))?;
+        Self::new(rollout, resource)
+    }
+
+    fn new(rollout: Rollout, resource: &Resource) -> Option<Self> {
         rollout.definition.action.document()?;
         Some(Self {
             rollout,
@@ -175,14 +179,12 @@ impl Job {
 
     /// The job as a caller with read permission sees it.
     pub(super) async fn find_visible(call: &Call, id: &str) -> Result<Self, AwsError> {
-        let services = &call.services;
         let scope = call.authorize(Read, Area::Catalog(JOBS.kind))?;
-        let (name, resource) = JOBS.require_visible(call, &scope, id).await?;
-
-        let mut job =
-            Self::from_resource(call, &name, &resource).ok_or_else(|| JOBS.unknown(id))?;
-        queries::redact_targets(services, &scope, &mut job.rollout).await;
-        Ok(job)
+        let name = parse_name(id)?;
+        let found = Box::pin(queries::find(&call.services, &scope, &name)).await?;
+        found
+            .and_then(|(rollout, resource)| Self::new(rollout, &resource))
+            .ok_or_else(|| JOBS.unknown(id))
     }
 
     fn text(&self, pointer: &str) -> Option<&str> {
@@ -296,18 +298,8 @@ async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError
         definition, status, ..
     } = &job.rollout;
 
-    let mut progress = Vec::new();
-    if call
-        .authorize(Read, Area::Catalog(JOBS.kind))?
-        .is_unrestricted()
-    {
-        progress = call
-            .services
-            .fleet
-            .executions()?
-            .progress(&[&job.rollout])
-            .await?;
-    }
+    let scope = call.authorize(Read, Area::Catalog(JOBS.kind))?;
+    let progress = queries::try_progress(&call.services, &scope, &[&job.rollout]).await?;
 
     let cause = status.cancel.and_then(|_| status.cause());
     let details = json!({

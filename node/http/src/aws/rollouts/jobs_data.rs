@@ -9,14 +9,13 @@ use axum::{
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
-
+use umbel_actors::ports::Clock;
 use umbel_core::{
     ids::DeviceId,
     policy::Action,
     rollouts::jobs::{self, JobTransport, NEXT, Operation},
 };
-use umbel_mqtt::broker::extensions::Artifacts as _;
-use umbel_services::Services;
+use umbel_services::rollouts::ExecutionTarget;
 
 use crate::aws::{
     data::DataCaller,
@@ -79,8 +78,11 @@ impl JobsDataRequest {
         })
     }
 
-    /// Executes the request. The caller must have authorized it.
-    pub(crate) async fn execute(&self, services: &Services) -> Result<Response, AwsError> {
+    pub(crate) async fn execute(
+        &self,
+        target: &ExecutionTarget,
+        clock: &dyn Clock,
+    ) -> Result<Response, AwsError> {
         let (operation, _) = self.operation()?;
         let body = if self.method == Method::GET {
             let params = json!({
@@ -93,27 +95,20 @@ impl JobsDataRequest {
         };
 
         let (request_context, request) = jobs::parse(operation, None, &body);
-        let device = self.thing.clone().into();
-        let reply = services
-            .fleet
-            .executions()?
-            .request(&device, request?)
-            .await??;
+        let reply = target.request(request?).await??;
 
-        let reply = request_context.fill_document(reply, |text| {
-            services.cluster.0.artifacts.fill_urls(text, &self.thing)
-        })?;
-        let body = request_context.accepted(&reply, JobTransport::Http, services.clock.wall());
+        let reply = request_context.fill_document(reply, |text| target.fill_urls(text))?;
+        let body = request_context.accepted(&reply, JobTransport::Http, clock.wall());
         Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
     }
 }
 
 /// Handles all four operations for a caller with a client certificate.
 pub(crate) async fn by_policy(
-    caller: DataCaller,
+    DataCaller(plane): DataCaller,
     request: JobsDataRequest,
 ) -> Result<Response, AwsError> {
     let (_, action) = request.operation()?;
-    caller.authorize(action, request.thing.as_str()).await?;
-    request.execute(&caller.services).await
+    let target = plane.authorize_jobs(action, &request.thing).await?;
+    request.execute(&target, plane.clock()).await
 }

@@ -1,6 +1,7 @@
-//! Finds the dependents of a resource, and lists them in a 409 response.
+//! Finds the dependents of a resource, and reports those that the caller may read.
 
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use serde::Serialize;
 use umbel_actors::Filter as DeviceFilter;
 use umbel_core::{
     access::{AccessScope, Area, Permissions, Verb},
@@ -12,18 +13,53 @@ use umbel_core::{
     query::Query,
 };
 use umbel_pki::certificate_id;
-use umbel_services::access::Scope;
+use utoipa::ToSchema;
 
-use super::{super::Context, read};
-use crate::problem::{Dependent, Kind as ProblemKind, Problem};
+use crate::{
+    Services,
+    access::Scope,
+    error::{self, ServiceError},
+};
 
 const DEVICE: &str = "device";
 const CERTIFICATE: &str = "certificate";
 /// The dependents that the `detail` of a response names.
 const NAMED_MAX: usize = 5;
 
+/// Something that refers to the resource that a request tried to delete.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub struct Dependent {
+    /// A resource kind in the singular, `device` or `certificate`.
+    pub kind: &'static str,
+    /// The name of the resource, or the ID of the device or certificate.
+    pub name: String,
+}
+
+/// The reason why a resource cannot be deleted, redacted for the caller.
+pub struct InUse {
+    pub detail: String,
+    pub dependents: Vec<Dependent>,
+}
+
+/// Returns the conflict if a device or certificate prevents the deletion. The catalog checks its
+/// own references when it applies the deletion.
+pub async fn find_conflict(
+    services: &Services,
+    kind: Kind,
+    name: &Name,
+    permissions: Option<&Permissions>,
+) -> Result<Option<InUse>, ServiceError> {
+    let sharded = Box::pin(in_shards(services, kind, name)).await?;
+    if sharded.is_empty() {
+        return Ok(None);
+    }
+
+    let dependents = [in_catalog(services, kind, name), sharded].concat();
+    Ok(Some(conflict(kind, name, dependents, permissions)))
+}
+
 /// Dependents that are in the catalog.
-pub(super) fn of_resources(resources: impl IntoIterator<Item = (Kind, Name)>) -> Vec<Dependent> {
+pub fn of_resources(resources: impl IntoIterator<Item = (Kind, Name)>) -> Vec<Dependent> {
     let dependent = |(kind, name): (Kind, Name)| Dependent {
         kind: kind.singular(),
         name: name.into(),
@@ -32,9 +68,9 @@ pub(super) fn of_resources(resources: impl IntoIterator<Item = (Kind, Name)>) ->
 }
 
 /// Finds the resources that refer to a resource, or whose device query would widen without it.
-pub(super) fn in_catalog(context: &Context, kind: Kind, name: &Name) -> Vec<Dependent> {
-    let now = context.services.clock.wall();
-    read(context, |catalog| {
+fn in_catalog(services: &Services, kind: Kind, name: &Name) -> Vec<Dependent> {
+    let now = services.clock.wall();
+    services.catalog.read(|catalog| {
         let mut resources = catalog.dependents(kind, name, now);
         if kind == Kind::Site {
             resources.extend(catalog.queries_excluding(name, now));
@@ -44,16 +80,19 @@ pub(super) fn in_catalog(context: &Context, kind: Kind, name: &Name) -> Vec<Depe
 }
 
 /// Finds the devices or certificates that depend on a resource. The meta group cannot see them: they are stored in the shards.
-pub(super) async fn in_shards(
-    context: &Context,
+async fn in_shards(
+    services: &Services,
     kind: Kind,
     name: &Name,
-) -> Result<Vec<Dependent>, Problem> {
-    let Some(resource) = read(context, |catalog| catalog.get(kind, name).cloned()) else {
+) -> Result<Vec<Dependent>, ServiceError> {
+    let Some(resource) = services
+        .catalog
+        .read(|catalog| catalog.get(kind, name).cloned())
+    else {
         return Ok(Vec::new());
     };
     // A device may name an undefined site or type, so devices alone do not prevent the deletion.
-    if matches!(kind, Kind::Site | Kind::Type) && in_catalog(context, kind, name).is_empty() {
+    if matches!(kind, Kind::Site | Kind::Type) && in_catalog(services, kind, name).is_empty() {
         return Ok(Vec::new());
     }
 
@@ -61,12 +100,12 @@ pub(super) async fn in_shards(
     let mut certificate_filter = Filter::default();
     if kind == Kind::Site {
         device_filter.site = Some(name.to_string());
-        return devices(context, device_filter, None).await;
+        return devices(services, device_filter, None).await;
     } else if kind == Kind::Type {
         device_filter.device_type = Some(name.to_string());
-        return devices(context, device_filter, None).await;
+        return devices(services, device_filter, None).await;
     } else if kind == Kind::Group {
-        return policy_holders(context, name).await;
+        return policy_holders(services, name).await;
     } else if kind == Kind::Policy && Versions::from_resource(&resource).is_attached {
         certificate_filter.policy = Some(name.clone());
     } else if kind == Kind::Authority
@@ -74,11 +113,11 @@ pub(super) async fn in_shards(
     {
         certificate_filter.issuer = Some(issuer);
         certificate_filter.statuses = vec![Status::Active];
-        certificate_filter.ends_from = Some(context.services.clock.wall());
+        certificate_filter.ends_from = Some(services.clock.wall());
     } else {
         return Ok(Vec::new());
     }
-    certificates(context, certificate_filter).await
+    certificates(services, certificate_filter).await
 }
 
 fn id_of(ca: &CaSpec) -> Option<CertificateId> {
@@ -87,34 +126,36 @@ fn id_of(ca: &CaSpec) -> Option<CertificateId> {
 }
 
 /// The devices that would lose policies with a group. Membership itself does not depend on the resource.
-async fn policy_holders(context: &Context, group: &Name) -> Result<Vec<Dependent>, Problem> {
-    if read(context, |catalog| catalog.policies_of_group(group)).is_empty() {
+async fn policy_holders(services: &Services, group: &Name) -> Result<Vec<Dependent>, ServiceError> {
+    if services
+        .catalog
+        .read(|catalog| catalog.policies_of_group(group))
+        .is_empty()
+    {
         return Ok(Vec::new());
     }
     let query = Query::parse(&format!("group:\"{group}\""))
-        .and_then(|query| context.services.catalog.resolve_query(&query))
-        .map_err(|error| Problem::new(ProblemKind::Internal).with_detail(error.to_string()))?;
+        .and_then(|query| services.catalog.resolve_query(&query))
+        .map_err(|error| ServiceError::new(error::Kind::Internal).with_detail(error.to_string()))?;
     let filter = DeviceFilter {
         query: Some(query),
         ..DeviceFilter::default()
     };
-    devices(context, filter, Some(group)).await
+    devices(services, filter, Some(group)).await
 }
 
 /// The first devices that match a filter and are in `group`. Queries ignore case, but group names do not.
 async fn devices(
-    context: &Context,
+    services: &Services,
     filter: DeviceFilter,
     group: Option<&Name>,
-) -> Result<Vec<Dependent>, Problem> {
+) -> Result<Vec<Dependent>, ServiceError> {
     let mut after = None;
     loop {
-        let page = context.services.devices.list(
-            &Scope::UNRESTRICTED,
-            filter.clone(),
-            after,
-            DEPENDENTS_MAX,
-        );
+        let page =
+            services
+                .devices
+                .list(&Scope::UNRESTRICTED, filter.clone(), after, DEPENDENTS_MAX);
         let mut page = page.await?;
         if let Some(group) = group {
             page.devices
@@ -130,16 +171,13 @@ async fn devices(
     }
 }
 
-async fn certificates(context: &Context, filter: Filter) -> Result<Vec<Dependent>, Problem> {
+async fn certificates(services: &Services, filter: Filter) -> Result<Vec<Dependent>, ServiceError> {
     let mut after = None;
     loop {
-        let page = context.services.certificates.list(
-            &Scope::UNRESTRICTED,
-            filter.clone(),
-            after,
-            DEPENDENTS_MAX,
-        );
-        let page = page.await?;
+        let page = services
+            .fleet
+            .certificates(filter.clone(), after, DEPENDENTS_MAX);
+        let page = Box::pin(page).await?;
         if !page.certificates.is_empty() || page.next.is_none() {
             let ids = page
                 .certificates
@@ -157,12 +195,12 @@ async fn certificates(context: &Context, filter: Filter) -> Result<Vec<Dependent
 }
 
 /// The response to a refused deletion. It names only the dependents of kinds that the caller may read completely.
-pub(super) fn conflict(
+pub fn conflict(
     kind: Kind,
     name: &Name,
     mut dependents: Vec<Dependent>,
     permissions: Option<&Permissions>,
-) -> Problem {
+) -> InUse {
     let total = dependents.len();
     dependents.retain(|dependent| {
         let area = match Kind::parse(dependent.kind) {
@@ -190,7 +228,5 @@ pub(super) fn conflict(
         "{kind} `{name}` is in use by {users}. Change or remove these first, or force the deletion with \
          `--force` or `?force=true`"
     );
-    let mut problem = Problem::new(ProblemKind::Conflict).with_detail(detail);
-    problem.dependents = dependents;
-    problem
+    InUse { detail, dependents }
 }

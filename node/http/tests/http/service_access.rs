@@ -1,0 +1,94 @@
+//! Services check the caller themselves, without a handler or middleware.
+
+use std::sync::Arc;
+
+use umbel_actors::Filter;
+use umbel_core::{
+    access::{Area, Permissions, Verb},
+    lists::ListId,
+    query::Query,
+    rules::ShadowKey,
+    shadow::ShadowKind,
+};
+use umbel_services::{
+    access::{
+        Principal, Scope,
+        data_plane::{Credential, DataPlane, ListNamedShadows, ListRetained},
+    },
+    error::{Kind, ServiceError},
+    history::whole_fleet,
+    import, lists,
+    rollouts::ExecutionTarget,
+};
+
+use crate::{node::device, support::Api};
+
+pub fn admin() -> Principal {
+    Principal {
+        permissions: Arc::new(Permissions::all()),
+        ..Principal::claimed("test")
+    }
+}
+
+fn door_admin() -> Principal {
+    let doors = Query::parse("type:door").expect("a query");
+    Principal {
+        permissions: Arc::new(Permissions::all().scoped_to(&doors)),
+        ..admin()
+    }
+}
+
+fn error_kind<T>(result: Result<T, ServiceError>) -> Option<Kind> {
+    result.err().map(|error| error.kind)
+}
+
+#[tokio::test]
+async fn a_scoped_caller_gets_no_access_to_another_device() {
+    let api = Api::new().await;
+    api.node.add_device("door", r#"{"type":"door"}"#).await;
+    api.node.add_device("lamp", "{}").await;
+    let services = &api.node.services;
+    let scope = door_admin().require(Area::Devices, Verb::Write).unwrap();
+    let plane = DataPlane::new(Arc::clone(services), Credential::Token(door_admin()));
+
+    for (name, error) in [("door", None), ("lamp", Some(Kind::NotFound))] {
+        let listing = plane.authorize(ListNamedShadows(device(name))).await;
+        assert_eq!(error_kind(listing), error);
+        let target = ExecutionTarget::thing(services, &scope, &device(name)).await;
+        assert_eq!(target.unwrap().is_some(), error.is_none());
+    }
+}
+
+#[tokio::test]
+async fn operations_beyond_the_scope_are_forbidden() {
+    let api = Api::new().await;
+    let services = &api.node.services;
+    let store = services.fleet.lists().unwrap();
+    let list = ListId {
+        site: "hq".to_owned(),
+        name: "badges".to_owned(),
+    };
+    let key = ShadowKey {
+        device: device("lamp"),
+        shadow: ShadowKind::Classic,
+    };
+
+    for (caller, error) in [(admin(), None), (door_admin(), Some(Kind::Forbidden))] {
+        let removal = [("anna".to_owned(), None)].into();
+        let result = Box::pin(lists::change(&store, &caller, &list, removal)).await;
+        assert_eq!(error_kind(result), error);
+
+        let result = services.cluster.0.rules.read_shadow_as(&caller, &key).await;
+        assert_eq!(error_kind(result), error);
+
+        let result = import::store(services, Vec::new(), &caller).await;
+        assert_eq!(error_kind(result), error);
+
+        let scope = Scope(caller.permissions.scope(Area::Devices, Verb::Read));
+        let fleet = whole_fleet(services, &scope, &Filter::default()).await;
+        assert_eq!(fleet.unwrap().is_some(), error.is_none());
+
+        let plane = DataPlane::new(Arc::clone(services), Credential::Token(caller));
+        assert_eq!(error_kind(plane.authorize(ListRetained).await), error);
+    }
+}

@@ -1,0 +1,53 @@
+//! Changes of the catalog on behalf of an API caller.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+use umbel_core::{
+    catalog::{Change, Conditions, Kind, RevisionMatch, Verb},
+    escalation::Grant,
+    ids::Name,
+};
+
+use super::Refused;
+use crate::{
+    Services,
+    access::{FleetScope, Grantor, Principal},
+    devices::registry_events::change_catalog,
+};
+
+/// Commits a change unless it grants more than the caller has. Returns the new revision.
+pub async fn commit(
+    services: &Services,
+    principal: &Principal,
+    change: Change,
+) -> Result<u64, Refused> {
+    Grantor::new(services, &principal.permissions).check(Grant::Change(&change))?;
+    let prepared = services.catalog.prepare(change).await?;
+    let outcome = change_catalog(services, prepared.change).await?;
+    Ok(outcome.revision())
+}
+
+/// Replaces the policies of a group that is at `revision`. A group can contain any device, so the
+/// caller needs an unrestricted permission to write certificates.
+pub async fn set_group_policies(
+    services: &Services,
+    principal: &Principal,
+    _certificate_scope: FleetScope,
+    group: &Name,
+    policies: &BTreeSet<&Name>,
+    revision: u64,
+) -> Result<u64, Refused> {
+    let patch = json!({ "policies": Some(policies).filter(|all| !all.is_empty()) });
+    let change = Change {
+        kind: Kind::Group,
+        name: group.clone(),
+        verb: Verb::Merge(patch.to_string()),
+        conditions: Conditions {
+            matches: Some(RevisionMatch::OneOf(vec![revision])),
+            differs: None,
+        },
+        by: principal.name.as_ref().to_owned(),
+    };
+    commit(services, principal, change).await
+}
