@@ -1,4 +1,5 @@
 import { spawn, spawnSync } from 'node:child_process';
+import { nodeAt } from './dev.js';
 import { cluster, expect, expectAccessible, test } from './fixtures';
 
 /** The options of a Mosquitto client. The console runs on node 0, so other nodes test the cluster-wide view. */
@@ -6,7 +7,7 @@ const broker = (node: number) => [
   '-h',
   '127.0.0.1',
   '-p',
-  cluster.nodes[node]?.mqtt.split(':').at(-1) ?? '',
+  nodeAt(cluster, node).mqtt.split(':').at(-1) ?? '',
   '-q',
   '1',
 ];

@@ -1,7 +1,7 @@
 import { spawn } from 'node:child_process';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { startDev } from './dev.js';
+import { nodeAt, startDev } from './dev.js';
 import { expect, expectAccessible, test } from './fixtures';
 
 const UMBEL = process.env.UMBEL ?? fileURLToPath(new URL('../../../target/debug/umbel', import.meta.url));
@@ -14,7 +14,7 @@ test('an encrypted recording plays from the wall, and the camera executes comman
   cameras.stdout.on('data', (text) => (told += String(text)));
   try {
     await expect.poll(() => told).toContain('camera 1 uploaded');
-    await page.goto(`http://localhost:${cluster.nodes[0]?.http.split(':')[1] ?? ''}/cameras`);
+    await page.goto(`http://localhost:${nodeAt(cluster, 0).http.split(':')[1] ?? ''}/cameras`);
     await page.getByLabel('Camera', { exact: true }).selectOption('Front door');
     await page.getByLabel('Type').selectOption('Person');
     const tile = page.getByRole('button', { name: /9s Front door Person/ }).last();

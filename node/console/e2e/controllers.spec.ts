@@ -1,5 +1,6 @@
 import { spawn, spawnSync } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
+import { nodeAt } from './dev.js';
 import { cluster, expect, expectAccessible, test } from './fixtures';
 
 const UMBEL = process.env.UMBEL ?? fileURLToPath(new URL('../../../target/debug/umbel', import.meta.url));
@@ -7,13 +8,13 @@ const MAC = '02005e1000a1';
 const csv = (name: string, text: string) => ({ name, mimeType: 'text/csv', buffer: Buffer.from(text) });
 
 test('metadata is imported and edited, values show with units, and a strike is switched', async ({ page, api }) => {
+  const node = nodeAt(cluster, 1);
   await page.goto('/account');
   await expect(page.getByText('Live', { exact: true })).toBeVisible();
-  const node = cluster.nodes[1];
-  const applied = spawnSync(UMBEL, ['ctl', '--server', node?.http ?? '', 'profile', 'apply', 'f2']);
+  const applied = spawnSync(UMBEL, ['ctl', '--server', node.http, 'profile', 'apply', 'f2']);
   expect(applied.status, String(applied.stderr)).toBe(0);
   await expect(page.getByRole('link', { name: 'Controllers' })).toBeVisible();
-  const broker = ['-h', '127.0.0.1', '-p', node?.mqtt.split(':').at(-1) ?? '', '-q', '1'];
+  const broker = ['-h', '127.0.0.1', '-p', node.mqtt.split(':').at(-1) ?? '', '-q', '1'];
   const publish = (end: string, payload: object) =>
     spawnSync('mosquitto_pub', [...broker, '-t', `stat/f2-${MAC}/${end}`, '-m', JSON.stringify(payload)]);
 

@@ -1,3 +1,4 @@
+import { nodeAt } from './dev.js';
 import { cluster, expect, expectAccessible, test } from './fixtures';
 
 test('deleting a resource that is in use lists its dependents, and needs a second confirmation', async ({
@@ -31,7 +32,7 @@ test('deleting a resource that is in use lists its dependents, and needs a secon
 
 test('a channel that failed no longer needs attention after it is deleted', async ({ page, api }) => {
   // The node's own API answers this webhook with an error.
-  await api.put('channels/retired', { spec: { type: 'webhook', url: `http://${cluster.nodes[0]?.http ?? ''}/none` } });
+  await api.put('channels/retired', { spec: { type: 'webhook', url: `http://${nodeAt(cluster, 0).http}/none` } });
   await api.post('channels/retired/test');
   await page.goto('/');
   const issue = page.getByText('Channel retired cannot deliver notifications');

@@ -85,13 +85,25 @@ export async function startDev(options, settings = {}) {
 }
 
 /**
+ * Returns a node by zero-based index. Throws if it is missing, because an empty address would reach another server.
+ * @param {Cluster} cluster
+ * @param {number} index
+ * @returns {Ports}
+ */
+export function nodeAt({ nodes }, index) {
+  const node = nodes[index];
+  if (!node) throw new Error(`this test needs node ${index + 1}, but the cluster has ${nodes.length}`);
+  return node;
+}
+
+/**
  * Sends a GET request to a node's loopback port.
- * @param {Ports | undefined} node
+ * @param {Ports} node
  * @param {string} path Relative to `/api/v1/`.
  * @returns {Promise<unknown>}
  */
 export async function read(node, path) {
-  const answer = await fetch(`http://${node?.http ?? ''}/api/v1/${path}`);
+  const answer = await fetch(`http://${node.http}/api/v1/${path}`);
   if (!answer.ok) throw new Error(`${path}: ${await answer.text()}`);
   return answer.json();
 }

@@ -4,7 +4,7 @@
  */
 import { test as base, expect, type APIRequestContext, type Locator, type Page } from '@playwright/test';
 import axe from 'axe-core';
-import type { Cluster } from './dev.js';
+import { nodeAt, type Cluster } from './dev.js';
 
 export { expect };
 
@@ -12,7 +12,7 @@ export const cluster = JSON.parse(process.env.UMBEL_CLUSTER ?? '{"nodes": []}') 
 
 /** Returns the console URL of a node, by zero-based index. */
 export function consoleUrl(node: number): string {
-  return `https://localhost:${cluster.nodes[node]?.api.split(':').at(-1) ?? ''}`;
+  return `https://localhost:${nodeAt(cluster, node).api.split(':').at(-1) ?? ''}`;
 }
 
 /** Paths are relative to `/api/v1/`, and may include that prefix. An error response throws. */
@@ -40,7 +40,8 @@ export const test = base.extend<{ api: Api }, { admin: Admin }>({
     },
     { scope: 'worker' },
   ],
-  baseURL: consoleUrl(0),
+  // Listing the tests loads this file without a cluster.
+  baseURL: cluster.nodes.length > 0 ? consoleUrl(0) : undefined,
   storageState: async ({ admin }, use) => use(await admin.request.storageState()),
   api: async ({ admin }, use) => {
     const send = async <T>(method: string, path: string, data?: object) => {

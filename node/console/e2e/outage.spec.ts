@@ -1,4 +1,5 @@
 import type { Schemas } from '../src/lib/api';
+import { nodeAt } from './dev.js';
 import { cluster, consoleUrl, expect, expectAccessible, waitForLoad, test } from './fixtures';
 
 test('the overview leads to a site with an outage, and the site shows the cause', async ({ page }) => {
@@ -22,7 +23,7 @@ test('the overview leads to a site with an outage, and the site shows the cause'
 });
 
 test('other nodes report a hung node, and its own console warns of stale data', async ({ page, api }) => {
-  const pid = cluster.nodes[2]?.pid ?? NaN;
+  const pid = nodeAt(cluster, 2).pid;
   const other = await page.context().newPage();
   await other.goto('/');
   await page.goto(`${consoleUrl(2)}/cluster`);

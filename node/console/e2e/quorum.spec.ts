@@ -1,11 +1,12 @@
 import type { Schemas } from '../src/lib/api';
-import { read, startDev, waitUntil } from './dev.js';
+import { nodeAt, read, startDev, waitUntil } from './dev.js';
 import { expect, test } from './fixtures';
 
 test('without quorum, no page shows an unknown number as zero', async ({ page }) => {
   const { cluster, stop } = await startDev(['--nodes', '3', '--devices', '3'], { UMBEL__CLUSTER__SHARDS: '2' });
-  const [first, ...others] = cluster.nodes;
-  const open = (path: string) => page.goto(`http://localhost:${first?.http.split(':')[1] ?? ''}${path}`);
+  const first = nodeAt(cluster, 0);
+  const others = cluster.nodes.slice(1);
+  const open = (path: string) => page.goto(`http://localhost:${first.http.split(':')[1] ?? ''}${path}`);
   const main = page.getByRole('main');
   const unknownCells = (name: string) =>
     page.getByRole('region', { name }).getByRole('row', { name: 'Node 2' }).getByRole('cell', { name: 'unknown' });
@@ -21,7 +22,7 @@ test('without quorum, no page shows an unknown number as zero', async ({ page })
       const request = { method: 'PUT', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify(body) };
       await waitUntil(
         `${path} is stored`,
-        async () => (await fetch(`http://${first?.http ?? ''}/api/v1/${path}`, request)).ok,
+        async () => (await fetch(`http://${first.http}/api/v1/${path}`, request)).ok,
       );
     }
     for (const { pid } of others) process.kill(pid, 'SIGKILL');

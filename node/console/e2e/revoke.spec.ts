@@ -1,5 +1,6 @@
 import { spawn, spawnSync } from 'node:child_process';
 import { join } from 'node:path';
+import { nodeAt } from './dev.js';
 import { cluster, expect, expectAccessible, test } from './fixtures';
 
 test('a revoked device is disconnected and cannot reconnect, and the audit log names the user', async ({
@@ -8,7 +9,7 @@ test('a revoked device is disconnected and cannot reconnect, and the audit log n
 }) => {
   // A real client with the certificate from `umbel dev`. It connects to a different node than the console.
   const file = (name: string) => join(cluster.data, name);
-  const port = cluster.nodes[1]?.mqtts.split(':').at(-1) ?? '';
+  const port = nodeAt(cluster, 1).mqtts.split(':').at(-1) ?? '';
   const client = ['-h', 'localhost', '-p', port, '-i', 'lamp', '-t', '$aws/things/lamp/shadow/get/accepted'];
   client.push('--cafile', file('ca/ca.pem'), '--cert', file('devices/lamp.pem'), '--key', file('devices/lamp.key'));
   const online = async () => (await api.get<{ count: number }>('devices/count?q=id:lamp state:online')).count;

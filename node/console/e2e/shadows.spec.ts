@@ -1,3 +1,4 @@
+import { nodeAt } from './dev.js';
 import { cluster, expect, expectAccessible, test } from './fixtures';
 
 const SHADOW = 'devices/sauna-1/shadows/$classic';
@@ -22,7 +23,7 @@ test('the history names the author of a wrong value, and the change is undone', 
   // The loopback listener acts as the user `local`, so this author differs from the logged-in user.
   const headers = { 'Content-Type': 'application/merge-patch+json' };
   const body = JSON.stringify({ desired: { setpoint: 35 } });
-  const response = await fetch(`http://${cluster.nodes[1]?.http ?? ''}/api/v1/${SHADOW}`, {
+  const response = await fetch(`http://${nodeAt(cluster, 1).http}/api/v1/${SHADOW}`, {
     method: 'PATCH',
     headers,
     body,

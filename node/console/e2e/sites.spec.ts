@@ -1,6 +1,6 @@
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { startDev } from './dev.js';
+import { nodeAt, startDev } from './dev.js';
 import { consoleUrl, expect, expectAccessible, test } from './fixtures';
 
 test('a linked site shows its pending changes and the values lost in merge conflicts', async ({ page, api }) => {
@@ -12,7 +12,7 @@ test('a linked site shows its pending changes and the values lost in merge confl
       headers: { 'Content-Type': 'application/json', Authorization: `Bearer ${token}` },
       body: body && JSON.stringify(body),
     };
-    const answer = await fetch(`http://${site.nodes[0]?.http ?? ''}/api/v1/${path}`, options);
+    const answer = await fetch(`http://${nodeAt(site, 0).http}/api/v1/${path}`, options);
     expect(answer.ok, await answer.text()).toBe(true);
   };
   const shadow = 'devices/depot-gate/shadows/$classic';

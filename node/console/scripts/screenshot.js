@@ -2,7 +2,7 @@
 // Usage: `node scripts/screenshot.js [FILE]`. $UMBEL is the path of the binary.
 import { chromium } from '@playwright/test';
 import { BROWSER } from '../e2e/browser.js';
-import { startDev, waitUntil } from '../e2e/dev.js';
+import { nodeAt, startDev, waitUntil } from '../e2e/dev.js';
 
 const ROLLOUT = {
   targets: { query: 'type:thermostat state:online' },
@@ -21,7 +21,7 @@ try {
   page.setDefaultTimeout(300_000);
   await page.goto(cluster.link);
   await page.getByText('Outage at site \u2068cape-town-port').waitFor();
-  const url = `http://${cluster.nodes[0]?.http ?? ''}/api/v1/rollouts/thermostats-v1-1`;
+  const url = `http://${nodeAt(cluster, 0).http}/api/v1/rollouts/thermostats-v1-1`;
   const put = {
     method: 'PUT',
     headers: { 'Content-Type': 'application/json' },
