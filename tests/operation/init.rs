@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    net::SocketAddr,
+    net::{SocketAddr, TcpListener},
     path::{Path, PathBuf},
     process::Command,
 };
@@ -30,12 +30,17 @@ impl Installation {
     }
 
     fn init(&self, arguments: &[&str]) -> Outcome {
+        outcome(&mut self.init_command(arguments), "")
+    }
+
+    fn init_command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(program("umbel"));
         command
             .args(["init", "--any-port", "--bind", "127.0.0.1", "--dir"])
             .arg(self.0.path())
-            .env("UMBEL__CLUSTER__SHARDS", "2");
-        outcome(command.args(arguments), "")
+            .env("UMBEL__CLUSTER__SHARDS", "2")
+            .args(arguments);
+        command
     }
 
     /// Returns the first bind address after `marker` in the configuration.
@@ -202,7 +207,7 @@ fn a_repeated_import_saves_the_keys_that_an_earlier_one_holds() {
     fs::write(node.path("fleet.csv"), "id\ndoor-8\n").unwrap();
     // The first download fails, because the device's directory cannot be created.
     fs::create_dir_all(node.path("broken")).unwrap();
-    std::os::unix::fs::symlink("door-8", node.path("broken/door-8")).unwrap();
+    std::os::unix::fs::symlink("door-8", &node.path("broken/door-8")).unwrap();
     let import = ["device", "import", "fleet.csv", "--certificates"];
     let mut command = Command::new(program("umbel"));
     command
@@ -214,4 +219,37 @@ fn a_repeated_import_saves_the_keys_that_an_earlier_one_holds() {
 
     node.ctl(&import);
     node.publish_as("door-8", &node.path("devices/door-8"));
+}
+
+#[test]
+fn a_failed_init_removes_only_a_configuration_that_it_created() {
+    let node = Installation::new();
+    let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
+    let arguments = ["localhost", "--no-start"];
+    let mut conflicting = node.init_command(&arguments);
+    conflicting.env(
+        "UMBEL__HTTP__BIND",
+        occupied.local_addr().unwrap().to_string(),
+    );
+    fails(&outcome(&mut conflicting, ""), "no configuration was saved");
+    assert!(!node.path("umbel.toml").exists());
+
+    succeeds(node.init(&arguments));
+    fails(&outcome(&mut conflicting, ""), "run this command again");
+    assert!(node.path("umbel.toml").exists());
+}
+
+#[test]
+fn a_cluster_that_advertises_a_loopback_address_is_advised_to_bind_it() {
+    let node = Installation::new();
+    let directory = node.0.path().to_str().unwrap();
+    let result = umbel(&[
+        "init",
+        "127.0.0.1",
+        "--cluster",
+        "--no-start",
+        "--dir",
+        directory,
+    ]);
+    fails(&result, "add --bind 127.0.0.1");
 }

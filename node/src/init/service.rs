@@ -140,3 +140,40 @@ fn systemctl(arguments: &[&str]) -> Result<()> {
     );
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use super::*;
+
+    #[test]
+    fn an_earlier_node_is_starting_until_it_locks_its_data_or_exits() {
+        let directory = tempfile::tempdir().unwrap();
+        let layout = Layout::select(Some(directory.path())).unwrap();
+        let service = Service::detect(&layout);
+        fs::write(&layout.pid_file, std::process::id().to_string()).unwrap();
+        assert!(!service.is_starting(&layout.data), "a reused process ID");
+
+        // This process has the arguments of a node, and exits when its input closes.
+        let mut node = Command::new("sh")
+            .args(["-c", "echo; read line", "node", "--config"])
+            .arg(layout.config())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        node.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        fs::write(&layout.pid_file, format!("{}\n", node.id())).unwrap();
+        assert!(service.is_starting(&layout.data));
+
+        fs::create_dir_all(&layout.data).unwrap();
+        let lock = fs::File::create(layout.data.join("lock")).unwrap();
+        lock.lock().unwrap();
+        assert!(!service.is_starting(&layout.data));
+
+        lock.unlock().unwrap();
+        node.wait().unwrap();
+        assert!(!service.is_starting(&layout.data));
+    }
+}
