@@ -2,10 +2,14 @@
 
 use std::fs;
 
+use serde_json::json;
 use umbel_pki::{ValidityPeriod, load_certificates};
-use umbel_tests::eventually;
+use umbel_tests::{Node, eventually};
 
-use super::enrolment::{shell, shell_ok, start_tls_node_with};
+use super::{
+    alerts::{alert, send},
+    enrolment::{shell, shell_ok, start_tls_node_with},
+};
 
 #[test]
 fn commands_keep_the_columns_of_a_file_and_set_the_validity_of_certificates() {
@@ -64,4 +68,51 @@ fn commands_keep_the_columns_of_a_file_and_set_the_validity_of_certificates() {
             ["door", "hq", "anna"]
         );
     }
+}
+
+#[test]
+fn commands_warn_if_the_ca_shortens_the_validity() {
+    let node = start_tls_node_with("");
+    for (validity, warns) in [("30y", true), ("1y", false)] {
+        fs::write(node.folder().join("a.csv"), format!("id\na{validity}\n")).unwrap();
+        for command in [
+            "ctl device import a.csv --certificates --out imported",
+            "ca issue --from a.csv --out new",
+            "ctl device create b$TIME",
+            "ctl device create c$TIME --ca-dir ca",
+            "ca --dir ca issue d$TIME --out new",
+        ] {
+            let line = format!("TIME={validity}; umbel {command} --valid-for $TIME");
+            let outcome = shell(&node, &line);
+            assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
+            let warning = "warning: New certificates expire with their CA";
+            assert_eq!(
+                outcome.error.contains(warning),
+                warns,
+                "{line}: {outcome:?}"
+            );
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_crash_during_an_import_fires_the_built_in_alert() {
+    let mut node = Node::start();
+    let frequent = json!({"spec": {"every": "1s"}});
+    send(&node, "PATCH", "alert-rules/imports-failing", &frequent);
+    let ids: Vec<_> = (0..100_000).map(|number| format!("d{number}")).collect();
+    let file = format!("id\n{}", ids.join("\n"));
+    let import = node.http(
+        "POST",
+        "/api/v1/device-imports",
+        &[("Content-Type", "text/csv")],
+        file.as_bytes(),
+    );
+    assert_eq!(import.status, 202);
+
+    node.kill();
+    node.restart();
+    let firing = alert(&node, "imports-failing", "firing");
+    assert_eq!(firing["group"], import.json()["id"]);
 }

@@ -60,6 +60,8 @@ pub enum Condition {
     Rollout,
     /// A rollout has failed on devices, or lacks a file.
     RolloutFailures,
+    /// A device import was interrupted, or has failed rows.
+    DeviceImport,
     /// Device certificates expire within this duration.
     Certificate(Duration),
     /// Nodes are unhealthy, or shards have no owner.

@@ -52,6 +52,7 @@ enum RuleType {
     Stream,
     Rollout,
     RolloutFailures,
+    DeviceImport,
     Certificate,
     Node,
     Sink,
@@ -59,7 +60,7 @@ enum RuleType {
 }
 
 impl RuleType {
-    const NAMES: [(&str, Self); 11] = [
+    const NAMES: [(&str, Self); 12] = [
         ("offline", Self::Offline),
         ("query", Self::Query),
         ("metric", Self::Metric),
@@ -71,6 +72,7 @@ impl RuleType {
         ("node", Self::Node),
         ("sink", Self::Sink),
         ("site", Self::Site),
+        ("device_import", Self::DeviceImport),
     ];
 
     /// Returns the fields specific to this type.
@@ -91,7 +93,7 @@ impl RuleType {
             Self::Stream => vec!["stream", "silent_for"],
             Self::Certificate => vec!["within"],
             Self::Sink | Self::Site => vec!["max_lag"],
-            Self::Rollout | Self::RolloutFailures | Self::Node => Vec::new(),
+            Self::Rollout | Self::RolloutFailures | Self::DeviceImport | Self::Node => Vec::new(),
         }
     }
 
@@ -105,6 +107,7 @@ impl RuleType {
             | Self::Node
             | Self::Sink
             | Self::Site
+            | Self::DeviceImport
             | Self::RolloutFailures => 15,
             Self::Certificate => 3_600,
         })
@@ -231,6 +234,7 @@ fn condition(kind: RuleType, spec: &Spec<'_>) -> Result<Condition, InvalidField>
             return duration_or("within", Duration::from_hours(14 * 24))
                 .map(Condition::Certificate);
         },
+        RuleType::DeviceImport => return Ok(Condition::DeviceImport),
         RuleType::Node => return Ok(Condition::Node),
         RuleType::Sink => {
             return duration_or("max_lag", Duration::from_mins(10)).map(Condition::Sink);

@@ -81,6 +81,8 @@ fn needs_0_4(kind: Kind, spec: &str) -> Option<&'static str> {
         Some("device_types")
     } else if kind == Kind::AlertRule && spec.contains("\"rollout_failures\"") {
         Some("rollout_failures")
+    } else if kind == Kind::AlertRule && spec.contains("\"device_import\"") {
+        Some("device_import")
     } else {
         kind.schema()?.needs_0_4(&crate::json::members(spec).ok()?)
     }
@@ -220,6 +222,7 @@ mod tests {
         for (kind, spec, is_new) in [
             (Kind::Artifact, r#"{"device_types":["door"]}"#, true),
             (Kind::AlertRule, r#"{"type":"rollout_failures"}"#, true),
+            (Kind::AlertRule, r#"{"type":"device_import"}"#, true),
             (
                 Kind::Rollout,
                 r#"{"action":{"firmware":{"force":true}}}"#,

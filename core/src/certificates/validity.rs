@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use crate::{text::parse_quantity, time::parse_span};
+use crate::{
+    text::parse_quantity,
+    time::{Timestamp, parse_span},
+};
 
 const YEAR: Duration = Duration::from_hours(24 * 365);
 /// The default for a certificate that the cluster signs. The device is expected to renew it.
@@ -27,9 +30,40 @@ pub fn parse_validity(text: &str) -> Result<Duration, String> {
         })
 }
 
+/// Returns a warning if the CA expires before a certificate that is issued now would.
+pub fn shortened_validity(
+    validity: Duration,
+    now: Timestamp,
+    ca_expiry: Timestamp,
+) -> Option<String> {
+    // A new ten-year CA must be able to issue a ten-year certificate without a warning.
+    let tolerance = (validity / 100).min(Duration::from_hours(24));
+    let requested = now + validity;
+    (requested.since(ca_expiry) > tolerance).then(|| {
+        format!(
+            "New certificates expire with their CA at {}, not at {}. For the full validity, use a CA that expires later.",
+            ca_expiry.rfc3339(),
+            Timestamp::from_millis(requested.seconds() * 1000).rfc3339()
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_noticeably_shortened_validity_warns() {
+        let now = Timestamp::from_millis(1_790_000_000_000);
+        let hour = Duration::from_hours(1);
+        let warns = |validity, remaining: Duration| {
+            shortened_validity(validity, now, now + remaining).is_some()
+        };
+        assert!(!warns(YEAR, LONG_VALIDITY));
+        assert!(!warns(LONG_VALIDITY + hour, LONG_VALIDITY));
+        assert!(warns(LONG_VALIDITY + hour * 25, LONG_VALIDITY));
+        assert!(warns(hour * 2, hour));
+    }
 
     #[test]
     fn a_validity_period_has_an_unambiguous_unit_and_a_range() {

@@ -46,6 +46,8 @@ pub struct ValidRow {
 pub struct DeviceFile {
     /// The number of rows, including invalid ones.
     pub total: usize,
+    /// The first ID in the file, which can be invalid.
+    pub first_id: String,
     /// The assumptions made while reading, for the user to check.
     pub notes: Vec<String>,
     sheet: Sheet,
@@ -83,6 +85,7 @@ impl DeviceFile {
 
         let mut file = Self {
             total: 0,
+            first_id: String::new(),
             notes,
             sheet,
             cursor,
@@ -102,6 +105,11 @@ impl DeviceFile {
             self.total += 1;
             if self.total > ROWS_MAX {
                 return Err(format!("the file has more than {ROWS_MAX} rows: split it"));
+            }
+            if self.first_id.is_empty()
+                && let Some(cells) = &row.cells
+            {
+                self.first_id = excerpt(self.columns.id(cells));
             }
             if first_break.is_none() && row.cells.iter().flatten().any(has_break) {
                 first_break = Some(row.line);

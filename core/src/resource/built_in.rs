@@ -48,7 +48,7 @@ pub(crate) fn merge_by_name<'a, T>(
 
 /// Names and specs of the built-in rules. A resource with the same name overrides one. Names and
 /// spec fields are sorted.
-pub(crate) const BUILT_IN: [(&str, &str); 9] = [
+pub(crate) const BUILT_IN: [(&str, &str); 10] = [
     (
         "certificates-expiring",
         r#"{"description":"Device certificates expire soon or have expired. Renew them, or their devices cannot connect.","type":"certificate","within":"30d"}"#,
@@ -56,6 +56,10 @@ pub(crate) const BUILT_IN: [(&str, &str); 9] = [
     (
         "fleet-offline",
         r#"{"above":"30%","clear":"20%","description":"A large part of the fleet is offline.","for":"1m","min_devices":5,"severity":"critical","type":"offline"}"#,
+    ),
+    (
+        "imports-failing",
+        r#"{"description":"A device import was interrupted, or has failed rows. Correct the cause, and import the file again.","type":"device_import"}"#,
     ),
     (
         "nodes-down",

@@ -55,6 +55,13 @@ pub fn print_error(text: impl Display) {
     writeln!(io::stderr(), "{}", escape_output(&line, false)).unwrap_or_default();
 }
 
+/// Prints a warning, if there is one, to standard error.
+pub fn print_warning(warning: Option<impl Display>) {
+    if let Some(warning) = warning {
+        print_error(format_args!("warning: {warning}"));
+    }
+}
+
 /// Joins an error and its causes, and omits a cause that the text already contains.
 pub fn error_chain(error: &anyhow::Error) -> String {
     error.chain().fold(String::new(), |mut text, cause| {

@@ -10,7 +10,11 @@ use std::{
 use rcgen::{KeyPair, PublicKeyData as _, SanType};
 use rustls_pki_types::DnsName;
 use thiserror::Error;
-use umbel_core::{certificates::KeyKind, ids::DeviceId, time::Timestamp};
+use umbel_core::{
+    certificates::{KeyKind, shortened_validity},
+    ids::DeviceId,
+    time::Timestamp,
+};
 
 use crate::{
     csr::SigningRequest,
@@ -22,7 +26,7 @@ use crate::{
 };
 
 /// Some clients reject server certificates that are valid for more than 398 days.
-const SERVER_VALIDITY: Duration = Duration::from_hours(24 * 397);
+pub const SERVER_VALIDITY: Duration = Duration::from_hours(24 * 397);
 
 /// Failure to create or read a certificate. Nothing was issued.
 #[derive(Debug, Error)]
@@ -191,6 +195,11 @@ impl CertificateAuthority {
 
     pub const fn signer(&self) -> &Signer {
         &self.signer
+    }
+
+    /// Returns a warning if this CA expires too early for a certificate with this validity.
+    pub fn validity_warning(&self, validity: Duration, now: Timestamp) -> Option<String> {
+        shortened_validity(validity, now, self.signer.period().expires_at())
     }
 
     /// Issues a device certificate and key. The certificate is long-lived because nothing renews

@@ -34,7 +34,7 @@ mod validity;
 mod version1;
 
 pub use bundle::certificates_only;
-pub use ca::{CertificateAuthority, CertificateWithKey, PkiError};
+pub use ca::{CertificateAuthority, CertificateWithKey, PkiError, SERVER_VALIDITY};
 pub use credentials::check_credentials;
 pub use crl::{CRL_VALIDITY, CrlEntry, revocation_list_pem};
 pub use csr::{CsrError, SigningRequest};

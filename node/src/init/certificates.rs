@@ -9,12 +9,12 @@ use umbel_actors::ports::Clock as _;
 use umbel_core::certificates::KeyKind;
 use umbel_ctl::{
     commands::client::{Client, Method},
-    output::print_error,
+    output::{print_error, print_warning},
     ownership::{Reader, create_folder, grant_read},
 };
 use umbel_pki::{
-    CERTIFICATE_FILE, CertificateAuthority, KEY_FILE, load_certificates, public_key, server_names,
-    write_certificate,
+    CERTIFICATE_FILE, CertificateAuthority, KEY_FILE, SERVER_VALIDITY, load_certificates,
+    public_key, server_names, write_certificate,
 };
 
 use super::layout::{Layout, is_present};
@@ -63,6 +63,7 @@ pub(super) fn create_missing(layout: &Layout, names: &[String], args: &InitArgs)
         ca.issue_server_with(&all_names, args.key_type.unwrap_or_default(), now)?
             .write(directory, "server")?;
     }
+    print_warning(ca.validity_warning(SERVER_VALIDITY, now));
     grant_read(Reader::Server, &certificate)?;
     grant_read(Reader::Server, &key)?;
     check_key_type(&certificate, args)

@@ -50,6 +50,7 @@ fn examples() -> [(Kind, &'static str, Value); 3] {
     let rules = json!([
         {"type": "offline"}, {"type": "rollout"}, {"type": "certificate"}, {"type": "node"}, {"type": "sink"}, {"type": "site"},
         {"type": "rollout_failures"},
+        {"type": "device_import"},
         {"type": "query", "match": "site:hq"},
         {"type": "metric", "metric": "m", "value_above": 1},
         {"type": "absent", "metric": "m", "silent_for": "1m"},

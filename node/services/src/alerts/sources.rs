@@ -21,6 +21,7 @@ use umbel_core::{
 use super::metrics::Series;
 use crate::{
     cluster::{ClusterService, Node, NodeState},
+    device_import::monitor,
     rollouts::{DRIVER_ACTOR, PROGRESS_BATCH_SIZE},
     rules::{self, RuleLoss},
     sinks::SinkService,
@@ -95,6 +96,7 @@ impl Sources {
             Condition::Certificate(window) => {
                 self.certificates(*window, now).await.map_err(unserved)
             },
+            Condition::DeviceImport => monitor::evaluate(&self.router, now).await,
             Condition::Node => {
                 let (mut evaluation, loss) =
                     tokio::join!(self.nodes(), Box::pin(self.rule_loss(state)));

@@ -13,7 +13,7 @@ use umbel_actors::ports::{BoxFuture, Clock};
 use umbel_cluster::meta::{CatalogError, CatalogStore};
 use umbel_core::{
     catalog::{Catalog, Kind},
-    certificates::KeyKind,
+    certificates::{KeyKind, shortened_validity},
     cluster::Secret,
     ids::{DeviceId, Name},
     provisioning::CaSpec,
@@ -66,6 +66,8 @@ pub struct IssuedCertificate {
     pub ca: Name,
     /// The certificate of the issuing CA.
     pub issuer: CertificateDer<'static>,
+    /// Present if the certificate expires earlier than requested, because its CA does.
+    pub warning: Option<String>,
 }
 
 #[derive(Debug, Error)]
@@ -161,11 +163,19 @@ impl Signers {
             },
         };
 
+        let warning = shortened_validity(request.validity, now, ca.period.expires_at());
+        // The AWS API issues such certificates, and its responses have no field for a warning.
+        if request.device.is_none()
+            && let Some(warning) = &warning
+        {
+            tracing::warn!(authority = %ca.name, "{warning}");
+        }
         Ok(IssuedCertificate {
             certificate,
             key,
             ca: ca.name.clone(),
             issuer: ca.certificate.clone(),
+            warning,
         })
     }
 

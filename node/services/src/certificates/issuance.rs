@@ -135,6 +135,8 @@ pub struct SignedCertificate {
     pub der: CertificateDer<'static>,
     pub pem: String,
     pub expires_at: Timestamp,
+    /// Present if the certificate expires earlier than requested, because its CA does.
+    pub warning: Option<String>,
 }
 
 /// Failure to issue a certificate.

@@ -135,6 +135,7 @@ impl CertificateIssuer {
             der: issued.certificate.der,
             pem: issued.certificate.pem,
             expires_at: period.expires_at(),
+            warning: issued.warning,
         })
     }
 
@@ -176,6 +177,7 @@ impl CertificateIssuer {
             der,
             pem: stored.pem,
             expires_at: stored.not_after,
+            warning: None,
         })
     }
 
@@ -498,7 +500,19 @@ impl CertificateIssuer {
     }
 
     /// Issues a certificate without a device, for a CSR or for a generated key.
-    pub fn make(
+    pub fn issue_unattached(
+        &self,
+        _scope: FleetScope,
+        csr: Option<SigningRequest>,
+        status: Status,
+        method: &'static str,
+        client_ids: ClientIdScope,
+    ) -> BoxFuture<'_, Result<UnattachedCertificate, IssuanceError>> {
+        self.issue_unchecked(csr, status, method, client_ids)
+    }
+
+    /// Like [`Self::issue_unattached`], for a service that has authorized the future device.
+    pub(crate) fn issue_unchecked(
         &self,
         csr: Option<SigningRequest>,
         status: Status,

@@ -4,7 +4,9 @@
 //! replicated key-value store, so any node can report them. No node takes over from a failed one:
 //! the import is idempotent, and the user repeats it.
 
+mod delivery;
 mod model;
+pub(crate) mod monitor;
 mod row;
 mod run;
 mod store;

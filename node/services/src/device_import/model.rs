@@ -15,6 +15,9 @@ pub struct DeviceImport {
     /// The cause of an interruption.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// Present if certificates expire earlier than requested, because their CA does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
     /// Number of rows in the file.
     pub total: usize,
     /// The rows processed so far. After an interruption, up to 128 more may have been applied.

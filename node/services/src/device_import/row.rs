@@ -1,6 +1,9 @@
 //! Plans and applies one row, with the checks of the single-device API.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 use futures_util::{FutureExt as _, future::try_join_all};
 use serde_json::{Value, json};
@@ -10,7 +13,7 @@ use umbel_core::{
     access::{Area, Permissions, Verb},
     audit::{Difference, difference},
     certificates::Status,
-    device::{Attributes, ENROLLMENT_ATTRIBUTE, enrolled_with, enrollment_marker},
+    device::{Attributes, ENROLLMENT_ATTRIBUTE, enrollment_marker},
     device_import::{DeviceRow, ValidRow},
     ids::DeviceId,
     json::members,
@@ -19,7 +22,8 @@ use umbel_pki::{SigningRequest, certificate_id};
 
 use super::{
     CertificateMode, DeviceChange, DeviceImportCertificate, DeviceImportRowStatus as RowStatus,
-    ImportOptions, concurrent_write, describe, internal, is_outage, retry, run::BATCH_ROWS,
+    ImportOptions, ImportStore, concurrent_write, describe, internal, is_outage, retry,
+    run::BATCH_ROWS,
 };
 use crate::{
     Services,
@@ -50,10 +54,16 @@ pub(super) struct Plan {
 pub(super) struct Effects {
     pub(super) changes: Vec<DeviceChange>,
     pub(super) certificate: Option<DeviceImportCertificate>,
+    pub(super) warning: Option<String>,
 }
+
+/// Caches [`ImportStore::are_keys_available`] by import ID, for the duration of one import.
+pub(super) type KeyAvailability = Mutex<BTreeMap<String, bool>>;
 
 pub(super) struct RowImporter<'a> {
     services: &'a Services,
+    store: &'a ImportStore,
+    available_keys: &'a KeyAvailability,
     permissions: Arc<Permissions>,
     options: ImportOptions,
     /// Keeps a batch from filling the queue for RSA keys, which other clients share.
@@ -84,12 +94,15 @@ fn patch_keeping_marker(row: &ValidRow, stored: &Attributes) -> Result<String, S
 
 impl<'a> RowImporter<'a> {
     pub(super) fn new(
-        services: &'a Services,
+        store: &'a ImportStore,
+        available_keys: &'a KeyAvailability,
         rights: Arc<Permissions>,
         options: ImportOptions,
     ) -> Self {
         Self {
-            services,
+            services: &store.services,
+            store,
+            available_keys,
             permissions: rights,
             options,
             key_generation: Mutex::default(),
@@ -126,7 +139,7 @@ impl<'a> RowImporter<'a> {
 
         if plan.needs_certificate {
             let issued = retry(|| self.issue(&row.device, &plan).boxed()).await;
-            let issued = issued.map_err(|error| {
+            let (issued, warning) = issued.map_err(|error| {
                 let detail = format!(
                     "the device is saved, but got no certificate: {}",
                     describe(&error)
@@ -142,6 +155,7 @@ impl<'a> RowImporter<'a> {
                 },
             ));
             effects.certificate = Some(issued);
+            effects.warning = warning;
         }
         Ok(plan.status)
     }
@@ -202,7 +216,8 @@ impl<'a> RowImporter<'a> {
         })
     }
 
-    /// The certificate of an import counts only after [`mark_enrolled`]. Until then, its key may be lost.
+    /// The certificate of an import counts only after [`mark_enrolled`], and only if its key is
+    /// in use or available.
     async fn has_certificate(
         &self,
         id: &DeviceId,
@@ -212,17 +227,31 @@ impl<'a> RowImporter<'a> {
             return Ok(false);
         };
         let certificates = Box::pin(self.services.fleet.certificates_of(id)).await?;
+        let marker = device
+            .record
+            .attributes
+            .free
+            .get(ENROLLMENT_ATTRIBUTE)
+            .map_or("", String::as_str);
+        let marked_id = marker.split(' ').nth(1).unwrap_or_default();
+        let is_key_available = match marker.split(' ').nth(2) {
+            Some(import) => Box::pin(self.are_keys_available(import)).await?,
+            None => true,
+        };
+
         let now = self.services.clock.wall();
         let mut active = certificates.iter().filter(|certificate| {
-            certificate.status == Status::Active && certificate.not_after > now
+            let is_lost = !is_key_available
+                && certificate.last_used.is_none()
+                && certificate.id.to_string() == marked_id;
+            certificate.status == Status::Active && certificate.not_after > now && !is_lost
         });
         let is_blocked = certificates
             .iter()
             .any(|certificate| matches!(certificate.status, Status::Revoked | Status::Inactive));
         if !is_blocked {
             return Ok(active.any(|certificate| {
-                certificate.origin != ORIGIN
-                    || enrolled_with(&device.record, &certificate.id.to_string())
+                certificate.origin != ORIGIN || certificate.id.to_string() == marked_id
             }));
         }
 
@@ -233,6 +262,19 @@ impl<'a> RowImporter<'a> {
             ));
         }
         Ok(true)
+    }
+
+    async fn are_keys_available(&self, import: &str) -> Result<bool, ServiceError> {
+        let cached = self.available_keys.lock().await.get(import).copied();
+        if let Some(is_available) = cached {
+            return Ok(is_available);
+        }
+        let is_available = self.store.are_keys_available(import).await?;
+        self.available_keys
+            .lock()
+            .await
+            .insert(import.to_owned(), is_available);
+        Ok(is_available)
     }
 
     /// `uncertain` keeps the plan of an attempt with an unknown outcome, which a retry would find unchanged.
@@ -267,11 +309,12 @@ impl<'a> RowImporter<'a> {
         }
     }
 
+    /// Returns the certificate, and a warning if its CA shortened the validity.
     async fn issue(
         &self,
         device: &DeviceId,
         plan: &Plan,
-    ) -> Result<DeviceImportCertificate, ServiceError> {
+    ) -> Result<(DeviceImportCertificate, Option<String>), ServiceError> {
         let issuer = &self.services.issuer;
         let (request, private_key) = if let Some(csr) = &plan.csr {
             (csr.clone(), None)
@@ -291,23 +334,29 @@ impl<'a> RowImporter<'a> {
             method: ORIGIN,
         };
         let signed = issuer.sign(order).await?;
-        Ok(DeviceImportCertificate {
+        let certificate = DeviceImportCertificate {
             device: device.to_string(),
             id: certificate_id(&signed.der).to_string(),
             certificate: signed.pem,
             private_key,
             expires_at: signed.expires_at.into(),
-        })
+        };
+        Ok((certificate, signed.warning))
     }
 }
 
-/// Records that a device's key is stored. This also keeps a bootstrap certificate from claiming the ID.
+/// Records where a device's key is stored, as `TIME CERTIFICATE IMPORT`.
+/// This also keeps a bootstrap certificate from claiming the ID.
 pub(super) async fn mark_enrolled(
     services: &Services,
+    import: &str,
     certificate: &DeviceImportCertificate,
 ) -> Result<(), ServiceError> {
     let device = &DeviceId::parse(&certificate.device).map_err(internal)?;
-    let marker = enrollment_marker(services.clock.wall(), &certificate.id);
+    let marker = enrollment_marker(
+        services.clock.wall(),
+        &format!("{} {import}", certificate.id),
+    );
     let patch = &json!({ "attributes": { ENROLLMENT_ATTRIBUTE: marker } }).to_string();
     let write = move || {
         async move {

@@ -9,7 +9,8 @@ use futures_util::{
 use tokio::{task::yield_now, time::sleep};
 use umbel_actors::{caller::RequestContext, ports::BoxFuture};
 use umbel_core::{
-    access::Permissions,
+    access::{AccessScope, Area, Permissions, Verb},
+    certificates::shortened_validity,
     device_import::{DeviceFile, DeviceRow},
     time::Timestamp,
 };
@@ -18,7 +19,7 @@ use super::{
     CertificateMode, DeviceImport, DeviceImportCounts, DeviceImportPreview, DeviceImportRow,
     DeviceImportRowStatus as RowStatus, DeviceImportState as State, ImportCaller, ImportOptions,
     ImportStore, describe, is_outage, retry,
-    row::{Effects, RowImporter, mark_enrolled},
+    row::{Effects, KeyAvailability, RowImporter, mark_enrolled},
     store::Record,
 };
 use crate::{
@@ -35,14 +36,16 @@ const PREVIEW_CHANGES_MAX: usize = 100;
 
 /// Runs every check of an import, and changes nothing.
 pub fn preview(
-    services: &Services,
+    store: &ImportStore,
     rights: Arc<Permissions>,
     mut file: DeviceFile,
     options: ImportOptions,
 ) -> BoxFuture<'_, Result<DeviceImportPreview, ServiceError>> {
     Box::pin(async move {
+        let services = store.services.as_ref();
         require_ca(services, options)?;
-        let importer = RowImporter::new(services, rights, options);
+        let available_keys = KeyAvailability::default();
+        let importer = RowImporter::new(store, &available_keys, rights, options);
         let mut counts = DeviceImportCounts::default();
         let mut rows = Vec::new();
         let mut ca_expiry: Option<Timestamp> = None;
@@ -89,24 +92,25 @@ pub fn preview(
     })
 }
 
-/// The server cannot know whether the keys of an earlier import were saved.
+/// The server cannot know whether downloaded keys still exist.
 fn skipped_note(counts: DeviceImportCounts, options: ImportOptions) -> Option<String> {
     let skipped = counts.created + counts.updated + counts.unchanged - counts.certificates;
     (options.certificates == CertificateMode::Missing && skipped > 0).then(|| {
-format!("Devices that already have a certificate and get no new key: {skipped}. If you do not have their keys, use --reissue (certificates=all).")
-})
+        format!("Devices that already have a certificate and get no new key: {skipped}. If you do not have their keys, use --reissue (certificates=all).")
+    })
 }
 
 fn expiry_note(services: &Services, options: ImportOptions, ca_expiry: Timestamp) -> String {
     let validity = options.validity.unwrap_or(services.issuer.validity.device);
-    let requested = services.clock.wall() + validity;
-    if requested <= ca_expiry {
-        return format!("The new certificates expire at {}.", requested.rfc3339());
-    }
-    format!(
-        "Warning: certificates expire with their CA at {}, not at {}. For the full validity, import a CA that expires later.",
-        ca_expiry.rfc3339(),
-        requested.rfc3339()
+    let now = services.clock.wall();
+    shortened_validity(validity, now, ca_expiry).map_or_else(
+        || {
+            format!(
+                "The new certificates expire at {}.",
+                ca_expiry.min(now + validity).rfc3339()
+            )
+        },
+        |warning| format!("Warning: {warning}"),
     )
 }
 
@@ -119,13 +123,21 @@ pub fn start(
 ) -> BoxFuture<'static, Result<DeviceImport, ServiceError>> {
     Box::pin(async move {
         require_ca(&store.services, options)?;
-        let record = store.create(file.total).await?;
+        let mut record = store.create(file.total).await?;
+        if let Err(error) = store.monitor(&record.import, &file.first_id).await {
+            record.import.state = State::Interrupted;
+            record.import.reason = Some(describe(&error));
+            store.save(&mut record).await?;
+            return Err(error);
+        }
         let import = record.import.clone();
 
         let job = Job {
             store,
             caller,
             options,
+            first_id: file.first_id.clone(),
+            available_keys: KeyAvailability::default(),
         };
         // After a panic, the lease expires and the import shows as interrupted.
         drop(tokio::spawn(
@@ -164,6 +176,8 @@ struct Job {
     store: ImportStore,
     caller: Box<dyn ImportCaller>,
     options: ImportOptions,
+    first_id: String,
+    available_keys: KeyAvailability,
 }
 
 impl Job {
@@ -184,6 +198,10 @@ impl Job {
             record.import.reason = Some(reason);
             State::Interrupted
         });
+        // First, because a client can delete the import as soon as it has ended.
+        if let Err(error) = self.store.monitor(&record.import, &self.first_id).await {
+            tracing::warn!(import = %id, error = describe(&error), "cannot update the alert state of a device import");
+        }
         if let Err(error) = self.store.save(&mut record).await {
             tracing::warn!(import = %id, error = describe(&error), "cannot store the result of a device import");
         }
@@ -229,8 +247,14 @@ impl Job {
         record: &mut Record,
     ) -> Result<(), ServiceError> {
         let services = self.store.services.as_ref();
-        let rights = retry(|| self.caller.authorize()).await?;
-        let importer = RowImporter::new(services, rights, self.options);
+        let permissions = retry(|| self.caller.authorize()).await?;
+        if permissions.scope(Area::Devices, Verb::Write) == AccessScope::Nothing {
+            let detail = "the caller lost the permission to write devices";
+            return Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
+        }
+
+        let importer =
+            RowImporter::new(&self.store, &self.available_keys, permissions, self.options);
         let mut effects: Vec<_> = batch.iter().map(|_| Effects::default()).collect();
         let writes: Vec<_> = batch
             .iter()
@@ -252,6 +276,11 @@ impl Job {
             record.import.counts.add_row(status);
         }
 
+        if record.import.warning.is_none() {
+            record.import.warning = effects
+                .iter_mut()
+                .find_map(|effects| effects.warning.take());
+        }
         let certificates: Vec<_> = effects
             .iter_mut()
             .filter_map(|effects| effects.certificate.take())
@@ -271,7 +300,7 @@ impl Job {
         // The keys can be downloaded now, so a repeated import may skip these devices.
         let markers: Vec<_> = certificates
             .iter()
-            .map(|certificate| mark_enrolled(services, certificate).boxed())
+            .map(|certificate| mark_enrolled(services, &record.import.id, certificate).boxed())
             .collect();
         try_join_all(markers).boxed().await?;
         outage.map_or(Ok(()), Err)

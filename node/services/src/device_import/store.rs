@@ -1,7 +1,7 @@
 //! The imports of one caller in the key-value store: one value lists them, and each batch adds
 //! pages of results. Pages with private keys are encrypted like the key of a CA.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -23,7 +23,7 @@ use crate::{
     error::{Kind, ServiceError},
 };
 
-const RETENTION: Duration = Duration::from_hours(7 * 24);
+pub(super) const RETENTION: Duration = Duration::from_hours(7 * 24);
 /// An import that has not reported for this long counts as interrupted.
 const LEASE: Duration = Duration::from_secs(30);
 const IMPORTS_MAX: usize = 10;
@@ -35,7 +35,7 @@ const DELETE_CONCURRENCY: usize = 16;
 pub(super) struct Record {
     pub(super) import: DeviceImport,
     failure_pages: usize,
-    certificate_pages: usize,
+    pub(super) certificate_pages: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,12 +65,14 @@ pub struct ResultPage<T> {
     pub items: Vec<T>,
     /// The position at which to continue.
     pub next: Option<usize>,
+    /// The stored pages that the items come from.
+    pub pages: Range<usize>,
 }
 
 /// The imports of one user or token. No other caller can read them.
 pub struct ImportStore {
     pub(super) services: Arc<Services>,
-    key: String,
+    pub(super) key: String,
 }
 
 impl ImportStore {
@@ -114,6 +116,7 @@ impl ImportStore {
             return Err(conflict(format!("import {id} is running: cancel it first")));
         }
 
+        self.close_receipt(&record).await?;
         let mut deletions = Vec::new();
         for series in [Series::Certificates, Series::Failures] {
             // An interrupted import can have written one more page than it counted.
@@ -218,6 +221,9 @@ impl ImportStore {
         }
 
         if !certificates.is_empty() {
+            if record.certificate_pages == 0 {
+                self.open_receipt(record).await?;
+            }
             let key = record.page_key(Series::Certificates, record.certificate_pages);
             let plain = serde_json::to_string(certificates).map_err(internal)?;
             let page = self
@@ -247,6 +253,7 @@ impl ImportStore {
                 return Ok(ResultPage {
                     items,
                     next: Some(page),
+                    pages: from..page,
                 });
             }
 
@@ -261,17 +268,21 @@ impl ImportStore {
             })?;
             items.extend(serde_json::from_str::<Vec<T>>(&text).map_err(internal)?);
         }
-        Ok(ResultPage { items, next: None })
+        Ok(ResultPage {
+            items,
+            next: None,
+            pages: from..record.pages(series),
+        })
     }
 
-    async fn delete_page(&self, key: String) -> Result<(), ServiceError> {
+    pub(super) async fn delete_page(&self, key: String) -> Result<(), ServiceError> {
         match self.read(&key).await? {
             Some(page) => self.swap(&key, Some(page), "", Timestamp::default()).await,
             None => Ok(()),
         }
     }
 
-    async fn record(&self, id: &str) -> Result<Record, ServiceError> {
+    pub(super) async fn record(&self, id: &str) -> Result<Record, ServiceError> {
         let mut records = self.records().await?;
         find(&mut records, id).cloned()
     }
@@ -302,14 +313,17 @@ impl ImportStore {
         .await
     }
 
-    fn read<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<String>, ServiceError>> {
+    pub(super) fn read<'a>(
+        &'a self,
+        key: &'a str,
+    ) -> BoxFuture<'a, Result<Option<String>, ServiceError>> {
         Box::pin(async move {
             let values = self.services.fleet.kv()?;
             Ok(Box::pin(values.get(key)).await?)
         })
     }
 
-    fn swap<'a>(
+    pub(super) fn swap<'a>(
         &'a self,
         key: &'a str,
         expected: Option<String>,
@@ -353,11 +367,12 @@ fn credential_of(catalog: &Catalog, owner: &str) -> Option<String> {
     identity.or(user.password)
 }
 
-fn new_record(total: usize, now: Timestamp) -> Record {
+pub(super) fn new_record(total: usize, now: Timestamp) -> Record {
     let import = DeviceImport {
         id: format!("{:016x}", rand::random::<u64>()),
         state: State::Running,
         reason: None,
+        warning: None,
         total,
         counts: DeviceImportCounts::default(),
         started_at: now.into(),
@@ -371,7 +386,7 @@ fn new_record(total: usize, now: Timestamp) -> Record {
     }
 }
 
-fn decode(stored: Option<&str>, now: Timestamp) -> Result<Vec<Record>, ServiceError> {
+pub(super) fn decode(stored: Option<&str>, now: Timestamp) -> Result<Vec<Record>, ServiceError> {
     let mut records: Vec<Record> =
         serde_json::from_str(stored.unwrap_or("[]")).map_err(internal)?;
     records.retain(|record| record.import.expires_at.0 > now);

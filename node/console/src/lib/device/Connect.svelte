@@ -60,6 +60,7 @@
       </Button>
       <span class="muted">The certificate expires <Time at={issued.expires_at} />.</span>
     </div>
+    {#if issued.warning}<p class="notice warn">{issued.warning}</p>{/if}
     <details>
       <summary>Show the certificate, key and CA</summary>
       <div class="stack tight">

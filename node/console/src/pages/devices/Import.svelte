@@ -18,6 +18,7 @@
   let certificates = $state('none');
   let validFor = $state('');
   let opened = $state<string>();
+  const query = $derived({ certificates, valid_for: (certificates !== 'none' && validFor) || undefined });
   const scope = $derived(session.scope('devices', 'write'));
 
   const upload = (chosen: File) => ({
@@ -31,9 +32,7 @@
     async (signal) => {
       if (!file) return undefined;
       if (file.size > BYTES_MAX) throw new Error('The file is larger than 32 MiB. Split it into several files.');
-      return ok(
-        api.POST('/api/v1/device-import-preview', { ...upload(file), params: { query: { certificates } }, signal }),
-      );
+      return ok(api.POST('/api/v1/device-import-preview', { ...upload(file), params: { query }, signal }));
     },
     { while: () => false },
   );
@@ -45,7 +44,6 @@
 
   async function start() {
     if (!file) return false;
-    const query = { certificates, valid_for: validFor || undefined };
     opened = (await ok(api.POST('/api/v1/device-imports', { ...upload(file), params: { query } }))).id;
     file = undefined;
     return false;
@@ -106,7 +104,9 @@
             {count(failed)} invalid.
             {#if certificates !== 'none'}{plural(issued, 'certificate')} to issue.{/if}
           </p>
-          {#each value.notes as note (note)}<p class="notice idle">{note}</p>{/each}
+          {#each value.notes as note (note)}<p class="notice {note.startsWith('Warning:') ? 'warn' : 'idle'}">
+              {note}
+            </p>{/each}
           <ImportRows label="Preview" rows={value.rows} total={created + updated + failed} />
         {/if}
       {/snippet}

@@ -48,6 +48,7 @@
       <p class="notice {failed > 0 ? 'warn' : 'info'}" role="status" aria-busy={isActive(job)}>
         {count(created)} created, {count(updated)} updated, {count(unchanged)} unchanged, {count(failed)} failed.
       </p>
+      {#if job.warning}<p class="notice warn">{job.warning}</p>{/if}
 
       {#if isActive(job)}
         <div class="row">

@@ -6,6 +6,7 @@
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
+    sync::OnceLock,
     time::Duration,
 };
 
@@ -13,7 +14,7 @@ use anyhow::{Context as _, Result, bail};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use umbel_core::{certificates::KeyKind, ids::DeviceId};
 use umbel_pki::{DeviceKey, SigningRequest};
@@ -29,7 +30,7 @@ use crate::{
         failure::CommandError,
         retry::{is_throttled, retry},
     },
-    output::print_line,
+    output::{print_line, print_warning},
     ownership::{Reader, create_folder, grant_read},
     progress::Progress,
     text_file,
@@ -87,6 +88,7 @@ pub(super) async fn issue(
     }
 
     let client = &client;
+    let first_warning = &OnceLock::new();
     let total = rows.len();
     let mut progress = Progress::start();
     let tasks = rows.into_iter().map(|(line, row)| async move {
@@ -96,7 +98,7 @@ pub(super) async fn issue(
                 outcome(
                     line,
                     Some(id),
-                    issue_one(client, valid_row, keys, dry_run).await,
+                    issue_one(client, valid_row, keys, dry_run, first_warning).await,
                 )
             },
             Err((id, error)) => outcome(line, id, Err(error)),
@@ -114,6 +116,8 @@ pub(super) async fn issue(
         progress.update(format_args!("processed {processed} of {total} devices"));
     }
 
+    progress.clear();
+    print_warning(first_warning.get());
     if refused > 0 {
         bail!("{refused} of {processed} rows are refused: see their output lines for the reasons");
     }
@@ -191,6 +195,7 @@ async fn issue_one(
         valid_for,
     }: &KeyOptions,
     dry_run: bool,
+    first_warning: &OnceLock<String>,
 ) -> Result<(&'static str, Option<PathBuf>)> {
     // The record comes first, because its site selects the CA and brings the device into the caller's scope.
     if let Some(fields) = fields.filter(|_| !dry_run) {
@@ -220,6 +225,12 @@ async fn issue_one(
     let query = validity_query(*valid_for);
     let register = || client.send(Method::POST, &endpoint, &query, Some(body.clone()), None);
     let response = retry(is_throttled, register).await?;
+    if let Some(warning) = response
+        .pointer("/certificate/warning")
+        .and_then(Value::as_str)
+    {
+        first_warning.get_or_init(|| warning.to_owned());
+    }
 
     let pem = response.pointer("/certificate/device_cert");
     let pem = pem.and_then(|pem| BASE64.decode(pem.as_str()?).ok());

@@ -14,15 +14,15 @@ use umbel_core::{
     ids::DeviceId,
 };
 use umbel_pki::{
-    CERTIFICATE_FILE, CertificateAuthority, CertificateWithKey, KEY_FILE, NewKey, Signer,
-    SigningRequest,
+    CERTIFICATE_FILE, CertificateAuthority, CertificateWithKey, KEY_FILE, NewKey, SERVER_VALIDITY,
+    Signer, SigningRequest,
 };
 
 pub use super::ca_args::CaArgs;
 use super::ca_args::{CaCommand, CatalogCaArgs};
 use crate::{
     Exit, clock, commands,
-    output::{error_chain, print_error, print_line},
+    output::{error_chain, print_error, print_line, print_warning},
     ownership::{Reader, create_folder, grant_read},
 };
 
@@ -179,6 +179,7 @@ async fn run_local(folder: PathBuf, command: CaCommand) -> Result<String> {
 
             create_folder(&out).with_context(|| out.display().to_string())?;
             parent_ca.intermediate(&out, &name, now)?;
+            print_warning(parent_ca.validity_warning(LONG_VALIDITY, now));
             grant_read(Reader::Server, &out.join(CERTIFICATE_FILE))?;
             grant_read(Reader::Owner, &out.join(KEY_FILE))?;
             Ok(format!(
@@ -194,7 +195,9 @@ async fn run_local(folder: PathBuf, command: CaCommand) -> Result<String> {
             out,
             key_type,
         } => {
-            let issued = load(&folder)?.issue_server_with(&names, key_type, now)?;
+            let ca = load(&folder)?;
+            let issued = ca.issue_server_with(&names, key_type, now)?;
+            print_warning(ca.validity_warning(SERVER_VALIDITY, now));
             write(&issued, &out.unwrap_or(folder), "server", Reader::Server)
         },
     }
@@ -213,9 +216,11 @@ fn sign_csr(
     let request = request.with_context(shown)?;
 
     let validity = valid_for.unwrap_or(LONG_VALIDITY);
-    let signed = load(folder)?
+    let ca = load(folder)?;
+    let signed = ca
         .signer()
         .sign_device(&device, &request, validity, clock::now())?;
+    print_warning(ca.validity_warning(validity, clock::now()));
 
     create_folder(out).with_context(|| out.display().to_string())?;
     let path = signed.write(out, device.as_str())?;
@@ -232,6 +237,7 @@ fn issue_with_new_key(
     let key = NewKey::generate(key_type)?;
     let now = clock::now();
     let validity = valid_for.unwrap_or(LONG_VALIDITY);
+    print_warning(ca.validity_warning(validity, now));
     Ok(CertificateWithKey {
         certificate: ca
             .signer()

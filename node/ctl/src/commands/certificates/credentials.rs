@@ -26,7 +26,7 @@ use crate::{
         show::{Style, cell, text},
         table::pairs,
     },
-    output::error_chain,
+    output::{error_chain, print_warning},
     ownership::{Reader, create_folder, grant_read},
     text_file,
 };
@@ -145,6 +145,7 @@ impl Request {
             grant_read(Reader::Owner, file).map_err(failed_at(file))?;
         }
         self.is_finished = true;
+        print_warning(issued.get("warning").and_then(Value::as_str));
 
         let [key, certificate, ca] = files.map(|file| file.display().to_string());
         let result = json!({
@@ -223,6 +224,7 @@ impl Request {
             )));
         }
 
+        print_warning(ca.signer.validity_warning(validity, clock::now()));
         Ok(
             json!({ "id": record.get("id"), "expires_at": record.get("not_after"), "certificate": pem, "ca": ca.pem }),
         )

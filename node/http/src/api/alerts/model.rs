@@ -225,7 +225,7 @@ pub(crate) struct Deliveries {
 pub(crate) struct AlertRuleSpec {
     /// The type of the rule. `offline`, `query`, `metric` and `absent` count devices.
     #[schema(
-        pattern = "^(offline|query|metric|absent|stream|rollout|rollout_failures|certificate|node|sink|site)$",
+        pattern = "^(offline|query|metric|absent|stream|rollout|rollout_failures|certificate|node|sink|site|device_import)$",
         example = "offline"
     )]
     r#type: String,

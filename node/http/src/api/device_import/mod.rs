@@ -180,6 +180,9 @@ async fn certificates(
         .await?;
     let issued = page.items.len();
     retain_permitted(&context.services, &principal.permissions, &mut page.items).await?;
+    if page.items.len() == issued {
+        store.record_download(&import_id, page.pages.clone()).await;
+    }
 
     let next = page.next.map(|next| next.to_string());
     Ok(

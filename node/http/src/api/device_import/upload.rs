@@ -14,10 +14,7 @@ use tokio::{
     task::spawn_blocking,
 };
 use umbel_actors::{Refused, ports::BoxFuture};
-use umbel_core::{
-    access::{AccessScope, Area, Permissions, Verb},
-    device_import::DeviceFile,
-};
+use umbel_core::{access::Permissions, device_import::DeviceFile};
 use umbel_services::{
     access::{Permit, Principal},
     device_import::{
@@ -149,8 +146,8 @@ pub(super) async fn preview(
     let _slot = context.imports.previews.acquire().await;
     let file = upload.decode().await?;
 
-    let expected =
-        device_import::preview(&context.services, principal.permissions, file, options).await?;
+    let store = ImportStore::new(&context.services, principal.owner_name());
+    let expected = device_import::preview(&store, principal.permissions, file, options).await?;
     Ok((Extension(Change::Nothing), Json(expected)).into_response())
 }
 
@@ -238,22 +235,13 @@ impl ImportCaller for Caller {
                 return Ok(Arc::clone(&self.permissions));
             };
 
-            let forbidden = |detail: String| ServiceError::new(Kind::Forbidden).with_detail(detail);
-            let rights = match Box::pin(credential.check()).await {
-                Ok(principal) => principal.permissions,
-                Err(AuthenticationError::Catalog(_)) => return Err(Refused::Unavailable.into()),
-                Err(error) => {
-                    return Err(forbidden(format!(
-                        "the credential that started the import is no longer valid: {error}"
-                    )));
-                },
-            };
-            if rights.scope(Area::Devices, Verb::Write) == AccessScope::Nothing {
-                return Err(forbidden(
-                    "the caller lost the permission to write devices".to_owned(),
-                ));
+            match Box::pin(credential.check()).await {
+                Ok(principal) => Ok(principal.permissions),
+                Err(AuthenticationError::Catalog(_)) => Err(Refused::Unavailable.into()),
+                Err(error) => Err(ServiceError::new(Kind::Forbidden).with_detail(format!(
+                    "the credential that started the import is no longer valid: {error}"
+                ))),
             }
-            Ok(rights)
         })
     }
 

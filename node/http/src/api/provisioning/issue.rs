@@ -58,6 +58,9 @@ struct IssuedCertificate {
     ca: String,
     /// When the device certificate expires.
     expires_at: Moment,
+    /// Present if the certificate expires earlier than requested, because its CA does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
     /// The MQTT endpoint of the responding node. Null if it has no TLS listener for device certificates.
     #[schema(required)]
     mqtt: Option<MqttEndpoint>,
@@ -174,6 +177,7 @@ pub(crate) async fn issue(
         private_key,
         ca: cas.iter().map(pem).collect(),
         expires_at: certificate.expires_at.into(),
+        warning: certificate.warning,
         mqtt: issuer.mqtt_port().and_then(endpoint),
         api_port: issuer.api_port(),
     };

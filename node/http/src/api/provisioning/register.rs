@@ -101,6 +101,9 @@ pub(crate) struct DeviceCertificateBundle {
     /// When the device certificate expires. To renew it, the device registers again with it after two thirds of its lifetime.
     #[schema(value_type = String, format = DateTime)]
     expires_at: Moment,
+    /// Present if the certificate expires earlier than requested, because its CA does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 /// Endpoint addresses. They use the host name that the device connected to.
@@ -204,6 +207,7 @@ async fn provision(
             device_cert: BASE64.encode(&certificate.pem),
             ca_chain: BASE64.encode(ca_chain),
             expires_at: certificate.expires_at.into(),
+            warning: certificate.warning,
         },
         config: RawValue::from_string(body::text(config))
             .unwrap_or_else(|_never| RawValue::NULL.to_owned()),

@@ -85,6 +85,14 @@ impl<'a> User<'a> {
         self.wait(&path).await["counts"].take()
     }
 
+    /// Returns the findings of an alert rule for imports.
+    async fn alerts(&self) -> Value {
+        let rule = r#"{"spec":{"type":"device_import"}}"#;
+        let response = self.send("POST", "alert-rule-preview", rule).await;
+        assert_eq!(response.status, 200, "{response:?}");
+        response.json()["groups"].take()
+    }
+
     async fn create_ca(&self) {
         let ca = Signer::create("devices", NOW).expect("a CA");
         let body = json!({"spec": {"certificate": ca.certificate().pem, "key": ca.key()}});
@@ -205,6 +213,10 @@ async fn an_import_ends_when_it_is_canceled_or_its_token_is_revoked() {
     };
     timeout(TIMEOUT, ended).await.unwrap();
     assert!(store.list().await.unwrap()[0].counts.created < 20_000);
+
+    let alerts = User::new(&api, "admin", role("admin")).alerts().await;
+    assert_eq!(alerts.as_array().unwrap().len(), 1, "{alerts}");
+    assert!(alerts.to_string().contains("was interrupted"), "{alerts}");
 }
 
 #[tokio::test]
@@ -338,4 +350,51 @@ async fn a_device_with_an_older_active_certificate_is_updated_without_a_new_one(
     let counts = admin.counts("certificates=missing", "id,site\na,hq").await;
     assert_eq!(counts["updated"], 1);
     assert_eq!(counts["certificates"], 0);
+}
+
+#[tokio::test]
+async fn a_repeated_import_replaces_keys_unless_they_were_downloaded_and_deleted() {
+    let api = SecureApi::new().await;
+    let admin = User::new(&api, "admin", role("admin"));
+    admin.create_ca().await;
+    for (name, downloads, deletes, reissued) in [
+        ("abandoned", false, false, 1),
+        ("discarded", false, true, 1),
+        ("unconfirmed", true, false, 1),
+        ("saved", true, true, 0),
+    ] {
+        let owner = User::new(&api, name, role("operator"));
+        let file = format!("id\n{name}");
+        let path = owner.start("certificates=missing", &file).await;
+        owner.wait(&path).await;
+        if downloads {
+            owner.get(&format!("{path}/certificates")).await;
+        }
+        if deletes {
+            assert_eq!(owner.send("DELETE", &path, "").await.status, 204);
+        }
+        api.people.revoke(name);
+
+        let preview = admin
+            .send("POST", "device-import-preview?certificates=missing", &file)
+            .await;
+        let counts = admin.counts("certificates=missing", &file).await;
+        assert_eq!(counts["certificates"], reissued, "{name}");
+        assert_eq!(preview.json()["counts"], counts, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn failed_rows_alert_until_their_file_is_imported_completely() {
+    let api = SecureApi::new().await;
+    let admin = User::new(&api, "admin", role("admin"));
+    let path = admin.start("", "id\na\nbad id").await;
+    admin.wait(&path).await;
+    assert_eq!(admin.send("DELETE", &path, "").await.status, 204);
+    admin.counts("", "id\nanother\nfile").await;
+    let alerts = admin.alerts().await.to_string();
+    assert!(alerts.contains("failed for 1 of 2 rows"), "{alerts}");
+
+    admin.counts("", "id\na\nb").await;
+    assert_eq!(admin.alerts().await, json!([]));
 }

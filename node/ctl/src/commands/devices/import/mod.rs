@@ -23,7 +23,7 @@ use crate::{
         stdout_output,
         table::{columns, pairs},
     },
-    output::print_error,
+    output::{print_error, print_warning},
     progress::Progress,
     text_file,
 };
@@ -239,6 +239,7 @@ async fn follow(
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
     let mut import = wait(client, id).await?;
+    print_warning(import.get("warning").and_then(Value::as_str));
 
     let mut rows = Vec::new();
     let mut cursor = None;

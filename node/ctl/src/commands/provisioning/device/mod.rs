@@ -193,6 +193,7 @@ struct RegistrationResponse {
 struct CertificateBundle {
     device_cert: String,
     ca_chain: String,
+    warning: Option<String>,
 }
 
 /// Requests a certificate for an existing key, and stores it with the CA chain and the
@@ -254,6 +255,7 @@ async fn request_certificate(
         "certificate: until {}",
         format_unix_time(period.not_after)
     ))?;
+    output::print_warning(registration.certificate.warning.as_deref());
 
     let ca_chain = decode(&registration.certificate.ca_chain);
     let ca_chain = ca_chain.ok_or_else(|| invalid("there are no CA certificates"))?;

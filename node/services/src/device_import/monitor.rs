@@ -1,0 +1,206 @@
+//! The running and the failed imports of all callers, for alert rules of the type `device_import`.
+//!
+//! An import is listed before its first row, because a node that crashes cannot report a failure.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use serde::{Deserialize, Serialize};
+use umbel_actors::FleetRouter;
+use umbel_core::{
+    alerts::{Evaluation, Finding, Level},
+    time::Timestamp,
+};
+
+use super::{
+    DeviceImport, DeviceImportState as State, ImportStore, describe, internal, retry,
+    store::{RETENTION, decode},
+};
+use crate::{error::ServiceError, time::Moment};
+
+const KEY: &str = "device-import-monitor";
+const ENTRIES_MAX: usize = 100;
+/// A failure is final, so its alert resolves after this time.
+const ALERT_WINDOW: Duration = Duration::from_hours(24);
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Entry {
+    id: String,
+    /// The key of the caller's list, which holds the lease.
+    list: String,
+    /// With `total`, recognizes a repeated file, even after cells were corrected.
+    first_id: String,
+    total: usize,
+    updated_at: Moment,
+    /// A copy, because the CLI deletes a failed import after it has saved the keys.
+    failure: Option<String>,
+}
+
+impl Entry {
+    /// `stored` is the import in its caller's list.
+    fn finding(&self, stored: Option<&DeviceImport>, now: Timestamp) -> Option<Finding> {
+        let (problem, since) = match (&self.failure, stored) {
+            (Some(problem), _) => (problem.clone(), self.updated_at),
+            (None, Some(import)) => (failure(import)?, import.updated_at),
+            (None, None) => ("stopped without a result".to_owned(), self.updated_at),
+        };
+        let summary = format!("device import {} {problem}", self.id);
+        (now.since(since.0) < ALERT_WINDOW)
+            .then(|| Finding::new(&self.id, Level::Breached, &summary))
+    }
+}
+
+fn failure(import: &DeviceImport) -> Option<String> {
+    let failed = import.counts.failed;
+    match import.state {
+        State::Interrupted => Some(format!(
+            "was interrupted: {}",
+            import.reason.as_deref().unwrap_or("unknown cause")
+        )),
+        State::Completed if failed > 0 => {
+            Some(format!("failed for {failed} of {} rows", import.total))
+        },
+        State::Running | State::Canceling | State::Completed | State::Canceled => None,
+    }
+}
+
+fn parse(stored: Option<&str>) -> Result<Vec<Entry>, ServiceError> {
+    serde_json::from_str(stored.unwrap_or("[]")).map_err(internal)
+}
+
+/// Idempotent. A completed import replaces the earlier attempts with its file.
+fn apply(entries: &mut Vec<Entry>, entry: &Entry, state: State) {
+    entries.retain(|other| {
+        let is_repeated = state == State::Completed
+            && other.first_id == entry.first_id
+            && other.total == entry.total;
+        let retention = if other.failure.is_some() {
+            ALERT_WINDOW
+        } else {
+            RETENTION
+        };
+        other.id != entry.id
+            && !is_repeated
+            && entry.updated_at.0.since(other.updated_at.0) < retention
+    });
+    if !state.is_active() && entry.failure.is_none() {
+        return;
+    }
+
+    if entries.len() >= ENTRIES_MAX {
+        let oldest_failure = entries.iter().position(|other| other.failure.is_some());
+        let dropped = entries.remove(oldest_failure.unwrap_or_default());
+        tracing::warn!(import = %dropped.id, "too many device imports have failed: alerts no longer cover this one");
+    }
+    entries.push(entry.clone());
+}
+
+impl ImportStore {
+    /// Records the start or the end of an import.
+    pub(super) async fn monitor(
+        &self,
+        import: &DeviceImport,
+        first_id: &str,
+    ) -> Result<(), ServiceError> {
+        let now = self.services.clock.shared();
+        let entry = &Entry {
+            id: import.id.clone(),
+            list: self.key.clone(),
+            first_id: first_id.to_owned(),
+            total: import.total,
+            updated_at: now.into(),
+            failure: failure(import),
+        };
+        retry(move || {
+            Box::pin(async move {
+                let stored = self.read(KEY).await?;
+                let mut entries = parse(stored.as_deref())?;
+                apply(&mut entries, entry, import.state);
+
+                let text = serde_json::to_string(&entries).map_err(internal)?;
+                self.swap(KEY, stored, &text, now + RETENTION).await
+            })
+        })
+        .await
+    }
+}
+
+/// Returns one finding for each failed import.
+pub(crate) async fn evaluate(router: &FleetRouter, now: Timestamp) -> Result<Evaluation, String> {
+    Box::pin(findings(router, now))
+        .await
+        .map_err(|error| describe(&error))
+}
+
+async fn findings(router: &FleetRouter, now: Timestamp) -> Result<Evaluation, ServiceError> {
+    let Ok(values) = router.kv() else {
+        return Ok(Evaluation::default());
+    };
+    let mut entries = parse(Box::pin(values.get(KEY)).await?.as_deref())?;
+    let mut imports = BTreeMap::new();
+    for entry in &entries {
+        if entry.failure.is_none() {
+            let list = Box::pin(values.get(&entry.list)).await?;
+            let record = decode(list.as_deref(), now)?
+                .into_iter()
+                .find(|record| record.import.id == entry.id);
+            imports.insert(entry.id.clone(), record.map(|record| record.import));
+        }
+    }
+
+    // An import can succeed and be deleted between the reads above.
+    if imports.values().any(Option::is_none) {
+        entries = parse(Box::pin(values.get(KEY)).await?.as_deref())?;
+        entries.retain(|entry| entry.failure.is_some() || imports.contains_key(&entry.id));
+    }
+    Ok(entries
+        .iter()
+        .filter_map(|entry| entry.finding(imports.get(&entry.id).and_then(Option::as_ref), now))
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::store::new_record, *};
+
+    const START: Timestamp = Timestamp::from_millis(1_790_000_000_000);
+
+    fn running(id: usize) -> Entry {
+        Entry {
+            id: id.to_string(),
+            list: String::new(),
+            first_id: "a".to_owned(),
+            total: 1,
+            updated_at: START.into(),
+            failure: None,
+        }
+    }
+
+    #[test]
+    fn an_import_of_a_crashed_node_alerts_for_a_day_even_if_it_is_deleted() {
+        let list = serde_json::to_string(&[new_record(1, START)]).unwrap();
+        let alerts = |age: Duration| {
+            let record = decode(Some(&list), START + age).unwrap().remove(0);
+            running(0)
+                .finding(Some(&record.import), START + age)
+                .is_some()
+        };
+        assert!(!alerts(Duration::from_secs(10)));
+        assert!(alerts(Duration::from_mins(1)));
+        assert!(!alerts(ALERT_WINDOW));
+        assert!(running(0).finding(None, START).is_some());
+    }
+
+    #[test]
+    fn many_failures_do_not_displace_a_running_import() {
+        let mut entries = vec![running(0)];
+        for id in 1..=ENTRIES_MAX {
+            let failed = Entry {
+                failure: Some("failed".to_owned()),
+                ..running(id)
+            };
+            apply(&mut entries, &failed, State::Interrupted);
+        }
+        assert_eq!(entries.len(), ENTRIES_MAX);
+        assert_eq!(entries.first().unwrap().id, "0");
+    }
+}
