@@ -20,7 +20,10 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use crate::{Services, access::Principal};
+use crate::{
+    Services,
+    access::{Principal, grants::Grantor},
+};
 
 /// Longest reported version that is stored.
 const VERSION_BYTES_MAX: usize = 64;
@@ -122,7 +125,7 @@ pub enum Reporter<'a> {
     User(&'a Principal),
 }
 
-/// Records the version that a device runs, if the reporter is that device or may write shadows.
+/// Records the version that a device runs, if the reporter is that device or may write its shadows.
 /// A failure is ignored, because the device polls again soon.
 pub async fn record_reported_version(
     services: &Services,
@@ -133,7 +136,10 @@ pub async fn record_reported_version(
 ) {
     let may_report = match reporter {
         Reporter::Device(device) => device == id,
-        Reporter::User(user) => user.require(Area::Shadows, access::Verb::Write).is_ok(),
+        Reporter::User(user) => Grantor::new(services, &user.permissions)
+            .has_permission(id, Area::Shadows, access::Verb::Write)
+            .await
+            .unwrap_or(false),
     };
     let is_unchanged = current.reported.get(VERSION).and_then(Json::as_str) == Some(version);
     if !may_report || is_unchanged || version.len() > VERSION_BYTES_MAX {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use umbel_actors::Filter;
 use umbel_core::{
     access::{Area, Permissions, Verb},
+    configurations::ConfigShadow,
     lists::ListId,
     query::Query,
     rules::ShadowKey,
@@ -15,6 +16,7 @@ use umbel_services::{
         Principal, Scope,
         data_plane::{Credential, DataPlane, ListNamedShadows, ListRetained},
     },
+    configurations::{Reporter, record_reported_version},
     error::{Kind, ServiceError},
     history::whole_fleet,
     import, lists,
@@ -90,5 +92,21 @@ async fn operations_beyond_the_scope_are_forbidden() {
 
         let plane = DataPlane::new(Arc::clone(services), Credential::Token(caller));
         assert_eq!(error_kind(plane.authorize(ListRetained).await), error);
+    }
+}
+
+#[tokio::test]
+async fn a_poll_records_the_version_only_within_the_callers_scope() {
+    let api = Api::new().await;
+    api.node.add_device("door", r#"{"type":"door"}"#).await;
+    api.node.add_device("lamp", "{}").await;
+    let caller = door_admin();
+    let shadow = ConfigShadow::default();
+
+    for (name, status) in [("door", 200), ("lamp", 404)] {
+        let reporter = Reporter::User(&caller);
+        record_reported_version(&api.node.services, reporter, &device(name), &shadow, "v1").await;
+        let path = format!("/api/v1/devices/{name}/shadows/config");
+        assert_eq!(api.get(&path).await.status, status);
     }
 }
