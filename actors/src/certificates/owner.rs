@@ -41,6 +41,8 @@ const PER_DEVICE_MAX: usize = 1_000;
 const SCAN_MAX: usize = 20_000;
 /// Rows read from a shard at once.
 const ROWS: usize = 256;
+/// Rows beyond twice a shard's average share of a page, so that an uneven distribution does not shorten the page.
+const SHARE_MARGIN: usize = 32;
 
 impl LocalFleet {
     /// The shard that stores a certificate's row.
@@ -302,15 +304,17 @@ pub(super) fn page(
 ) -> Result<CertificatePage, Refused> {
     let limit = limit.clamp(1, CERTIFICATES_MAX);
     let scan_limit = SCAN_MAX / shards.len().max(1);
+    let share = (2 * limit / shards.len().max(1) + SHARE_MARGIN).min(limit + 1);
     let mut page = CertificatePage::default();
 
     for shard in shards {
         let mut after = after;
         let mut scanned = 0;
         let mut match_count = 0;
-        while match_count < limit && scanned < scan_limit.max(1) {
-            let rows = scan_after(shard, after.as_ref(), ROWS)?;
-            let is_last = rows.len() < ROWS;
+        while match_count < share && scanned < scan_limit.max(1) {
+            let count = if scanned == 0 { share } else { ROWS };
+            let rows = scan_after(shard, after.as_ref(), count)?;
+            let is_last = rows.len() < count;
             scanned += rows.len();
             after = rows.last().map(|last| last.id).or(after);
 
