@@ -510,6 +510,11 @@ mod tests {
             ids: NumericIds::default(),
             sasl: None,
         };
+        assert_eq!(
+            config(&target, None).get("compression.type"),
+            Some("snappy")
+        );
+
         let mut items: Vec<_> = (0..3).map(item).collect();
         let too_large = RDKafkaRespErr::RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE;
         broker.request_errors(RDKafkaApiKey::Produce, &[too_large]);

@@ -240,6 +240,47 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_raw_page_can_end_between_two_copies() {
+        // The copy in ClickHouse arrives after the embedded one, and then before it.
+        for stores in [[[5, 10, 20], [10, 20, 30]], [[10, 20, 30], [5, 10, 20]]] {
+            let read_both = |part: Query| -> BothResults<'static> {
+                Box::pin(ready(Some(stores.map(|times| evaluate(&times, &part)))))
+            };
+            let mut listed = Vec::new();
+            let mut after = None;
+            loop {
+                let query = Query::Samples {
+                    devices: Vec::new(),
+                    metrics: Vec::new(),
+                    range: TimeRange {
+                        from: Timestamp::default(),
+                        to: Timestamp::from_millis(100),
+                    },
+                    after,
+                    limit: 1,
+                };
+                let [mut page, remote] = stores.map(|times| evaluate(&times, &query));
+                let mut remote = remote.without_copies_in(&page);
+                subtract_copies(&query, &page, &mut remote, &read_both)
+                    .await
+                    .unwrap();
+                page.merge(remote, &query);
+
+                listed.extend(
+                    page.samples
+                        .iter()
+                        .map(|sample| sample.position.at.millis()),
+                );
+                after = page.cut;
+                if after.is_none() {
+                    break;
+                }
+            }
+            assert_eq!(listed, [5, 10, 20, 30]);
+        }
+    }
+
+    #[tokio::test]
     async fn a_report_in_both_backends_counts_once_in_aggregates() {
         let stores = [
             [5, 4_000_000, 4_000_001, 4_000_002],
