@@ -1,5 +1,6 @@
 //! Copies things and their shadows, one page at a time.
 
+use futures_util::future::join;
 use serde_json::Value;
 use umbel_core::import::{Action, Failure, Key, SHADOW, THING, Thing, names_in};
 
@@ -124,16 +125,25 @@ impl Import {
             "/api/things/shadow/ListNamedShadowsForThing/{}?pageSize=100",
             "results",
         );
-        let shadow_names = unless_fatal(self.source.all(list, &[name]).await)?;
-        let paths = shadow_names
-            .iter()
-            .flatten()
-            .map(|shadow| format!("{name}/{}", string(shadow, "")));
+        let (shadow_names, classic) = join(
+            Box::pin(self.source.all(list, &[name])),
+            Box::pin(self.source.shadow(name)),
+        )
+        .await;
+
+        let shadow_names = unless_fatal(shadow_names)?;
+        let mut documents = Vec::new();
+        for shadow in shadow_names.iter().flatten() {
+            let path = format!("{name}/{}", string(shadow, ""));
+            let document = unless_fatal(self.source.shadow(&path).await)?;
+            documents.push((path, document));
+        }
+        documents.push((name.to_owned(), unless_fatal(classic)?));
 
         let mut planned = Vec::new();
         let mut present = Vec::new();
-        for path in paths.chain([name.to_owned()]) {
-            if let Some(document) = unless_fatal(self.source.shadow(&path).await)?.transpose() {
+        for (path, document) in documents {
+            if let Some(document) = document.transpose() {
                 let action = document.map(|document| Action::Shadow {
                     document,
                     thing_type: thing_type(thing),
