@@ -76,7 +76,11 @@ impl FleetRouter {
         Ok(deleted?)
     }
 
-    pub async fn certificates_of(&self, device: &DeviceId) -> Result<Vec<Certificate>, Refused> {
+    /// Lists the certificates that are or were attached to a device, including deleted ones.
+    pub async fn certificate_history(
+        &self,
+        device: &DeviceId,
+    ) -> Result<Vec<CertificateId>, Refused> {
         if !self.has_certificates() {
             return Ok(Vec::new());
         }
@@ -84,8 +88,11 @@ impl FleetRouter {
         let request = ListDeviceCertificates {
             device: device.clone(),
         };
-        let ids = self.0.call(request).await?;
+        self.0.call(request).await
+    }
 
+    pub async fn certificates_of(&self, device: &DeviceId) -> Result<Vec<Certificate>, Refused> {
+        let ids = self.certificate_history(device).await?;
         let mut certificates = Vec::with_capacity(ids.len());
         for id in ids {
             let certificate = self.certificate(&id).await?;

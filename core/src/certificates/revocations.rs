@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt,
+    ops::Bound,
     time::Duration,
 };
 
@@ -228,6 +229,13 @@ impl Revocations {
     /// Returns whether a certificate is individually revoked.
     pub fn contains(&self, id: &CertificateId) -> bool {
         self.certificates.contains_key(id)
+    }
+
+    /// Returns a page of the individually revoked certificates, ordered by ID.
+    pub fn page(&self, after: Option<CertificateId>, limit: usize) -> Vec<CertificateId> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let entries = self.certificates.range((start, Bound::Unbounded));
+        entries.take(limit).map(|(id, _)| *id).collect()
     }
 
     pub fn is_device_banned(&self, device: &DeviceId, now: Timestamp) -> bool {

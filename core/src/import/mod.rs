@@ -13,7 +13,7 @@ pub use self::{
     baseline::{Baseline, Fields, Merged, names_in},
     limits::{LimitUse, limit_uses},
     rotation::PolicyEdit,
-    withdrawals::AccessGain,
+    withdrawals::{AccessGain, Sibling, UNATTACHED_LINK},
 };
 use crate::{certificates::Status, policy::ArnScope};
 
@@ -145,8 +145,10 @@ pub enum Action {
     },
     /// Fails unless every node runs release 0.4.
     CheckRelease,
-    /// Reports the policies of a certificate that users have detached or edited.
+    /// Reports the policies of a certificate that users have detached or edited, and the links of its withdrawals.
     ListEdits,
+    /// Lists a page of the revocation list, which also has deleted certificates. The key's name is the cursor.
+    ListRefused,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -174,7 +176,10 @@ pub struct CertificateCopy {
     /// The edits of certificates that this one may replace.
     #[serde(default)]
     pub edits: Vec<PolicyEdit>,
-    /// The operator accepts access that another certificate of its things has lost in Umbel.
+    /// A certificate with a withdrawal and a [link](Baseline::links) to this one.
+    #[serde(default)]
+    pub linked: Option<String>,
+    /// The operator accepts access that a certificate has lost in Umbel.
     #[serde(default)]
     pub accepts_rotation: bool,
 }
@@ -219,6 +224,12 @@ pub struct Report {
     /// Set in a dry run, whose items add up only in the client.
     pub limits: Vec<LimitUse>,
     pub edits: Vec<PolicyEdit>,
+    /// See [`Baseline::links`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub links: Vec<String>,
+    /// The certificate IDs of [`Action::ListRefused`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub refused: Vec<String>,
     pub has_changed: bool,
 }
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Baseline, CertificateCopy, Fields, POLICY, Report, THING, names_in};
+use super::{Baseline, Fields, POLICY, Report, THING, names_in};
 use crate::time::Timestamp;
 
 /// A policy of one certificate that a user has detached or edited in Umbel.
@@ -12,7 +12,7 @@ pub struct PolicyEdit {
     pub policy: String,
     /// `None` for a detached policy.
     pub document: Option<String>,
-    /// The last things of the certificate. In a [`CertificateCopy`], those that both certificates share.
+    /// The last things of the certificate. In a [`super::CertificateCopy`], those that both certificates share.
     pub things: Vec<String>,
     pub at: Timestamp,
 }
@@ -49,6 +49,10 @@ impl Baseline {
         }
     }
 
+    pub fn has_edit(&self, policy: &str) -> bool {
+        self.edits.contains_key(policy)
+    }
+
     pub fn into_edits(self) -> Vec<PolicyEdit> {
         self.edits.into_values().collect()
     }
@@ -56,18 +60,19 @@ impl Baseline {
     /// Applies the edits of predecessors to the attachments that a merge has added to `local`.
     pub fn inherit_edits(
         &mut self,
-        copy: &CertificateCopy,
-        local: Option<&Fields>,
+        edits: &[PolicyEdit],
+        deny_policies: &[String],
+        local: &Fields,
         report: &mut Report,
     ) {
-        let is_new = |field: &str| local.is_none_or(|fields| !fields.contains_key(field));
-        for edit in &copy.edits {
+        let is_new = |field: &str| !local.contains_key(field);
+        for edit in edits {
             let field = format!("{POLICY} {}", edit.policy);
             let merged = report.fields.get(&field);
             if merged.is_none() || merged == edit.document.as_ref() {
                 continue;
             }
-            let is_new_grant = is_new(&field) && !copy.deny_policies.contains(&edit.policy);
+            let is_new_grant = is_new(&field) && !deny_policies.contains(&edit.policy);
 
             match (edit.things.first(), &edit.document) {
                 (Some(thing), Some(document))
@@ -93,10 +98,12 @@ impl Baseline {
                     // The next import decides again.
                     self.hashes.remove(&field);
                 },
-                _ => {},
+                _ => continue,
+            }
+            if !edit.things.is_empty() && !self.has_edit(&edit.policy) {
+                self.withdrawals.inherited.insert(edit.policy.clone());
             }
         }
-        report.has_changed = local != Some(&report.fields);
     }
 }
 

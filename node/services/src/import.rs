@@ -18,7 +18,7 @@ use umbel_actors::{CertificateError, ports::BoxFuture};
 use umbel_core::{
     access::{Area, Verb},
     catalog::Kind as ResourceKind,
-    certificates::{Certificate, ClientIdScope, InlinePolicies, Status},
+    certificates::{Certificate, CertificateConflict, ClientIdScope, InlinePolicies, Status},
     cluster::Release,
     ids::{DeviceId, Name, ShadowName},
     shadow::{self, Origin, Reply, ShadowKind},
@@ -158,7 +158,7 @@ async fn store_item(services: &Services, item: Value, actor: &str) -> Result<(),
 
             let things = thing.into_iter().chain(other_things).collect();
             attach_things(services, &mut certificate, things).await?;
-            store_certificate(services, certificate, actor)
+            store_certificate(services, certificate, None, actor)
                 .await
                 .map_err(certificate_error)
         },
@@ -244,6 +244,7 @@ fn certificate_error(error: Refused) -> ServiceError {
 async fn store_certificate(
     services: &Services,
     mut imported: Certificate,
+    expected_revision: Option<u64>,
     actor: &str,
 ) -> Result<(), Refused> {
     let certificates = &services.certificates;
@@ -258,6 +259,12 @@ async fn store_certificate(
     }
 
     if let Some(mut existing) = certificates.get(imported.id).await? {
+        // A user may have withdrawn access since the merge.
+        if expected_revision.is_some_and(|expected| expected != existing.revision) {
+            let revision = Some(existing.revision);
+            return Err(CertificateError::from(CertificateConflict::Revision { revision }).into());
+        }
+
         // A detachment must not allow the IDs of other devices, and a repeated import changes nothing.
         if existing.device.is_some() || existing.client_ids == ClientIdScope::Apps {
             if imported.client_ids == ClientIdScope::Any {

@@ -10,15 +10,16 @@ use umbel_core::{
     },
     ids::{DeviceId, Name},
     import::{
-        Baseline, CertificateCopy, Failure, Fields, Key, POLICY, PolicyEdit, Report, STATUS, THING,
-        names_in,
+        AccessGain, Baseline, CertificateCopy, Failure, Fields, Key, POLICY, PolicyEdit, Report,
+        STATUS, THING, names_in,
     },
     policy::{NO_PERMISSIONS_POLICY, check_inline_policy},
 };
 
 use super::{
     certificate_error,
-    run::{Importer, ItemError, ItemResult, invalid, merge, retry},
+    rotations::{Rotation, Siblings},
+    run::{Importer, ItemError, ItemResult, LoadedBaseline, invalid, merge, retry},
     store_certificate,
 };
 use crate::{
@@ -26,11 +27,16 @@ use crate::{
     certificates::{Refused, policies},
 };
 
-/// The certificates of one thing that are searched for a withdrawal or a restored policy.
-pub(super) const SIBLINGS_MAX: usize = 1_000;
+/// The certificates of one thing that are searched for a restored policy.
+const SIBLINGS_MAX: usize = 1_000;
 
 impl Importer<'_> {
-    pub(super) async fn copy_certificate(&self, key: &Key, source: &CertificateCopy) -> ItemResult {
+    pub(super) async fn copy_certificate(
+        &self,
+        key: &Key,
+        source: &CertificateCopy,
+        siblings: &Siblings,
+    ) -> ItemResult {
         let certificates = &self.services.certificates;
         let parsed = certificates.read(&source.pem).map_err(invalid)?;
         if parsed.id.to_string() != key.name {
@@ -49,45 +55,8 @@ impl Importer<'_> {
             return Err(ItemError::Failed(Failure::Skipped(reason.to_owned())));
         }
 
-        let local = current.as_ref().map(local_fields);
-        let remote = source_fields(source);
-        if let Some(current) = current.as_ref().filter(|_| loaded.is_stored()) {
-            self.track_changes(&mut loaded.baseline, current);
-        }
-        self.claim(&mut loaded, local.as_ref(), &remote)?;
-
-        let mut is_deactivated_by_user = false;
-        if let Some(current) = &current {
-            if !loaded.is_stored() && !self.overwrites(key) {
-                Box::pin(self.check_attachments(current, source)).await?;
-                assume_baseline(&mut loaded.baseline, current, &remote);
-            }
-            is_deactivated_by_user = current.status == Status::Inactive
-                && !loaded.baseline.matches(&local_fields(current), STATUS);
-            protect_withdrawals(&mut loaded.baseline, current, source);
-        }
-
-        let mut report = merge(&mut loaded, local.as_ref(), &remote);
-        if is_deactivated_by_user && source.status == Status::Inactive {
-            // The deactivation remains a change in Umbel, so the source cannot undo it later.
-            let active = Fields::from([(STATUS.to_owned(), Status::Active.to_string())]);
-            loaded.baseline.set(&active, STATUS);
-        }
-
-        // A new certificate has no changes of its own that `--overwrite` could discard.
-        if current.is_none() || !self.overwrites(key) {
-            loaded
-                .baseline
-                .inherit_edits(source, local.as_ref(), &mut report);
-        }
-        Box::pin(self.check_rotation(
-            &key.name,
-            source,
-            local.as_ref(),
-            &mut loaded.baseline,
-            &mut report,
-        ))
-        .await?;
+        let merging = self.merge_certificate(key, source, current.as_ref(), &mut loaded, siblings);
+        let mut report = Box::pin(merging).await?;
 
         let next = self.with_fields(parsed, &report.fields)?;
         check_skipped_things(current.as_ref(), &next, &source.skipped_things)?;
@@ -101,24 +70,104 @@ impl Importer<'_> {
             .as_ref()
             .is_some_and(|current| current.origin == next.origin);
         if !self.run.dry_run && (report.has_changed || !is_imported) {
-            self.store(next).await?;
+            let revision = current.as_ref().map_or(0, |current| current.revision);
+            self.store(next, revision).await?;
         }
         self.save(loaded).await?;
         Ok(report)
     }
 
-    pub(super) async fn list_edits(&self, key: &Key) -> ItemResult {
-        let mut report = Report::default();
-        let mut loaded = self.load(key).await?;
-        let is_foreign = loaded.baseline.has_source() && !loaded.baseline.is_from(&self.run.source);
-        if !loaded.is_stored() || is_foreign {
-            return Ok(report);
+    /// Merges the fields, and withholds the access that would undo a withdrawal.
+    async fn merge_certificate(
+        &self,
+        key: &Key,
+        source: &CertificateCopy,
+        current: Option<&Certificate>,
+        loaded: &mut LoadedBaseline,
+        siblings: &Siblings,
+    ) -> ItemResult {
+        let local = current.map(local_fields);
+        let remote = source_fields(source);
+        if let Some(current) = current.filter(|_| loaded.is_stored()) {
+            self.track_changes(&mut loaded.baseline, current);
         }
-        if let Some(current) = self.certificate(key).await? {
-            self.track_changes(&mut loaded.baseline, &current);
+        let before = loaded.baseline.clone();
+        self.claim(loaded, local.as_ref(), &remote)?;
+
+        // `--overwrite` discards only the changes that users have made to this certificate.
+        let mut edits = source.edits.clone();
+        let mut linked = source.linked.as_deref();
+        if self.overwrites(key) {
+            if !source.accepts_rotation {
+                loaded.baseline.keep_inherited(&before);
+            }
+            edits.retain(|edit| {
+                !before.has_edit(&edit.policy) || loaded.baseline.has_edit(&edit.policy)
+            });
+            if before.has_withdrawal() && before.blocker().is_none() {
+                linked = None;
+            }
         }
 
-        for mut edit in loaded.baseline.into_edits() {
+        let mut is_deactivated_by_user = false;
+        if let Some(current) = current {
+            if !loaded.is_stored() && !self.overwrites(key) {
+                Box::pin(self.check_attachments(current, source)).await?;
+                assume_baseline(&mut loaded.baseline, current, &remote);
+            }
+            is_deactivated_by_user = current.status == Status::Inactive
+                && !loaded.baseline.matches(&local_fields(current), STATUS);
+            protect_withdrawals(&mut loaded.baseline, current, source);
+        }
+
+        let mut report = merge(loaded, local.as_ref(), &remote);
+        if is_deactivated_by_user && source.status == Status::Inactive {
+            // The deactivation remains a change in Umbel, so the source cannot undo it later.
+            let active = Fields::from([(STATUS.to_owned(), Status::Active.to_string())]);
+            loaded.baseline.set(&active, STATUS);
+        }
+        loaded.baseline.keep_denials(&source.deny_policies);
+
+        // An interrupted import may have stored an inherited document without its baseline.
+        let mut settled = local.clone().unwrap_or_default();
+        settled.retain(|_, document| loaded.is_stored() || document.is_empty());
+        loaded
+            .baseline
+            .inherit_edits(&edits, &source.deny_policies, &settled, &mut report);
+
+        if let Some(gain) =
+            AccessGain::between(local.as_ref(), &report.fields, &source.deny_policies)
+        {
+            let rotation = Rotation {
+                id: &key.name,
+                linked: linked.filter(|_| gain.is_first_access(local.as_ref())),
+                gain,
+                siblings,
+                is_accepted: source.accepts_rotation,
+            };
+            Box::pin(self.check_rotation(rotation, &mut loaded.baseline, &mut report)).await?;
+        }
+        report.has_changed = local.as_ref() != Some(&report.fields);
+        Ok(report)
+    }
+
+    pub(super) async fn list_edits(&self, key: &Key) -> ItemResult {
+        let mut report = Report::default();
+        let loaded = self.load(key).await?;
+        let current = self.certificate(key).await?;
+        let is_foreign = loaded.baseline.has_source() && !loaded.baseline.is_from(&self.run.source);
+        let is_imported = loaded.is_stored()
+            || current
+                .as_ref()
+                .is_some_and(|current| current.origin == Certificate::IMPORTED);
+        if !is_imported || is_foreign {
+            return Ok(report);
+        }
+
+        let id: CertificateId = key.name.parse().map_err(invalid)?;
+        let baseline = self.tracked(id, loaded, current.as_ref());
+        report.links = baseline.links(&self.run.source);
+        for mut edit in baseline.into_edits() {
             let things = std::mem::take(&mut edit.things);
             for thing in &things {
                 if !Box::pin(self.is_superseded(&edit, thing)).await? {
@@ -230,6 +279,12 @@ impl Importer<'_> {
                 .map_err(item_error)?;
         }
 
+        if loaded.is_stored() {
+            self.track_changes(&mut loaded.baseline, &current);
+        } else {
+            self.assume_changes(&mut loaded.baseline, &current);
+        }
+
         // The baseline shows that no user has set this status, so a later import can activate it again.
         current.status = status;
         let fields = local_fields(&current);
@@ -258,6 +313,7 @@ impl Importer<'_> {
             return Ok(());
         };
         self.track_changes(baseline, &current);
+        baseline.track_retirement(&self.run.source);
         let before = local_fields(&current);
         let mut after = before.clone();
         after.retain(|name, _| !name.starts_with(POLICY));
@@ -272,8 +328,9 @@ impl Importer<'_> {
         {
             baseline.set(&after, name);
         }
+        let revision = current.revision;
         let next = self.with_fields(current, &after)?;
-        self.store(next).await
+        self.store(next, revision).await
     }
 
     pub(super) async fn is_active(&self, key: &Key) -> ItemResult<bool> {
@@ -286,7 +343,8 @@ impl Importer<'_> {
         self.services.certificates.get(id).await.map_err(item_error)
     }
 
-    async fn store(&self, next: Certificate) -> ItemResult<()> {
+    /// `revision` is that of the merged record, or 0 if there was none.
+    async fn store(&self, next: Certificate, revision: u64) -> ItemResult<()> {
         let actor = &self.caller.name;
         let placeholder = next
             .policies
@@ -297,9 +355,14 @@ impl Importer<'_> {
             result.map_err(|error| item_error(error.into()))?;
         }
 
-        Box::pin(store_certificate(self.services, next, actor))
-            .await
-            .map_err(item_error)
+        Box::pin(store_certificate(
+            self.services,
+            next,
+            Some(revision),
+            actor,
+        ))
+        .await
+        .map_err(item_error)
     }
 
     /// Builds and validates the record.
@@ -476,6 +539,7 @@ pub(super) fn local_fields(certificate: &Certificate) -> Fields {
         policies: policies.collect(),
         deny_policies: Vec::new(),
         edits: Vec::new(),
+        linked: None,
         accepts_rotation: false,
     })
 }

@@ -1,26 +1,95 @@
-//! Compares a certificate with the other imported certificates of its things.
+//! Compares a certificate with those that it may replace.
 
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use umbel_core::{
     catalog::Kind,
-    certificates::Certificate,
-    ids::Name,
-    import::{AccessGain, Baseline, CERTIFICATE, CertificateCopy, Failure, Fields, Key, Report},
+    certificates::{Certificate, CertificateId, Status},
+    ids::{DeviceId, Name},
+    import::{
+        AccessGain, Action, Baseline, CERTIFICATE, Failure, Fields, Item, Key, Report, Sibling,
+        THING, names_in,
+    },
     policy::Policy,
 };
 
 use super::{
-    certificates::{SIBLINGS_MAX, local_fields},
-    run::{Importer, ItemError, ItemResult},
+    CONCURRENCY,
+    certificates::local_fields,
+    run::{Importer, ItemError, ItemResult, LoadedBaseline, invalid},
 };
+use crate::error::ServiceError;
 
-/// The kind of a baseline whose fields are certificate IDs. It outlasts deletions and detachments.
-const THING_CERTIFICATES: &str = "certificates of";
+const REFUSED_PAGE: usize = 1_000;
+
+/// By thing.
+pub(super) type Siblings = BTreeMap<String, Result<Vec<Sibling>, Failure>>;
+
+/// A certificate that may replace others.
+pub(super) struct Rotation<'a> {
+    pub(super) id: &'a str,
+    pub(super) gain: AccessGain,
+    pub(super) siblings: &'a Siblings,
+    pub(super) linked: Option<&'a str>,
+    pub(super) is_accepted: bool,
+}
+
+impl Rotation<'_> {
+    /// Describes the withdrawals that the gain would undo, by the ID of their certificate.
+    fn undone_withdrawals(
+        &self,
+        own: &Baseline,
+        merged: &Fields,
+    ) -> ItemResult<BTreeMap<String, String>> {
+        let mut undone = BTreeMap::new();
+        if let Some(linked) = self.linked {
+            let change = "may be its predecessor, and lost access";
+            undone.insert(linked.to_owned(), change.to_owned());
+        }
+        if let Some(change) = own.undone_withdrawal(merged, &self.gain.own_policies()) {
+            undone.insert(self.id.to_owned(), change);
+        }
+
+        for (thing, _) in names_in(merged, THING) {
+            let siblings = match self.siblings.get(thing) {
+                Some(Ok(siblings)) => siblings,
+                Some(Err(failure)) => return Err(ItemError::Failed(failure.clone())),
+                None => continue,
+            };
+            let policies = self.gain.policies_of(thing, siblings);
+            for sibling in siblings.iter().filter(|sibling| sibling.id != self.id) {
+                if let Some(change) = sibling.baseline.undone_withdrawal(merged, &policies) {
+                    undone.insert(sibling.id.clone(), format!("of {thing} {change}"));
+                }
+            }
+        }
+        Ok(undone)
+    }
+}
 
 impl Importer<'_> {
     pub(super) fn track_changes(&self, baseline: &mut Baseline, current: &Certificate) {
         let local = local_fields(current);
         baseline.track_edits(&current.id.to_string(), &local, current.changed_at);
         baseline.track_withdrawals(&local, |name, inline| self.may_deny(name, inline));
+    }
+
+    /// Infers the withdrawals of a certificate that Umbel has issued, or that release 0.3 has imported.
+    pub(super) fn assume_changes(&self, baseline: &mut Baseline, current: &Certificate) {
+        let is_imported = current.origin == Certificate::IMPORTED;
+        if current.revision <= 1 && (is_imported || current.status != Status::Revoked) {
+            return;
+        }
+
+        let has_only_placeholder =
+            !current.policies.is_empty() && current.attached_policies().next().is_none();
+        if is_imported || has_only_placeholder {
+            baseline.assume_unrecorded_changes();
+        }
+        baseline.track_withdrawals(&local_fields(current), |name, inline| {
+            self.may_deny(name, inline)
+        });
     }
 
     fn may_deny(&self, name: &str, inline: &str) -> bool {
@@ -38,82 +107,145 @@ impl Importer<'_> {
     /// Withholds new access that would undo a withdrawal, unless the operator accepts it.
     pub(super) async fn check_rotation(
         &self,
-        id: &str,
-        source: &CertificateCopy,
-        local: Option<&Fields>,
+        rotation: Rotation<'_>,
         baseline: &mut Baseline,
         report: &mut Report,
     ) -> ItemResult<()> {
-        let mut pending = AccessGain::between(local, &report.fields, &source.deny_policies);
-        for thing in &source.things {
-            for sibling in self.register_sibling(thing, id).await? {
-                let Some(gain) = &pending else { break };
-                if sibling == id || baseline.has_waived(&sibling) {
-                    continue;
-                }
-                let earlier = Box::pin(self.tracked_baseline(&sibling)).await?;
-                let Some(change) = earlier.undone_withdrawal(thing, &report.fields, gain) else {
-                    continue;
-                };
+        let mut undone = rotation.undone_withdrawals(baseline, &report.fields)?;
+        // The removal of an expired record must not release its successor.
+        if undone.is_empty()
+            && let Some(blocker) = baseline.blocker()
+            && self
+                .certificate(&Key::new(CERTIFICATE, blocker))
+                .await?
+                .is_none()
+        {
+            undone.insert(blocker.to_owned(), "lost access".to_owned());
+        }
 
-                let cause = format!("the certificate {sibling} of {thing} {change} in Umbel");
-                if source.accepts_rotation {
-                    baseline.waive(&sibling);
-                    report
-                        .warnings
-                        .push(format!("it gets access, although {cause}"));
-                } else {
-                    let effect = gain.withhold(baseline, &mut report.fields);
-                    report.problems.push(format!(
-                        "{effect}, because {cause}: withdraw the access in the source too, or accept it with `--ignore rotation/{id}`"
-                    ));
-                    report.has_changed = local != Some(&report.fields);
-                    pending = None;
-                }
+        baseline.set_blocker(None);
+        for (other, change) in undone {
+            let cause = format!("the certificate {other} {change} in Umbel");
+            if rotation.is_accepted {
+                report
+                    .warnings
+                    .push(format!("it gets access, although {cause}"));
+                baseline.waive(cause);
+            } else if !baseline.has_waived(&cause) {
+                let effect = rotation.gain.withhold(baseline, &mut report.fields);
+                report.problems.push(format!(
+                    "{effect}, because {cause}: withdraw the access in the source too, or accept it with `--ignore rotation/{}`",
+                    rotation.id
+                ));
+                baseline.set_blocker(Some(other));
+                break;
             }
         }
         Ok(())
     }
 
-    async fn tracked_baseline(&self, id: &str) -> ItemResult<Baseline> {
-        let key = Key::new(CERTIFICATE, id);
-        let mut loaded = self.load(&key).await?;
-        if loaded.is_stored() {
-            match self.certificate(&key).await? {
-                Some(current) => self.track_changes(&mut loaded.baseline, &current),
-                None => loaded.baseline.track_deletion(),
-            }
+    /// Returns a baseline with all withdrawals so far.
+    pub(super) fn tracked(
+        &self,
+        id: CertificateId,
+        loaded: LoadedBaseline,
+        current: Option<&Certificate>,
+    ) -> Baseline {
+        let is_stored = loaded.is_stored();
+        let mut baseline = loaded.baseline;
+        let revocations = &self.services.certificates.revocations;
+        match current {
+            Some(current) if is_stored => self.track_changes(&mut baseline, current),
+            Some(current) => self.assume_changes(&mut baseline, current),
+            None if revocations.read(|list| list.contains(&id)) => baseline.track_deletion(),
+            // It has expired, or its registration has failed.
+            None => {},
         }
-        Ok(loaded.baseline)
+        baseline
     }
 
-    /// Adds a certificate to the record of a thing, and returns the IDs that the record had before.
-    async fn register_sibling(&self, thing: &str, id: &str) -> ItemResult<Vec<String>> {
-        let key = Key::new(THING_CERTIFICATES, thing);
-        let mut loaded = self.load(&key).await?;
-        loop {
-            let known = loaded.baseline.field_names();
-            if known.iter().any(|other| other == id) {
-                return Ok(known);
-            }
-            if known.len() >= SIBLINGS_MAX {
-                let reason = format!(
-                    "its thing {thing} already has {SIBLINGS_MAX} imported certificates: attach it to another thing"
-                );
-                return Err(ItemError::Failed(Failure::Skipped(reason)));
-            }
-
-            loaded
-                .baseline
-                .set_all(&Fields::from([(id.to_owned(), String::new())]));
-            let Err(error) = self.save(loaded).await else {
-                return Ok(known);
-            };
-            // The certificates of one batch race for this record.
-            loaded = self.load(&key).await?;
-            if loaded.baseline.field_names() == known {
-                return Err(error);
-            }
+    pub(super) fn list_refused(&self, cursor: &str) -> Report {
+        let revocations = &self.services.certificates.revocations;
+        let page = revocations.read(|list| list.page(cursor.parse().ok(), REFUSED_PAGE));
+        Report {
+            refused: page.iter().map(ToString::to_string).collect(),
+            ..Report::default()
         }
     }
+
+    /// Runs before the writes of a batch. A record changes before its baseline, and in between that looks like a withdrawal.
+    pub(super) async fn read_siblings(&self, items: &[Item]) -> Result<Siblings, ServiceError> {
+        let mut copies: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for item in items {
+            if let Action::Certificate(copy) = &item.action {
+                for thing in &copy.things {
+                    copies
+                        .entry(thing.clone())
+                        .or_default()
+                        .push(item.key.name.clone());
+                }
+            }
+        }
+
+        let reads = stream::iter(copies).map(|(thing, ids)| async move {
+            let siblings = Box::pin(self.siblings_of(&thing, &ids)).await;
+            match siblings {
+                Ok(siblings) => Ok((thing, Ok(siblings))),
+                Err(ItemError::Failed(failure)) => Ok((thing, Err(failure))),
+                Err(ItemError::Retry(error)) => Err(error),
+            }
+        });
+        reads.buffered(CONCURRENCY).try_collect().await
+    }
+
+    /// `copied` has the IDs of the thing's certificates in this batch.
+    async fn siblings_of(&self, thing: &str, copied: &[String]) -> ItemResult<Vec<Sibling>> {
+        let device = DeviceId::parse(thing).map_err(invalid)?;
+        let mut ids = Box::pin(self.services.fleet.certificate_history(&device)).await?;
+        if let [only] = copied {
+            ids.retain(|id| id.to_string() != *only);
+        }
+
+        let mut records = BTreeMap::new();
+        for id in &ids {
+            let key = Key::new(CERTIFICATE, &id.to_string());
+            if let Some(record) = self.certificate(&key).await? {
+                records.insert(*id, record);
+            }
+        }
+
+        let mut siblings = Vec::new();
+        for id in ids {
+            let key = Key::new(CERTIFICATE, &id.to_string());
+            let loaded = self.load(&key).await?;
+            let current = records.get(&id);
+            if current.is_some_and(|current| is_renewed(current, &records)) {
+                continue;
+            }
+
+            let mut baseline = self.tracked(id, loaded, current);
+            let attached = current.filter(|current| current.is_attached_to(&device));
+            if current.is_some() && attached.is_none() {
+                baseline.track_lost_thing(thing);
+            }
+            let active = attached.filter(|current| current.status == Status::Active);
+            siblings.push(Sibling {
+                id: key.name,
+                baseline,
+                access: active.map(local_fields).unwrap_or_default(),
+            });
+        }
+        Ok(siblings)
+    }
+}
+
+/// Whether Umbel has replaced one of its own certificates, which withdraws nothing from the device.
+fn is_renewed(old: &Certificate, records: &BTreeMap<CertificateId, Certificate>) -> bool {
+    old.origin != Certificate::IMPORTED
+        && old.status == Status::Inactive
+        && records.values().any(|new| {
+            new.origin != Certificate::IMPORTED
+                && new.status == Status::Active
+                && new.made_at > old.made_at
+        })
 }

@@ -4,7 +4,7 @@
 
 use std::{fmt::Display, future::ready};
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use umbel_actors::{KvStore, ports::BoxFuture};
 use umbel_core::{
     cluster::Release,
@@ -14,7 +14,7 @@ use umbel_core::{
     },
 };
 
-use super::{CONCURRENCY, rejected};
+use super::{CONCURRENCY, rejected, rotations::Siblings};
 use crate::{
     Services,
     access::{Grantor, Principal},
@@ -104,14 +104,18 @@ impl<'a> Importer<'a> {
             }
 
             let prepared = &Box::pin(self.prepare_deletions(&items)).await?;
+            let siblings = &Box::pin(self.read_siblings(&items)).await?;
             let reports = stream::iter(items).map(|item| async move {
-                match self.execute_item(&item, prepared).await {
+                match self.execute_item(&item, prepared, siblings).await {
                     Ok(report) => Ok(report),
                     Err(ItemError::Failed(failure)) => Ok(Report::from(failure)),
                     Err(ItemError::Retry(error)) => Err(error),
                 }
             });
-            reports.buffered(CONCURRENCY).try_collect().await
+            // An error must not cancel another item between its write and that of its baseline.
+            let reports: Vec<Result<Report, ServiceError>> =
+                reports.buffered(CONCURRENCY).collect().await;
+            reports.into_iter().collect::<Result<Vec<_>, _>>()
         })
     }
 
@@ -119,6 +123,7 @@ impl<'a> Importer<'a> {
         &'b self,
         item: &'b Item,
         prepared: &'b PreparedDeletions,
+        siblings: &'b Siblings,
     ) -> BoxFuture<'b, ItemResult> {
         let key = &item.key;
         match (&item.action, key.kind.as_str()) {
@@ -134,13 +139,14 @@ impl<'a> Importer<'a> {
                 SHADOW,
             ) => Box::pin(self.copy_shadow(key, document, thing_type.as_deref())),
             (Action::Certificate(certificate), CERTIFICATE) => {
-                Box::pin(self.copy_certificate(key, certificate))
+                Box::pin(self.copy_certificate(key, certificate, siblings))
             },
             (Action::Withdraw(status), CERTIFICATE) => {
                 Box::pin(self.withdraw_certificate(key, *status))
             },
             (Action::CompareShadows(names), THING) => Box::pin(self.compare_shadows(key, names)),
             (Action::ListEdits, CERTIFICATE) => Box::pin(self.list_edits(key)),
+            (Action::ListRefused, CERTIFICATE) => Box::pin(ready(Ok(self.list_refused(&key.name)))),
             (Action::CheckOrigin, _) => Box::pin(self.check_origin(key)),
             (Action::Delete, _) => Box::pin(self.delete(key, prepared)),
             (Action::DeleteInlined, "policy") => Box::pin(self.delete_inlined(key, prepared)),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::join3;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde_json::Value;
 use umbel_core::{
@@ -113,17 +114,21 @@ impl Import {
 
     async fn read_certificate(&self, summary: &Value) -> Outcome<SourceCertificate> {
         let arn = string(summary, "/certificateArn");
-        let description = self
-            .source
-            .describe(DESCRIBE_CERTIFICATE, string(summary, "/certificateId"))
-            .await?;
+        let id = string(summary, "/certificateId");
         let list = operation("ListPrincipalThings", "/principals/things", "things");
+        let (description, things, policies) = join3(
+            Box::pin(self.source.describe(DESCRIBE_CERTIFICATE, id)),
+            Box::pin(self.source.all(list, &[arn])),
+            Box::pin(self.attached_policies(arn)),
+        )
+        .await;
 
+        let description = description?;
         Ok(SourceCertificate {
             pem: string(&description, "/certificatePem").to_owned(),
             status: status_of(&description),
-            things: names_at(&self.source.all(list, &[arn]).await?, ""),
-            policies: self.attached_policies(arn).await?,
+            things: names_at(&things?, ""),
+            policies: policies?,
         })
     }
 
@@ -230,6 +235,7 @@ impl Import {
                 .filter_map(|policy| self.inherited_edit(id, &certificate.things, policy))
                 .collect(),
             deny_policies: self.deny_policies(&policies),
+            linked: self.linked_certificate(&certificate.things, &policies),
             accepts_rotation: self.accepts_rotation(id),
             policies,
         }))

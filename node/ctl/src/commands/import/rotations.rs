@@ -1,8 +1,10 @@
 //! Finds the certificates that a new one may replace. AWS does not record rotations, so only a shared thing identifies one.
 
+use std::collections::BTreeMap;
+
 use umbel_core::{
     certificates::Certificate,
-    import::{Action, CERTIFICATE, Key, PolicyEdit},
+    import::{Action, CERTIFICATE, Key, PolicyEdit, UNATTACHED_LINK},
 };
 
 use super::{Import, Outcome, at, state::Entry, string};
@@ -11,26 +13,44 @@ use super::{Import, Outcome, at, state::Entry, string};
 const EDIT: &str = "policy edit";
 const NO_THING: &str = "";
 const ANY_THING: &str = "*";
+/// The journal's kind for the first withdrawal with a link.
+const LINK: &str = "withdrawal link";
 
 impl Import {
     /// Runs before any certificate is copied, so that the order of the source's list does not matter.
-    pub(super) async fn collect_policy_edits(&mut self) -> Outcome {
+    pub(super) async fn collect_withdrawals(&mut self) -> Outcome {
         let cursor = self.state.position.cursor.clone();
         let (page, next) = self.local_page("certificates", cursor).await?;
         self.state.position.cursor = next;
-        let planned: Vec<_> = page
+        let ids: Vec<_> = page
             .iter()
             .filter(|item| at(item, "/origin") == Certificate::IMPORTED)
-            .map(|item| {
-                (
-                    Key::new(CERTIFICATE, string(item, "/id")),
-                    Ok(Action::ListEdits),
-                )
-            })
+            .map(|item| string(item, "/id").to_owned())
             .collect();
+        Box::pin(self.remember_withdrawals(&ids)).await
+    }
 
-        for (key, report) in self.submit(planned).await? {
+    /// Only the revocation list has the certificates that users have deleted.
+    pub(super) async fn collect_deleted_certificates(&mut self) -> Outcome {
+        let cursor = self.state.position.cursor.as_deref().unwrap_or_default();
+        let key = Key::new(CERTIFICATE, cursor);
+        let report = self.submit_one(&key, Ok(Action::ListRefused)).await?;
+        self.state.position.cursor = report.refused.last().cloned();
+        Box::pin(self.remember_withdrawals(&report.refused)).await
+    }
+
+    async fn remember_withdrawals(&mut self, ids: &[String]) -> Outcome {
+        let planned = ids
+            .iter()
+            .map(|id| (Key::new(CERTIFICATE, id), Ok(Action::ListEdits)));
+        for (key, report) in self.submit(planned.collect()).await? {
             self.list_findings(&key, &report)?;
+            for link in &report.links {
+                if self.state.get(LINK, link).is_none() {
+                    self.remember(Key::new(LINK, link), Entry::Withdrawal(key.name.clone()))?;
+                }
+            }
+
             for mut edit in report.edits {
                 let things = std::mem::take(&mut edit.things);
                 self.remember_edit(ANY_THING, &edit)?;
@@ -70,6 +90,23 @@ impl Import {
             NO_THING
         };
         self.policy_edit(policy, thing).cloned()
+    }
+
+    /// Returns a certificate with a withdrawal that a new one may replace, although they share no thing.
+    pub(super) fn linked_certificate(
+        &self,
+        things: &[String],
+        policies: &BTreeMap<String, String>,
+    ) -> Option<String> {
+        let entry = if things.is_empty() {
+            self.state.get(LINK, UNATTACHED_LINK)
+        } else {
+            policies.keys().find_map(|name| self.state.get(LINK, name))
+        };
+        let Entry::Withdrawal(id) = entry? else {
+            return None;
+        };
+        Some(id.clone())
     }
 
     pub(super) fn accepts_rotation(&self, certificate: &str) -> bool {

@@ -66,6 +66,8 @@ pub(super) enum Entry {
         is_used: bool,
     },
     PolicyEdit(Box<PolicyEdit>),
+    /// The ID of a certificate that has lost access in Umbel.
+    Withdrawal(String),
     /// A static group or a thing, with the policies of all its groups.
     Member {
         policies: Vec<String>,
