@@ -22,7 +22,7 @@ use umbel_core::{
 
 use crate::{
     Services,
-    access::{Principal, grants::Grantor},
+    access::{Grantor, Principal},
 };
 
 /// Longest reported version that is stored.
